@@ -13,10 +13,11 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 
+use super::clock::BootInstant;
 use super::connection::{Answer, Connections, Lines, RequestBody};
 use super::error::Error;
+use super::retry::{REPEAT_WITHIN, Retries};
 use crate::api::types::{Applied, DurationText, Problem};
 use crate::os::random_bytes;
 
@@ -29,9 +30,6 @@ const SOCKET_DEFAULT: &str = "/run/quorumd/quorumd.sock";
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Additional time for an answer that the daemon sends just before the time limit.
 const ANSWER_GRACE: Duration = Duration::from_secs(2);
-/// Pause before the first retry. It doubles after each attempt up to the longest.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_LONGEST: Duration = Duration::from_secs(1);
 
 /// A client of one daemon. It is cheap to clone, and all clones share their connections.
 #[derive(Clone)]
@@ -82,6 +80,9 @@ pub struct WriteOptions {
     /// How long to retry the write while the daemon is unreachable, has no leader, or reports an
     /// unknown outcome. All attempts have the same idempotency key, a random one by default.
     /// `None`: the write is sent once.
+    ///
+    /// Retries end nine minutes after the first attempt with an unknown outcome at the latest,
+    /// because the cluster forgets the key after ten. The error then has [`Applied::Maybe`].
     pub retry_for: Option<Duration>,
     /// Time limit for each attempt. `None`: 5 seconds.
     pub timeout: Option<Duration>,
@@ -134,6 +135,8 @@ pub(super) struct Call {
     body: Bytes,
     timeout: Duration,
     retry_for: Option<Duration>,
+    /// How long after an attempt with an unknown outcome a repetition is safe.
+    repeat_within: Duration,
     has_idempotency_key: bool,
 }
 
@@ -147,6 +150,7 @@ impl Call {
             body: Bytes::new(),
             timeout: TIMEOUT_DEFAULT,
             retry_for: None,
+            repeat_within: REPEAT_WITHIN,
             has_idempotency_key: false,
         }
     }
@@ -206,6 +210,11 @@ impl Call {
         }
     }
 
+    /// Marks a write that changes nothing if it is applied again, and can be retried at any time.
+    pub(super) fn harmless_to_repeat(self) -> Self {
+        Self { repeat_within: Duration::MAX, ..self }
+    }
+
     pub(super) fn read(mut self, options: &ReadOptions) -> Self {
         self = self.within(options.timeout);
         match options.consistency {
@@ -220,6 +229,21 @@ impl Call {
         let Some(timeout) = timeout else { return self };
         self.timeout = timeout;
         self.query("timeout", DurationText(timeout).to_string())
+    }
+
+    /// Returns this request with a time limit of at most `longest`.
+    fn shortened(&self, longest: Duration) -> Self {
+        let mut call = self.clone();
+        if self.timeout <= longest {
+            return call;
+        }
+        // Names and values cannot contain this text, because their `=` is encoded.
+        let [old, new] = [self.timeout, longest].map(|it| format!("timeout={}", DurationText(it)));
+        if !call.target.contains(&old) {
+            return call.within(Some(longest));
+        }
+        (call.target, call.timeout) = (call.target.replace(&old, &new), longest);
+        call
     }
 
     fn request(&self) -> Result<Request<RequestBody>, Error> {
@@ -258,31 +282,30 @@ impl Client {
     pub(super) async fn answer(&self, call: &Call) -> Result<Answer, Error> {
         let Some(retry_for) = call.retry_for else { return self.once(call).await };
         assert!(call.has_idempotency_key, "a write without an idempotency key cannot be retried");
-        let give_up = Instant::now() + retry_for;
-        let mut pause = PAUSE_FIRST;
+        let mut sent = BootInstant::now();
+        let mut retries = Retries::new(sent + retry_for, call.repeat_within);
+        let mut longest = call.timeout;
         let mut perhaps_applied = None;
         loop {
-            let error = match self.once(call).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => error,
+            let error = match self.once(&call.shortened(longest)).await {
+                Err(error) if error.is_transient() => error,
+                answer => return answer,
             };
-            if !error.is_transient() {
-                return Err(error);
-            }
-            let late = Instant::now() + pause >= give_up;
+            let pause = retries.failed(&error, sent, BootInstant::now());
             let error = match (error.applied(), perhaps_applied.take()) {
                 // The last attempt was not applied, but an earlier one may have been.
                 (Applied::No, Some(earlier)) => earlier,
                 _ => error,
             };
-            if late {
-                return Err(error);
-            }
+            let Some(pause) = pause else { return Err(error) };
+            tokio::time::sleep(pause).await;
+            // The pause can have taken any time if this process was stopped.
+            sent = BootInstant::now();
+            let Some(left) = retries.time_left(sent) else { return Err(error) };
+            longest = left;
             if error.applied() == Applied::Maybe {
                 perhaps_applied = Some(error);
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_LONGEST);
         }
     }
 
@@ -354,6 +377,26 @@ pub(super) fn message<T: DeserializeOwned>(line: &[u8]) -> Result<T, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::{Reply, ScriptedDaemon};
+
+    #[tokio::test]
+    async fn retries_end_before_the_cluster_forgets_their_key() {
+        let daemon = ScriptedDaemon::start(|_| Reply::Drop);
+        let call = Call::new(Method::PUT, "/v1/kv/k").write(&WriteOptions::retrying(Duration::MAX));
+        let call = Call { repeat_within: Duration::from_secs(1), ..call };
+        let error = Client::new(&daemon.socket).answer(&call).await.err().unwrap();
+        assert_eq!((error.applied(), daemon.seen().len()), (Applied::Maybe, 1));
+    }
+
+    #[test]
+    fn a_late_attempt_tells_the_daemon_its_shorter_time_limit() {
+        let call = Call::new(Method::PUT, "/k");
+        let [short, long] = [2, 600].map(Duration::from_secs);
+        assert_eq!(call.shortened(long).target, "/k");
+        assert_eq!(call.shortened(short).target, "/k?timeout=2s");
+        let call = call.within(Some(long)).query("lease", "1f");
+        assert_eq!(call.shortened(short).target, "/k?timeout=2s&lease=1f");
+    }
 
     #[test]
     fn names_and_values_are_percent_encoded() {

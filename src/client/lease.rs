@@ -95,7 +95,7 @@ impl Client {
         lease: HexId,
         options: &WriteOptions,
     ) -> Result<RevokeAnswer, Error> {
-        self.json(&lease_call(Method::DELETE, lease, "").write(options)).await
+        self.json(&lease_call(Method::DELETE, lease, "").write(options).harmless_to_repeat()).await
     }
 
     /// Returns a lease with its keys. Only the node that keeps the lease alive knows how long it is

@@ -31,6 +31,7 @@ mod kv;
 mod lease;
 mod node;
 mod own_lease;
+mod retry;
 mod token;
 mod watch;
 
