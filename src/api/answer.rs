@@ -4,6 +4,7 @@ use http::header::{CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use serde::Serialize;
 
+use crate::api::types::write_json_line;
 use crate::base::{Epoch, Revision};
 use crate::replica::View;
 
@@ -41,8 +42,8 @@ pub(super) fn json<T: Serialize>(
     value: &T,
     store_version: StoreVersion,
 ) -> Response<Body> {
-    let mut text = serde_json::to_vec(value).expect("the types of the API can be serialized");
-    text.push(b'\n');
+    let mut text = Vec::with_capacity(128);
+    write_json_line(&mut text, value).expect("the types of the API can be serialized");
     let mut response = Response::new(Body::full(text));
     *response.status_mut() = status;
     let headers = response.headers_mut();

@@ -58,6 +58,8 @@ mod permit;
 #[cfg(test)]
 mod permit_test;
 mod place;
+#[cfg(test)]
+mod place_test;
 mod problem;
 mod reservation;
 mod route;

@@ -16,6 +16,7 @@ use crate::api::types::{
 };
 use crate::base::{LeaseId, Revision, Span, Token, limits};
 use crate::host::{Caller, Process, Subject};
+use crate::node::Consistency;
 use crate::replica::{Promise, PromiseState, RequestError};
 use crate::state::{
     Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
@@ -36,6 +37,9 @@ use super::stream::{Body, Framing, MessageSender};
 /// Shortest time between two `waiting` messages to one caller. The holders of a busy lock change
 /// more often than a person or a program can use.
 const WAITING_INTERVAL: Duration = Duration::from_millis(200);
+/// Longest time between two `waiting` messages. Common HTTP clients cut a connection after five
+/// seconds of silence.
+const WAITING_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The place that a caller asks for.
 pub(super) struct PlaceRequest {
@@ -90,9 +94,6 @@ pub(super) async fn acquire(
     request: PlaceRequest,
     permit: AccessPermit,
 ) -> Result<Response<Body>, ApiError> {
-    if let Some(lease) = request.lease.filter(|_| head.wants_stream) {
-        confirm(context, LeaseId(lease.0), head.timeout).await?;
-    }
     let slot = context.stream_slot(head.caller.uid)?;
     let (framing, wants_stream) = (head.framing, head.wants_stream);
     let (waiting, guard, revision) = enter(context, head, request, permit).await?;
@@ -141,6 +142,10 @@ async fn enter(
     let named = request.lease.map(|lease| LeaseId(lease.0));
     context.check_lease_owners(&requester, named).await?;
     let (holder, process) = holder(&head, &request)?;
+    // A confirmation renews the lease, so it comes after all checks of the request.
+    if let Some(lease) = named.filter(|_| head.wants_stream) {
+        confirm(context, lease, head.timeout).await?;
+    }
     let outlives_request = matches!(holder, Holder::Existing(_)) || process.is_some();
     let since = Instant::now();
     let wait = request.wait.map(|wait| wait.0);
@@ -189,6 +194,12 @@ async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(),
         || context.node.keepalive(lease, timeout).await?.is_some()
     {
         return Ok(());
+    }
+    // The caller needs a new lease if this one has ended, which a node that was away may not have
+    // applied yet.
+    context.node.barrier(Consistency::Linearizable, timeout).await?;
+    if context.node.view().machine.lease(lease).is_none() {
+        return Err(ApiError::lease_not_found());
     }
     Err(ApiError::unavailable(
         "this daemon does not keep this lease alive: if it was started a moment ago, try again; if \
@@ -287,7 +298,7 @@ impl Waiting {
         let far = Instant::now() + Duration::from_secs(24 * 3_600);
         let released = loop {
             let seen = self.look();
-            if !seen.lease_exists {
+            if seen.ttl.is_none() {
                 return Err(ApiError::lease_not_found());
             }
             match (seen.ahead, seen.released) {
@@ -355,10 +366,10 @@ impl Waiting {
                     let ready = BarrierMessage::Ready { token, count: self.slots, place };
                     break framing.encode(None, &ready);
                 }
-                Message::Waiting(ahead) => {
+                Message::StillWaiting(ahead) | Message::Waiting(ahead) => {
                     let holders = self.holders();
                     let tokens: Vec<u64> = holders.iter().map(|holder| holder.token).collect();
-                    if !sent.is_waiting(ahead, &tokens) {
+                    if message == Message::StillWaiting(ahead) || !sent.is_waiting(ahead, &tokens) {
                         sender.send(self.waiting(ahead, holders, framing)).await;
                         sent = Sent::Waiting { ahead, holders: tokens, at: now };
                     }
@@ -438,7 +449,7 @@ impl Waiting {
         Seen {
             ahead: found.map(|place| place.ahead),
             released: found.and_then(|place| place.released),
-            lease_exists: view.machine.lease(self.lease).is_some(),
+            ttl: view.machine.lease(self.lease).map(|lease| lease.ttl),
             promise,
             revision: view.machine.revision(),
         }
@@ -505,7 +516,8 @@ struct Seen {
     ahead: Option<u64>,
     /// The revision in which the barrier of this place opened.
     released: Option<Revision>,
-    lease_exists: bool,
+    /// The time to live of the lease. `None` when the lease has ended.
+    ttl: Option<Span>,
     /// What this node promises about the lease.
     promise: Option<Promise>,
     revision: Revision,
@@ -544,7 +556,9 @@ enum Message {
     Nothing,
     /// The barrier opened in this revision.
     Ready(Revision),
-    /// The number is `Seen::ahead`.
+    /// Like `Waiting`, but also sent if nothing has changed.
+    StillWaiting(u64),
+    /// Sent if the position or the holders have changed. The number is `Seen::ahead`.
     Waiting(u64),
 }
 
@@ -555,9 +569,7 @@ fn decide(sent: &Sent, seen: &Seen, deadline: Option<Instant>, now: Instant) -> 
     if let Some(released) = seen.released {
         return (Message::Ready(released), far);
     }
-    if !seen.lease_exists {
-        return (Message::Lost(ENDED), far);
-    }
+    let Some(ttl) = seen.ttl else { return (Message::Lost(ENDED), far) };
     let Some(ahead) = seen.ahead else { return (Message::Lost("the place was released"), far) };
     let Some(promise) = seen.promise else { return (Message::Lost(ENDED), far) };
     let step = LeaseReport::of(promise);
@@ -577,11 +589,17 @@ fn decide(sent: &Sent, seen: &Seen, deadline: Option<Instant>, now: Instant) -> 
     }
     let end = now + duration(promise.valid_for.less(lease::LOST_MESSAGE_MARGIN));
     let next = deadline.map_or(end, |deadline| deadline.min(end));
+    // Often enough that a caller can renew its lease with each message, and needs no timer.
+    let silence = WAITING_SILENCE_MAX.min(duration(ttl) / 3);
     match sent {
         Sent::Waiting { at, .. } if now < *at + WAITING_INTERVAL => {
             (Message::Nothing, next.min(*at + WAITING_INTERVAL))
         }
-        _ => (Message::Waiting(ahead), next),
+        Sent::Waiting { at, .. } if now < *at + silence => {
+            (Message::Waiting(ahead), next.min(*at + silence))
+        }
+        Sent::Waiting { .. } => (Message::StillWaiting(ahead), next.min(now + silence)),
+        _ => (Message::Waiting(ahead), next.min(now + silence)),
     }
 }
 
@@ -609,7 +627,8 @@ mod tests {
     fn seen(ahead: Option<u64>, state: PromiseState, valid_ms: u64) -> Seen {
         let valid_for = Span::from_millis(valid_ms);
         let promise = Some(Promise { state, valid_for });
-        Seen { ahead, released: None, lease_exists: true, promise, revision: Revision(3) }
+        let ttl = Some(Span::from_secs(10));
+        Seen { ahead, released: None, ttl, promise, revision: Revision(3) }
     }
 
     /// The caller once received 503 `applied: no`, while it held the lock for a whole time to live.
@@ -683,12 +702,27 @@ mod tests {
     }
 
     #[test]
+    fn waiting_is_repeated_after_three_seconds_or_a_third_of_the_time_to_live() {
+        let now = Instant::now();
+        let sent = Sent::Waiting { ahead: 2, holders: vec![1], at: now };
+        for (ttl, silence) in [(60_000, ms(3_000)), (1_500, ms(500))] {
+            let waiting = seen(Some(2), PromiseState::Active, ttl);
+            let waiting = Seen { ttl: Some(Span::from_millis(ttl)), ..waiting };
+            let due = now + silence;
+            assert_eq!(decide(&Sent::Nothing, &waiting, None, now), (Message::Waiting(2), due));
+            assert_eq!(decide(&sent, &waiting, None, due - ms(1)), (Message::Waiting(2), due));
+            let repeated = (Message::StillWaiting(2), due + silence);
+            assert_eq!(decide(&sent, &waiting, None, due), repeated);
+        }
+    }
+
+    #[test]
     fn a_missing_place_or_lease_is_lost() {
         let now = Instant::now();
         let sent = Sent::Held(LeaseState::Active, now, ms(9_000));
         let released = seen(None, PromiseState::Active, 9_000);
         assert_eq!(decide(&sent, &released, None, now).0, Message::Lost("the place was released"));
-        let ended = Seen { lease_exists: false, ..released };
+        let ended = Seen { ttl: None, ..released };
         assert_eq!(decide(&sent, &ended, None, now).0, Message::Lost(ENDED));
         let unknown = Seen { promise: None, ..seen(Some(0), PromiseState::Active, 1) };
         assert_eq!(decide(&sent, &unknown, None, now).0, Message::Lost(ENDED));
@@ -698,7 +732,7 @@ mod tests {
     fn an_open_barrier_is_ready_whatever_happened_to_the_lease() {
         let now = Instant::now();
         let lost = seen(Some(0), PromiseState::Lost, 0);
-        let ready = Seen { released: Some(Revision(7)), lease_exists: false, ..lost };
+        let ready = Seen { released: Some(Revision(7)), ttl: None, ..lost };
         let message = decide(&Sent::Nothing, &ready, Some(now), now).0;
         assert_eq!(message, Message::Ready(Revision(7)));
     }

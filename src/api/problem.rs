@@ -6,7 +6,7 @@
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Response, StatusCode};
 
-use crate::api::types::{Applied, Code, Place, Problem};
+use crate::api::types::{Applied, Code, Place, Problem, write_json_line};
 use crate::base::{Revision, limits};
 use crate::host::Denied;
 use crate::node::StartPhase;
@@ -242,8 +242,8 @@ impl ApiError {
         let Inner { mut problem, allow, stamp: store_version } = *self.0;
         let (status, _, name) = describe_code(problem.code);
         problem.type_uri = Some(format!("/problems/{name}"));
-        let mut text = serde_json::to_vec(&problem).expect("a problem has only plain fields");
-        text.push(b'\n');
+        let mut text = Vec::new();
+        write_json_line(&mut text, &problem).expect("a problem has only plain fields");
         let mut response = Response::new(Body::full(text));
         *response.status_mut() =
             StatusCode::from_u16(status).expect("`row` returns valid statuses");

@@ -85,6 +85,7 @@ pub(super) struct Messages {
     pub(super) status: u16,
     body: Incoming,
     buffer: Vec<u8>,
+    last: String,
     connection: JoinHandle<()>,
 }
 
@@ -110,8 +111,13 @@ impl Messages {
         }
     }
 
+    /// Returns the next message, but no repetition of `waiting`, which only a slow test gets.
     pub(super) async fn message(&mut self) -> Value {
-        let line = self.line().await.expect("the stream has ended");
+        let mut line = self.line().await.expect("the stream has ended");
+        while line == self.last && line.contains(r#""state":"waiting""#) {
+            line = self.line().await.expect("the stream has ended");
+        }
+        self.last.clone_from(&line);
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"))
     }
 }
@@ -180,7 +186,13 @@ impl Server {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let (response, connection) = self.send(method, path, &[], body).await;
         let status = response.status().as_u16();
-        Messages { status, body: response.into_body(), buffer: Vec::new(), connection }
+        Messages {
+            status,
+            body: response.into_body(),
+            buffer: Vec::new(),
+            last: String::new(),
+            connection,
+        }
     }
 
     /// Repeats a `GET` until the answer is as expected.
@@ -498,7 +510,8 @@ async fn watches_support_server_sent_events_and_resume() {
     let (response, connection) = server.send("GET", "/v1/watch?key=k", &headers, "").await;
     assert_eq!(response.headers()["content-type"], "text/event-stream");
     let body = response.into_body();
-    let mut stream = Messages { status: 200, body, buffer: Vec::new(), connection };
+    let mut stream =
+        Messages { status: 200, body, buffer: Vec::new(), last: String::new(), connection };
     assert_eq!(stream.line().await.unwrap(), "id: 2");
     let data = r#"data: {"type":"synced","revision":2,"epoch":1}"#;
     assert_eq!(stream.line().await.unwrap(), data);

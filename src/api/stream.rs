@@ -17,6 +17,8 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use serde::Serialize;
 
+use crate::api::types::write_json_line;
+
 use super::params::accepts;
 
 /// The body of a response.
@@ -161,8 +163,10 @@ impl Framing {
             }
             text.extend_from_slice(b"data: ");
         }
-        serde_json::to_writer(&mut text, message).expect("the types of the API can be serialized");
-        text.extend_from_slice(if self == Self::Sse { b"\n\n" } else { b"\n" });
+        write_json_line(&mut text, message).expect("the types of the API can be serialized");
+        if self == Self::Sse {
+            text.push(b'\n');
+        }
         Bytes::from(text)
     }
 

@@ -12,6 +12,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::api::types::write_json_line;
 use crate::client::{Mode, Place, Record};
 
 /// The format of the output.
@@ -28,7 +29,11 @@ impl Output {
     /// Prints `answer` as JSON, or `text`. Flushes the output, because somebody may wait for it.
     pub(super) fn print(self, answer: &impl Serialize, text: impl AsRef<str>) -> io::Result<()> {
         match self {
-            Self::Json => print_line(&serde_json::to_string(answer)?),
+            Self::Json => {
+                let mut line = Vec::new();
+                write_json_line(&mut line, answer)?;
+                print_raw(&line)
+            }
             Self::Text => print_line(text.as_ref()),
         }
     }

@@ -185,7 +185,7 @@ impl Acquiring {
                 self.lines = Some(lines.unwrap_or(Err(silent))?);
                 continue;
             };
-            let error = match lines.next().await {
+            let error = match lines.next_different().await {
                 Ok(Some(line)) => match message(&line)? {
                     PlaceMessage::Waiting { position, holders, .. } => {
                         return Ok(Turn::Waiting { position, holders });

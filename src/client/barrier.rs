@@ -121,7 +121,7 @@ impl BarrierWait {
     /// [`BarrierState::Ready`]. This future may be dropped at any time.
     pub async fn next(&mut self) -> Result<BarrierState, Error> {
         loop {
-            let Some(line): Option<Bytes> = self.lines.next().await? else {
+            let Some(line): Option<Bytes> = self.lines.next_different().await? else {
                 let detail = "the stream ended while waiting".to_owned();
                 return Err(Error::Broken { detail });
             };

@@ -126,7 +126,13 @@ impl Connections {
     ) -> Result<(http::response::Parts, Lines), Error> {
         let (response, connection) = self.send(request).await?;
         let (head, body) = response.into_parts();
-        let lines = Lines { body, buffer: BytesMut::new(), searched: 0, _connection: connection };
+        let lines = Lines {
+            body,
+            buffer: BytesMut::new(),
+            searched: 0,
+            last: None,
+            _connection: connection,
+        };
         Ok((head, lines))
     }
 
@@ -212,6 +218,8 @@ pub(super) struct Lines {
     buffer: BytesMut,
     /// Number of bytes at the start of the buffer that were searched and contain no end of line.
     searched: usize,
+    /// What [`Lines::next_different`] returned last.
+    last: Option<Bytes>,
     _connection: Connection,
 }
 
@@ -234,6 +242,17 @@ impl Lines {
                     return Err(Error::unexpected(200, detail));
                 }
                 self.buffer.extend_from_slice(&data);
+            }
+        }
+    }
+
+    /// Like [`Lines::next`], but skips repetitions, which only keep a connection from being idle.
+    pub(super) async fn next_different(&mut self) -> Result<Option<Bytes>, Error> {
+        loop {
+            let line = self.next().await?;
+            if line.is_none() || line != self.last {
+                self.last.clone_from(&line);
+                return Ok(line);
             }
         }
     }

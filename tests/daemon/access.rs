@@ -100,6 +100,24 @@ fn answer(mut curl: Command, socket: &Path, line: &str, body: &str) -> (u16, Val
     (status.parse().unwrap(), serde_json::from_str(body).unwrap_or(Value::Null))
 }
 
+/// A node promises something about a lease only after it has renewed the lease.
+#[test]
+fn a_refused_request_does_not_renew_the_lease_of_another_user() {
+    if !can_send_as_other_users() {
+        return;
+    }
+    let cluster = Cluster::with(&Options { more: RULES.to_owned(), ..Options::default() });
+    allow_all_users_to_connect(&cluster);
+    let lease = post(cluster.socket(1), "/v1/leases", r#"{"ttl":"1h"}"#).expect(201).json();
+    let lease = lease["lease"].as_str().unwrap();
+    let mut curl = Caller::new(WEB, &[]).command("curl");
+    curl.args(["-H", "Accept: application/x-ndjson"]);
+    let body = json!({"lease": lease}).to_string();
+    assert_eq!(answer(curl, cluster.socket(0), "POST /v1/locks/app/a", &body).0, 403);
+    let seen = get(cluster.socket(0), &format!("/v1/leases/{lease}")).expect(200).json();
+    assert_eq!(seen["valid_for_ms"], Value::Null);
+}
+
 #[test]
 fn access_rules_decide_what_each_caller_may_do() {
     if !can_send_as_other_users() {

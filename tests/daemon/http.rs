@@ -211,13 +211,18 @@ impl Stream {
         connection.set_read_timeout(None).unwrap();
         let (sender, lines) = channel();
         std::thread::spawn(move || {
-            let mut rest = Vec::new();
+            let (mut rest, mut last) = (Vec::new(), String::new());
             while let Ok(Some(chunk)) = read_chunk(&mut reader) {
                 let at = Instant::now();
                 rest.extend(chunk);
                 while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
                     let line: Vec<u8> = rest.drain(..=end).collect();
                     let text = String::from_utf8_lossy(&line).trim_end().to_owned();
+                    // How often `waiting` is repeated depends on the speed of the test.
+                    if text == last && text.contains(r#""state":"waiting""#) {
+                        continue;
+                    }
+                    last.clone_from(&text);
                     if sender.send(Line { at, text }).is_err() {
                         return;
                     }

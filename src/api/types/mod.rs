@@ -12,6 +12,7 @@ mod barrier;
 mod ca;
 mod history;
 mod kv;
+mod line;
 mod members;
 mod node;
 mod problem;
@@ -37,6 +38,7 @@ pub use kv::{
     CompactAnswer, CompactRequest, Compare, CompareOp, DeleteAnswer, Field, ListAnswer, Operand,
     PutAnswer, Record, RestoreAnswer, Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
 };
+pub use line::write_json_line;
 pub use members::{
     ChangeDone, ChangePhase, LeaderAnswer, LeaderRequest, MemberAddress, MemberRole, MemberView,
     MembersAnswer, MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,
