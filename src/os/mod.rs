@@ -1,7 +1,11 @@
-//! Small helpers for the operating system: replacing a file, and random bytes.
+//! Small helpers for the operating system: replacing a file, random bytes, text and scripts.
 
 mod random;
 mod replace_file;
+mod script;
+mod text;
 
 pub use random::{random_bytes, random_u64};
 pub use replace_file::{ReplacedFile, replace_file};
+pub use script::script_fault;
+pub use text::{NotText, decode_text, is_invisible, without_byte_order_mark};

@@ -62,6 +62,7 @@ pub const LAYERS: &[Layer] = &[
             "wire::Backup*",
             "replica",
             "os::random_u64",
+            "os::without_byte_order_mark",
             "node",
             "enroll",
             "host",
@@ -69,7 +70,7 @@ pub const LAYERS: &[Layer] = &[
         ],
     ),
     impure("client", &["os", "api::types"]),
-    impure("yaml", &["base"]),
+    impure("yaml", &["base", "os"]),
     impure(
         "config",
         &[
