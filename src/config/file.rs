@@ -129,7 +129,7 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
         certificate_life: ca_section.duration("certificate_life", report, CERTIFICATE_LIFE),
         data_dir: top.text("data_dir", report, path),
         socket_path: socket.text("path", report, path),
-        socket_mode: socket.text("mode", report, values::mode),
+        socket_mode: socket.mode("mode", report),
         socket_group: socket.text("group", report, group),
         http: http.map(|node| node.at),
         http_listen: http_section.text("listen", report, loopback),

@@ -4,9 +4,12 @@ use std::fs;
 use std::io::Read as _;
 use std::path::Path;
 
+use crate::os::decode_text;
+
 use super::report::{ConfigError, Finding};
 use super::section::Report;
-use super::source::{self, Node, Place};
+use super::source::{self, LineColumn, Node, Place};
+use super::typos;
 
 /// Longest file in bytes: a thousand members take a tenth of it.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
@@ -39,37 +42,41 @@ pub fn parse<T>(
     directory: &Path,
     read: impl FnOnce(&Node, &Path, &mut Report) -> Option<T>,
 ) -> Result<(T, Vec<Finding>), ConfigError> {
-    let finding = |(line, column): (usize, usize), message: String| Finding {
-        file: file.to_owned(),
-        line,
-        column,
-        message,
+    let findings = |mut found: Vec<(LineColumn, String)>| -> Vec<Finding> {
+        found.sort_by_key(|(place, _)| *place);
+        let finding =
+            |((line, column), message)| Finding { file: file.to_owned(), line, column, message };
+        found.into_iter().take(MISTAKES_MAX).map(finding).collect()
     };
-    let invalid = |place, message| ConfigError::Invalid(vec![finding(place, message)]);
+    let invalid = |found| ConfigError::Invalid(findings(found));
     if bytes.len() > FILE_BYTES_MAX {
-        return Err(invalid((1, 1), format!("longer than {FILE_BYTES_MAX} bytes")));
+        return Err(invalid(vec![((1, 1), format!("longer than {FILE_BYTES_MAX} bytes"))]));
     }
-    let text = std::str::from_utf8(bytes).map_err(|error| {
-        let before = bytes.get(..error.valid_up_to()).unwrap_or_default();
-        invalid(end_of(before), "not valid UTF-8 text".to_owned())
-    })?;
-    let root = source::parse(text).map_err(|(place, message)| invalid(place, message))?;
+    let text = decode_text(bytes)
+        .map_err(|error| invalid(vec![((error.line, error.column), error.why.to_owned())]))?;
+    let root = source::parse(text).map_err(|error| invalid(with_causes(text, vec![error])))?;
     let mut report = Report::default();
     let result = read(&root, directory, &mut report);
-    let placed = |mut found: Vec<(Place, String)>| -> Vec<Finding> {
+    let placed = |mut found: Vec<(Place, String)>| {
         found.sort();
         found.truncate(MISTAKES_MAX);
-        found.into_iter().map(|(at, message)| finding(source::locate(text, at), message)).collect()
+        found.into_iter().map(|(at, message)| (source::locate(text, at), message))
     };
     match result.filter(|_| report.mistakes.is_empty()) {
-        Some(result) => Ok((result, placed(report.warnings))),
-        None => Err(ConfigError::Invalid(placed(report.mistakes))),
+        Some(result) => {
+            let warnings = placed(report.warnings).chain(typos::odd_characters(text));
+            Ok((result, findings(warnings.collect())))
+        }
+        None => Err(invalid(with_causes(text, placed(report.mistakes).collect()))),
     }
 }
 
-/// Returns the line and the column of the byte after `before`.
-fn end_of(before: &[u8]) -> (usize, usize) {
-    let text = String::from_utf8_lossy(before);
-    let line = text.matches('\n').count() + 1;
-    (line, text.rsplit('\n').next().map_or(0, |last| last.chars().count()) + 1)
+/// Adds the slips of typing in `text`, which replace the mistakes in their lines.
+fn with_causes(text: &str, mut mistakes: Vec<(LineColumn, String)>) -> Vec<(LineColumn, String)> {
+    for cause in typos::causes(text).take(MISTAKES_MAX) {
+        let ((line, _), _) = cause;
+        mistakes.retain(|((other, _), _)| *other != line);
+        mistakes.push(cause);
+    }
+    mistakes
 }

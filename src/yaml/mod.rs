@@ -9,6 +9,7 @@ mod document;
 mod report;
 mod section;
 mod source;
+mod typos;
 pub mod values;
 
 pub use document::{load, parse};

@@ -5,7 +5,7 @@
 use crate::base::Span;
 
 use super::source::{Node, Place, Value};
-use super::values;
+use super::{typos, values};
 
 /// The mistakes and warnings found so far, each with its place.
 #[derive(Debug, Default)]
@@ -103,6 +103,14 @@ impl<'a> Section<'a> {
         })
     }
 
+    /// Reads a file mode. A number is refused, because programs that write YAML turn 0644 into 420.
+    pub fn mode(&mut self, key: &'static str, report: &mut Report) -> Setting<u32> {
+        self.value(key, report, |value| match value {
+            Value::Text(text) => values::mode(text),
+            _ => values::mode("").map_err(|expected| format!("text, in quotes: {expected}")),
+        })
+    }
+
     /// Reads a number between two limits.
     pub fn number(
         &mut self,
@@ -173,6 +181,12 @@ impl<'a> Section<'a> {
                     Value::Text(text) => clipped(text),
                     other => found(other),
                 };
+                if let Some((known, _)) = name.split_once([':', '='])
+                    && self.known.contains(&known)
+                {
+                    report.mistakes.push((key.at, typos::needs_space(known)));
+                    continue;
+                }
                 let place = if self.path.is_empty() {
                     "here".to_owned()
                 } else {
@@ -200,19 +214,13 @@ pub fn read_text<T>(
     report: &mut Report,
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Setting<T> {
-    // A value that is not text gets the same message as an empty text.
-    let (text, plain) = match &node.value {
-        Value::Text(text) => (text.as_str(), None),
-        Value::Bool(_) | Value::Float(_) | Value::Integer(_) => ("", Some(found(&node.value))),
-        Value::List(_) | Value::Map(_) | Value::Null => ("", None),
+    let Some(text) = node.text() else {
+        // The error about an empty text describes what is expected.
+        let expected = parse("").err().unwrap_or_else(|| "text, in quotes".to_owned());
+        return mistake(path, node, &expected, report);
     };
     match parse(text) {
         Ok(value) => Setting::Given(node.at, value),
-        // YAML reads an unquoted 660 or 1.5 as a number. Say so if the value would be valid as
-        // text.
-        Err(expected) if plain.is_some_and(|plain| parse(&plain).is_ok()) => {
-            mistake(path, node, &format!("text, in quotes: {expected}"), report)
-        }
         Err(expected) => mistake(path, node, &expected, report),
     }
 }

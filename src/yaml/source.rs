@@ -5,9 +5,11 @@
 //! slower than a scanner of our own, but it happens only when a mistake is reported. It also always
 //! agrees with the library about quotes, anchors and indentation.
 //!
-//! `file` checks the values.
+//! The library does not report how a number was spelled either, so a second reading asks it for the
+//! text of each number and truth value.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, EnumAccess, Error as _, MapAccess, SeqAccess, Visitor};
@@ -32,6 +34,34 @@ pub struct Place(usize);
 pub struct Node {
     pub at: Place,
     pub value: Value,
+    /// The spelling of a number or truth value, such as `1.10` or `0x10`.
+    spelling: Option<String>,
+}
+
+impl Node {
+    /// Returns a single value as it was written, whichever type YAML gives it.
+    pub fn text(&self) -> Option<&str> {
+        match &self.value {
+            Value::Text(text) => Some(text),
+            _ => self.spelling.as_deref(),
+        }
+    }
+
+    /// Returns the numbers and truth values of this tree.
+    fn into_spelled(self) -> BTreeMap<Place, Value> {
+        let (mut spelled, mut ahead) = (BTreeMap::new(), vec![self]);
+        while let Some(Self { at, value, .. }) = ahead.pop() {
+            match value {
+                Value::Bool(_) | Value::Float(_) | Value::Integer(_) => {
+                    spelled.insert(at, value);
+                }
+                Value::List(items) => ahead.extend(items),
+                Value::Map(pairs) => ahead.extend(pairs.into_iter().flat_map(<[_; 2]>::from)),
+                Value::Null | Value::Text(_) => {}
+            }
+        }
+        spelled
+    }
 }
 
 /// The value of a node, with the types of YAML.
@@ -68,7 +98,8 @@ pub fn parse(text: &str) -> Result<Node, (LineColumn, String)> {
     if let Some(line) = too_deep(text) {
         return Err(((line, 1), "not valid YAML: brackets are nested too deeply".to_owned()));
     }
-    read(text, None).map_err(|error| {
+    let first = read(text, None, &BTreeMap::new());
+    first.and_then(|tree| read(text, None, &tree.into_spelled())).map_err(|error| {
         let place = error.location().map_or((1, 1), |l| (l.line(), l.column()));
         let suffix = format!(" at line {} column {}", place.0, place.1);
         (place, format!("not valid YAML: {}", error.to_string().replacen(&suffix, "", 1)))
@@ -96,15 +127,19 @@ fn too_deep(text: &str) -> Option<usize> {
 
 /// Returns the line and column of `place` in `text`.
 pub fn locate(text: &str, place: Place) -> LineColumn {
-    match read(text, Some(place)) {
+    match read(text, Some(place), &BTreeMap::new()) {
         Ok(_) => (1, 1),
         Err(error) => error.location().map_or((1, 1), |l| (l.line(), l.column())),
     }
 }
 
-fn read(text: &str, stop_at: Option<Place>) -> Result<Node, serde_yaml::Error> {
+fn read(
+    text: &str,
+    stop_at: Option<Place>,
+    spelled: &BTreeMap<Place, Value>,
+) -> Result<Node, serde_yaml::Error> {
     let (count, text_bytes) = (Cell::new(0), Cell::new(0));
-    NodeSeed { count: &count, text_bytes: &text_bytes, stop_at }
+    NodeSeed { count: &count, text_bytes: &text_bytes, stop_at, spelled }
         .deserialize(serde_yaml::Deserializer::from_str(text))
 }
 
@@ -114,6 +149,8 @@ struct NodeSeed<'a> {
     count: &'a Cell<usize>,
     text_bytes: &'a Cell<usize>,
     stop_at: Option<Place>,
+    /// The values of the nodes whose spelling is wanted.
+    spelled: &'a BTreeMap<Place, Value>,
 }
 
 impl<'de> DeserializeSeed<'de> for NodeSeed<'_> {
@@ -122,7 +159,14 @@ impl<'de> DeserializeSeed<'de> for NodeSeed<'_> {
     fn deserialize<D: serde::Deserializer<'de>>(self, from: D) -> Result<Node, D::Error> {
         let at = Place(self.count.get());
         self.count.set(at.0 + 1);
-        Ok(Node { at, value: from.deserialize_any(NodeVisitor { seed: self, at })? })
+        let visitor = NodeVisitor { seed: self, at };
+        let Some(value) = self.spelled.get(&at).cloned() else {
+            return Ok(Node { at, value: from.deserialize_any(visitor)?, spelling: None });
+        };
+        match from.deserialize_str(visitor)? {
+            Value::Text(text) => Ok(Node { at, value, spelling: Some(text) }),
+            _ => Err(D::Error::custom("a number has no spelling")),
+        }
     }
 }
 
