@@ -24,7 +24,8 @@ files:
     # Owner and group by name or number. Another owner than that of the service takes CAP_CHOWN.
     ##owner: quorumd-files
     ##group: quorumd-files
-    # File mode, in quotes.
+    # File mode, in quotes. Without these three, a file keeps what it has. A new one belongs to
+    # the service, with mode 0640.
     mode: "0644"
 
   ##environment:
@@ -35,6 +36,8 @@ files:
     #   lines  the values, one on each line
     ##prefix: app/env/
     ##format: env
+    # With env: the variables that keys may set, by name or by their beginning.
+    ##variables: [LOG_LEVEL, DB_*]
 
   ##upstreams:
     ##path: /run/quorumd-files/upstreams.conf

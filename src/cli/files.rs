@@ -6,6 +6,7 @@ use clap::Args;
 
 use super::command::Session;
 use super::exit::{FAILED, Failure, SUCCESS, USAGE};
+use super::output::print_note;
 use crate::files;
 
 #[derive(Args, Debug)]
@@ -25,7 +26,9 @@ impl Files {
     pub(super) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let wrong = |mistakes| Failure::new(USAGE, mistakes);
         if self.check {
-            files::check(&self.config).map_err(wrong)?;
+            for warning in files::check(&self.config).map_err(wrong)?.warnings {
+                print_note(&format!("{warning} (warning)"));
+            }
             session.output.print(&self.config, format!("{}: valid", self.config.display()))?;
             return Ok(SUCCESS);
         }

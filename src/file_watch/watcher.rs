@@ -1,6 +1,6 @@
 //! Wakes a reader after a change in the directories of its files, and after a long silence.
 //!
-//! The watch does not say which file has changed: the reader reads all files again and compares.
+//! The watch only says which paths may have changed: the reader reads them again and compares.
 //! Events can get lost, because the queue of inotify(7) is bounded, and some file systems send
 //! none. So the reader is also woken after a silence.
 
@@ -56,7 +56,10 @@ struct Shared {
     /// True if a watched directory was moved or removed, which ends its watch. A new directory may
     /// already have the same path and inode.
     stale: AtomicBool,
-    interests: Mutex<Interests>,
+    /// What matters for each watched path.
+    interests: Mutex<BTreeMap<PathBuf, Interests>>,
+    /// The watched paths with events that were not reported yet.
+    touched: Mutex<BTreeSet<PathBuf>>,
 }
 
 /// Device and inode of a directory.
@@ -98,6 +101,8 @@ impl FileWatch {
             silence_max,
         };
         watch.arm()?;
+        // The reader has read nothing yet.
+        lock(&watch.shared.touched).clear();
         Ok(watch)
     }
 
@@ -106,6 +111,12 @@ impl FileWatch {
     /// The future may be dropped at any await: the next call reports changes that happened
     /// meanwhile.
     pub async fn changed(&mut self) {
+        self.changed_paths().await;
+    }
+
+    /// Does the same as [`FileWatch::changed`], and returns the watched paths that events were
+    /// about, as absolute paths. After a silence there are none.
+    pub async fn changed_paths(&mut self) -> BTreeSet<PathBuf> {
         loop {
             let until = match self.untold {
                 Some((first, last)) => (last + QUIET).min(first + QUIET_MAX),
@@ -125,21 +136,25 @@ impl FileWatch {
         }
         self.untold = None;
         self.silent_until = Instant::now() + self.silence_max;
+        std::mem::take(&mut lock(&self.shared.touched))
     }
 
     /// Watches the directories that matter now. If a directory appears meanwhile, the next round or
     /// an event notices it.
     fn arm(&mut self) -> io::Result<()> {
         for _ in 0..ARM_ATTEMPTS_MAX {
-            let interests = Interests::of(&self.paths);
-            let wanted = interests.directories();
+            let interests: BTreeMap<_, _> =
+                self.paths.iter().map(|path| (path.clone(), Interests::of(path))).collect();
+            let wanted: BTreeMap<_, _> =
+                interests.values().flat_map(Interests::directories).collect();
             *lock(&self.shared.interests) = interests;
             let stale = self.shared.stale.swap(false, Ordering::AcqRel);
             if self.watcher.is_some() && wanted == self.armed && !stale {
                 return Ok(());
             }
             // A new watcher is needed, because a path may lead to another directory now. The old
-            // watcher stays until the new one works.
+            // watcher stays until the new one works, but the events in its queue are lost.
+            lock(&self.shared.touched).extend(self.paths.iter().cloned());
             match self.watch(&wanted) {
                 Ok(watcher) => (self.watcher, self.armed) = (Some(watcher), wanted),
                 Err(error) => {
@@ -178,25 +193,22 @@ impl FileWatch {
 impl Shared {
     /// The thread of the watcher calls this for each event. An error means that events were lost.
     fn told(&self, event: notify::Result<Event>) {
-        let Ok(event) = event else { return self.signal.notify_one() };
-        let interests = lock(&self.interests);
-        if interests.concern(&event) {
+        let event = event.unwrap_or_else(|_| Event::new(EventKind::Other));
+        for (path, interests) in lock(&self.interests).iter().filter(|(_, it)| it.concern(&event)) {
             if interests.lose(&event) {
                 self.stale.store(true, Ordering::Release);
             }
-            drop(interests);
+            lock(&self.touched).insert(path.clone());
             self.signal.notify_one();
         }
     }
 }
 
 impl Interests {
-    /// Finds the directories and names that decide where `paths` lead now.
-    pub(super) fn of(paths: &[PathBuf]) -> Self {
+    /// Finds the directories and names that decide where `path` leads now.
+    pub(super) fn of(path: &Path) -> Self {
         let mut interests = Self::default();
-        for path in paths {
-            interests.follow(path);
-        }
+        interests.follow(path);
         interests
     }
 
@@ -295,7 +307,7 @@ fn into_io(error: notify::Error) -> io::Error {
     }
 }
 
-/// A panic cannot leave the value half-changed, because the value is always replaced as a whole.
+/// A panic cannot leave the value half-changed, because each change is a single step.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

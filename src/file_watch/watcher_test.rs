@@ -140,7 +140,7 @@ fn a_reader_and_other_files_wake_nobody_and_a_full_queue_does() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let root = directory.path().canonicalize().expect("it exists");
     fs::write(root.join("node.crt"), "1").expect("a new file");
-    let interests = Interests::of(&[root.join("node.crt"), root.join("a/b")]);
+    let interests = ["node.crt", "a/b"].map(|path| Interests::of(&root.join(path)));
     let about = |kind: EventKind, path: &Path| Event::new(kind).add_path(path.to_owned());
     let create = EventKind::Create(CreateKind::File);
     let concerned = [
@@ -153,7 +153,7 @@ fn a_reader_and_other_files_wake_nobody_and_a_full_queue_does() {
         Event::new(EventKind::Other),
     ];
     for event in concerned {
-        assert!(interests.concern(&event), "{event:?}");
+        assert!(interests.iter().any(|it| it.concern(&event)), "{event:?}");
     }
     let unconcerned = [
         about(create, &root.join("b")),
@@ -162,6 +162,16 @@ fn a_reader_and_other_files_wake_nobody_and_a_full_queue_does() {
         about(EventKind::Access(AccessKind::Close(AccessMode::Read)), &root.join("node.crt")),
     ];
     for event in unconcerned {
-        assert!(!interests.concern(&event), "{event:?}");
+        assert!(!interests.iter().any(|it| it.concern(&event)), "{event:?}");
     }
+}
+
+#[tokio::test]
+async fn only_the_changed_path_is_reported() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let paths = ["a", "b", "c"].map(|name| directory.path().join(name));
+    let mut watch = watch(&paths);
+    replace(&paths[1], "1");
+    let changed = timeout(DEADLINE, watch.changed_paths()).await.expect("the change is noticed");
+    assert_eq!(changed, [paths[1].clone()].into());
 }

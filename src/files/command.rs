@@ -10,6 +10,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
 use crate::base::limits;
+use crate::os::script_fault;
 
 /// `PATH` of the command.
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -17,7 +18,7 @@ const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sb
 /// keep the pipes open for ever.
 const OUTPUT_PATIENCE: Duration = Duration::from_millis(100);
 /// In an argument, these characters are replaced by the path of the content.
-const PLACEHOLDER: &str = "{}";
+pub(super) const PLACEHOLDER: &str = "{}";
 
 /// Runs the program `argv[0]` and waits until the program ends. An error describes the failure and
 /// contains the end of the output.
@@ -46,14 +47,20 @@ pub(super) async fn run(
         .stderr(Stdio::piped())
         .process_group(0)
         .spawn();
-    let child = spawned.map_err(|error| format!("{program} cannot be started: {error}"))?;
+    let child = spawned.map_err(|error| {
+        let why = script_fault(&program).unwrap_or_else(|| error.to_string());
+        format!("{program} cannot be started: {why}")
+    })?;
     let mut group = Group(child);
     let mut output = Vec::new();
     let ended = timeout(time_limit, group.finish(&mut output)).await;
     let output = one_line(&output);
     match ended {
         Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(format!("{program} ended with {status}{output}")),
+        Ok(Ok(status)) => {
+            let fault = script_fault(&program).map(|why| format!("; {why}")).unwrap_or_default();
+            Err(format!("{program} ended with {status}{output}{fault}"))
+        }
         Ok(Err(error)) => Err(format!("{program} cannot be waited for: {error}")),
         Err(_) => Err(format!("{program} was killed after {time_limit:?}{output}")),
     }

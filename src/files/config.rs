@@ -5,15 +5,18 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use crate::base::{Span, limits};
+use crate::os::script_fault;
+use crate::yaml::Place;
 use crate::yaml::{self, Node, Report, Section, Setting, Value, found, mistake, path, read_text};
-use crate::yaml::{Place, values};
 
+use super::command::PLACEHOLDER;
 use super::options::{
     ContentOptions, EntryOptions, FileOptions, Format, OnConflict, OnMissing, OnVanish, Options,
     PublishOptions,
 };
 use super::target_file::Ownership;
 use super::template;
+use super::variables::{self, Variables};
 
 /// Longest name of an entry, which becomes part of a file name.
 const ENTRY_NAME_BYTES_MAX: usize = 64;
@@ -23,16 +26,15 @@ const PREFIX_BYTES_MAX: usize = 512;
 const TIMEOUTS: (u64, u64) = (100, 3_600_000);
 const COMMAND_TIMEOUT: Span = Span::from_secs(30);
 const MIN_INTERVAL: Span = Span::from_millis(250);
-/// Other users cannot read a file by default, because a key may hold a secret.
-const MODE: u32 = 0o640;
 const STATE_DIRECTORY: &str = "/var/lib/quorumd-files";
 
 /// Reads the configuration file. Relative paths in the file are relative to its directory.
 pub fn load(path: &Path) -> Result<Options, String> {
-    yaml::load(path, read).map(|(options, _)| options).map_err(|error| error.to_string())
+    let (options, warnings) = yaml::load(path, read).map_err(|error| error.to_string())?;
+    Ok(Options { warnings: warnings.iter().map(ToString::to_string).collect(), ..options })
 }
 
-/// Reads the configuration file, and looks up the users, groups and templates that the file names.
+/// Reads the configuration file, and looks at the users, groups, scripts and templates in it.
 pub fn check(path: &Path) -> Result<Options, String> {
     let options = load(path)?;
     let mut mistakes = Vec::new();
@@ -43,6 +45,10 @@ pub fn check(path: &Path) -> Result<Options, String> {
                 .extend(result.err().map(|error| format!("{}: {name}: {error}", path.display())));
         };
         check(Ownership::find(entry).map(|_| ()));
+        for argv in entry.check.iter().chain(&entry.reload) {
+            let program = &argv[0];
+            check(script_fault(program).map_or(Ok(()), |why| Err(format!("{program}: {why}"))));
+        }
         if let ContentOptions::Template { path, .. } = &entry.content {
             check(template::read(path).and_then(|text| {
                 template::check(&text).map_err(|error| format!("{}: {error}", path.display()))
@@ -65,8 +71,11 @@ pub(super) fn read(root: &Node, directory: &Path, report: &mut Report) -> Option
     let directories = (report.mistakes.len() == before).then(|| directories.unwrap_or_default());
     let (files, publish) = (top.take("files"), top.take("publish"));
     top.close(report);
-    let mut options =
-        Options { state_directory: directory.join(state_directory), entries: BTreeMap::new() };
+    let mut options = Options {
+        state_directory: directory.join(state_directory),
+        entries: BTreeMap::new(),
+        warnings: Vec::new(),
+    };
     for (place, at, node) in read_entries("files", files, limits::FILES_MAX, report) {
         let entry = read_file(&place, node, directories.as_deref(), directory, report);
         let Some(entry) = entry.map(EntryOptions::File) else { continue };
@@ -170,7 +179,7 @@ fn read_file(
     let interval = section.duration("min_interval", report, (0, 3_600_000)).or(MIN_INTERVAL);
     let account = |setting: Setting<String>| setting.given().map(|(_, name)| name.clone());
     let (owner, group) = (section.text("owner", report, user), section.text("group", report, user));
-    let mode = section.text("mode", report, values::mode).or(MODE);
+    let mode = section.mode("mode", report).given().map(|(_, mode)| *mode);
     let (check, reload) = (section.take("check"), section.take("reload"));
     let check = read_command(&format!("{place}.check"), check, report);
     let reload = read_command(&format!("{place}.reload"), reload, report);
@@ -209,9 +218,7 @@ fn read_content(
     let single = section.text("key", report, key);
     let prefix = section.text("prefix", report, key);
     let template = section.text("template", report, path);
-    let format = section.text("format", report, |text| {
-        one_of(text, &[("json", Format::Json), ("env", Format::Env), ("lines", Format::Lines)])
-    });
+    let format = read_format(place, section, report);
     let keys = texts(&format!("{place}.keys"), section.take("keys"), report, key);
     let prefixes = texts(&format!("{place}.prefixes"), section.take("prefixes"), report, key);
     let mut refuse = |at, text: &str| report.mistakes.push((at, format!("`{place}{text}")));
@@ -244,14 +251,40 @@ fn read_content(
     }
 }
 
+fn read_format(place: &str, section: &mut Section<'_>, report: &mut Report) -> Setting<Format> {
+    let (name, listed) = (format!("{place}.variables"), section.take("variables"));
+    let env = Format::Env(Variables(texts(&name, listed, report, variables::pattern)));
+    let choices = [("json", Format::Json), ("env", env), ("lines", Format::Lines)];
+    let format = section.text("format", report, |text| one_of(text, &choices));
+    match (&format, listed) {
+        (Setting::Given(at, Format::Env(_)), None) => {
+            let text = "is missing, so whoever may write the prefix chooses the variables: list \
+                        their names or beginnings, such as [DB_HOST, APP_*]";
+            report.warnings.push((*at, format!("`{name}` {text}")));
+        }
+        (Setting::Given(_, Format::Env(_)) | Setting::Bad, _) | (_, None) => {}
+        (_, Some(node)) => {
+            report.mistakes.push((node.at, format!("`{name}` is for `format: env`")))
+        }
+    }
+    format
+}
+
 fn read_command(name: &str, node: Option<&Node>, report: &mut Report) -> Option<Vec<String>> {
-    let argv = texts(name, node, report, |text| match text.contains('\0') {
+    let mut node = node?.clone();
+    if let Value::List(arguments) = &mut node.value {
+        // For YAML, the placeholder without quotes is an empty section.
+        for argument in arguments.iter_mut().filter(|it| it.value == Value::Map(Vec::new())) {
+            argument.value = Value::Text(PLACEHOLDER.to_owned());
+        }
+    }
+    let argv = texts(name, Some(&node), report, |text| match text.contains('\0') {
         true => Err("an argument without NUL".to_owned()),
         false => Ok(text.to_owned()),
     })?;
     if !argv[0].starts_with('/') {
         let text = format!("`{name}` must begin with the absolute path of a program");
-        report.mistakes.push((node?.at, text));
+        report.mistakes.push((node.at, text));
     }
     Some(argv)
 }
@@ -344,10 +377,10 @@ fn texts<T>(
     parsed.collect::<Vec<_>>().into_iter().collect()
 }
 
-fn one_of<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {
+fn one_of<T: Clone>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {
     let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
     let chosen = choices.iter().find(|(name, _)| *name == text);
-    chosen.map(|(_, value)| *value).ok_or_else(|| format!("one of {}", names.join(", ")))
+    chosen.map(|(_, value)| value.clone()).ok_or_else(|| format!("one of {}", names.join(", ")))
 }
 
 fn entry_name(text: &str) -> Result<String, String> {
@@ -372,7 +405,7 @@ fn key(text: &str) -> Result<String, String> {
 fn user(text: &str) -> Result<String, String> {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-$".contains(&byte);
     let sound = !text.is_empty() && text.len() <= 64 && text.bytes().all(good);
-    if sound { Ok(text.to_owned()) } else { Err("a name or a number, in quotes".to_owned()) }
+    if sound { Ok(text.to_owned()) } else { Err("a name or a number".to_owned()) }
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ files:
         on_missing: OnMissing::Keep,
         owner: None,
         group: None,
-        mode: 0o640,
+        mode: None,
         check: None,
         reload: None,
         command_timeout: Duration::from_secs(30),
@@ -79,7 +79,7 @@ files:
     };
     assert_eq!(file(&options, "files.short"), expect);
     let long = file(&options, "files.long");
-    assert_eq!((long.directory.as_path(), long.mode), (Path::new("/etc/app/conf.d"), 0o600));
+    assert_eq!((long.directory.as_path(), long.mode), (Path::new("/etc/app/conf.d"), Some(0o600)));
     let (keys, prefixes) = (vec!["app/x".to_owned()], vec!["up/".to_owned()]);
     let path = "/etc/quorumd/up.j2".into();
     assert_eq!(long.content, ContentOptions::Template { path, keys, prefixes });

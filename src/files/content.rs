@@ -8,6 +8,7 @@ use crate::base::limits;
 use super::inputs::Inputs;
 use super::options::{ContentOptions, FileOptions, Format, OnMissing};
 use super::template;
+use super::variables::variable;
 
 /// Returns the content that the file should have, or `None` if the file should not exist. On an
 /// error the file stays as it is.
@@ -20,7 +21,7 @@ pub(super) fn make(entry: &FileOptions, inputs: &Arc<Inputs>) -> Result<Option<V
             Some(value) => value.to_vec(),
             None => return missing(entry.on_missing, format!("the key {key:?} does not exist")),
         },
-        ContentOptions::Prefix { prefix, format } => match document(*format, prefix, inputs)? {
+        ContentOptions::Prefix { prefix, format } => match document(format, prefix, inputs)? {
             Some(text) => text.into_bytes(),
             None => return missing(entry.on_missing, format!("no key begins with {prefix:?}")),
         },
@@ -45,18 +46,25 @@ fn missing(rule: OnMissing, reason: String) -> Result<Option<Vec<u8>>, String> {
 }
 
 /// Writes all keys of a prefix as one document. Returns `None` if there are none.
-fn document(format: Format, prefix: &str, inputs: &Inputs) -> Result<Option<String>, String> {
+fn document(format: &Format, prefix: &str, inputs: &Inputs) -> Result<Option<String>, String> {
     let listed = inputs.keys(prefix)?;
     if listed.is_empty() {
         return Ok(None);
     }
     let mut text = String::new();
     match format {
-        Format::Env => {
+        Format::Env(variables) => {
             let mut names = BTreeMap::new();
             for it in listed {
                 let variable = variable(&it.name)
                     .ok_or_else(|| format!("the key {:?} gives no name for a variable", it.key))?;
+                if let Some(why) = variables.refusal(&variable) {
+                    return Err(format!(
+                        "the key {:?} would set {variable}, which {why}: delete the key, or add \
+                         {variable} to `variables`",
+                        it.key
+                    ));
+                }
                 if it.value.contains('\0') {
                     return Err(format!("the key {:?} holds a NUL, which no variable can", it.key));
                 }
@@ -82,16 +90,6 @@ fn document(format: Format, prefix: &str, inputs: &Inputs) -> Result<Option<Stri
         }
     }
     Ok(Some(text))
-}
-
-/// Turns a key into the name of a variable: `db/max-size` becomes `DB_MAX_SIZE`.
-fn variable(name: &str) -> Option<String> {
-    let letter = |letter: char| match letter.is_ascii_alphanumeric() {
-        true => letter.to_ascii_uppercase(),
-        false => '_',
-    };
-    let name: String = name.chars().map(letter).collect();
-    name.starts_with(|first: char| first.is_ascii_uppercase() || first == '_').then_some(name)
 }
 
 /// Escapes a value for double quotes, as a shell (POSIX.1, 2.2.3) and systemd.exec(5) read them.

@@ -18,6 +18,7 @@ use super::options::{ContentOptions, FileOptions, Format, OnMissing};
 use super::published_directory::PublishedDirectory;
 use super::target_file::{Found, Ownership, Place};
 use super::template::render;
+use super::variables::Variables;
 
 fn own(mode: u32) -> Ownership {
     let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
@@ -205,7 +206,7 @@ fn entry(content: ContentOptions) -> FileOptions {
         on_missing: OnMissing::Keep,
         owner: None,
         group: None,
-        mode: 0o640,
+        mode: None,
         check: None,
         reload: None,
         command_timeout: Duration::from_secs(10),
@@ -300,7 +301,7 @@ fn a_prefix_becomes_one_document() {
         let made = make(&entry(prefix), &Arc::new(Inputs::given(&[], &["up/"], records)));
         made.map(|content| String::from_utf8(content.unwrap()).unwrap())
     };
-    let env = document(Format::Env, records).unwrap();
+    let env = document(Format::Env(Variables::default()), records).unwrap();
     assert_eq!(env, "A_B=\"1\"\nC_D=\"say \\\"\\$HOME\\\" \\`x\\` \\\\ end\"\nE=\"\"\n");
     let json: serde_json::Value =
         serde_json::from_str(&document(Format::Json, records).unwrap()).unwrap();
@@ -309,8 +310,8 @@ fn a_prefix_becomes_one_document() {
     let error = |format, key: &str, value: &str| {
         document(format, &[(key, value.as_bytes()), ("up/a-b", b"")]).unwrap_err()
     };
-    assert!(error(Format::Env, "up/a_b", "").contains("give one variable"));
-    assert!(error(Format::Env, "up/1", "").contains("gives no name"));
+    assert!(error(Format::Env(Variables::default()), "up/a_b", "").contains("give one variable"));
+    assert!(error(Format::Env(Variables::default()), "up/1", "").contains("gives no name"));
     assert!(error(Format::Lines, "up/x", "a\nb").contains("more than one line"));
     assert_eq!(document(Format::Json, &[]).unwrap_err(), "no key begins with \"up/\"");
 }
@@ -394,8 +395,8 @@ fn hostile_names_are_not_published_but_reported() {
     fs::write(path.join("long"), "x".repeat(limits::VALUE_BYTES_MAX + 1)).unwrap();
     let listed = PublishedDirectory::list(path).unwrap();
     assert_eq!(listed.files.keys().collect::<Vec<_>>(), ["A-b_c.1", "a", "x..y"]);
-    assert_eq!(listed.present.iter().collect::<Vec<_>>(), ["link", "long", "sub"]);
-    assert_eq!(listed.skipped.len(), 9);
+    assert_eq!(listed.present.keys().collect::<Vec<_>>(), ["link", "long", "sub"]);
+    assert_eq!(listed.skipped.len(), 6);
     let told = listed.skipped.concat();
     assert!(!told.contains('\n') && !told.contains('\x1b'), "{told}");
     let stamp = listed.files["a"];
@@ -403,4 +404,40 @@ fn hostile_names_are_not_published_but_reported() {
     fs::remove_file(path.join("a")).unwrap();
     symlink("/etc/passwd", path.join("a")).unwrap();
     assert_eq!(listed.read("a", stamp).unwrap(), None);
+}
+
+#[test]
+fn a_key_sets_only_listed_variables_and_dangerous_ones_only_by_their_name() {
+    for (listed, key, refusal) in [
+        (None, "up/db/host", None),
+        (None, "up/ld-preload", Some("LD_PRELOAD, which can take over")),
+        (None, "up/path", Some("PATH, which can take over")),
+        (None, "up/bash/env", Some("BASH_ENV, which can take over")),
+        (Some("DB_*"), "up/db/host", None),
+        (Some("DB"), "up/db/host", Some("DB_HOST, which is not in `variables`")),
+        (Some("P*"), "up/path", Some("PATH, which can take over")),
+        (Some("PATH"), "up/path", None),
+    ] {
+        let format = Format::Env(Variables(listed.map(|it: &str| vec![it.to_owned()])));
+        let entry = entry(ContentOptions::Prefix { prefix: "up/".to_owned(), format });
+        match (make(&entry, &Arc::new(Inputs::given(&[], &["up/"], &[(key, b"x")]))), refusal) {
+            (Ok(_), None) => {}
+            (Err(error), Some(refusal)) if error.contains(refusal) => {}
+            (made, _) => panic!("{listed:?}, {key}: {made:?}"),
+        }
+    }
+}
+
+#[test]
+fn an_owner_or_group_is_given_up_only_if_no_reader_needs_it() {
+    let new = Ownership { uid: 7, gid: 7, mode: 0o640 };
+    for ((uid, gid, mode), expect) in [
+        ((0, 0, 0o640), (7, 7)),
+        ((0, 33, 0o640), (7, 33)),
+        ((33, 33, 0o600), (33, 7)),
+        ((33, 33, 0o644), (7, 7)),
+    ] {
+        let modest = Ownership { uid, gid, mode }.yielding_to(new);
+        assert_eq!(((modest.uid, modest.gid), modest.mode), (expect, mode));
+    }
 }

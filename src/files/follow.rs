@@ -4,7 +4,6 @@
 //! Watches and file events only wake the entry. Each turn reads everything again, so that many
 //! changes lead to one turn, and a watch that fell behind has lost nothing.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::{Client, Target, WatchMessage, WatchOptions};
-use crate::file_watch::FileWatch;
 
-use super::options::{ContentOptions, EntryOptions};
+use super::options::EntryOptions;
 use super::publisher::Publisher;
 use super::rendered_file::RenderedFile;
 use super::state_file::StateFile;
@@ -50,8 +48,6 @@ pub(super) struct Entry {
     client: Client,
     /// Least time between two turns.
     min_interval: Duration,
-    /// The template or the published directory.
-    paths: Vec<PathBuf>,
     work: Work,
 }
 
@@ -62,30 +58,23 @@ enum Work {
 
 impl Entry {
     pub(super) fn new(name: &str, client: Client, entry: EntryOptions, note: StateFile) -> Self {
-        let (min_interval, paths, work) = match entry {
+        let (min_interval, work) = match entry {
             EntryOptions::File(entry) => {
-                let template = match &entry.content {
-                    ContentOptions::Template { path, .. } => vec![path.clone()],
-                    ContentOptions::Key(_) | ContentOptions::Prefix { .. } => Vec::new(),
-                };
                 let interval = entry.min_interval;
                 let file = RenderedFile::new(client.clone(), entry, note);
-                (interval, template, Work::Render(Box::new(file)))
+                (interval, Work::Render(Box::new(file)))
             }
             EntryOptions::Publish(entry) => {
-                let directory = vec![entry.directory.clone()];
                 let publisher = Publisher::new(name, client.clone(), entry, note);
-                (PUBLISH_INTERVAL, directory, Work::Publish(Box::new(publisher)))
+                (PUBLISH_INTERVAL, Work::Publish(Box::new(publisher)))
             }
         };
-        Self { name: name.to_owned(), client, min_interval, paths, work }
+        Self { name: name.to_owned(), client, min_interval, work }
     }
 
-    /// Repeats turns until the future is dropped.
-    pub(super) async fn follow(mut self, status: Status) {
-        let mut files = FileWatch::new(&self.paths)
-            .inspect_err(|error| tracing::warn!("{}: cannot watch files: {error}", self.name))
-            .ok();
+    /// Repeats turns until the future is dropped. `files` reports changes of the template or the
+    /// published directory.
+    pub(super) async fn follow(mut self, status: Status, files: Arc<Notify>) {
         let mut keys = KeyWatches::start(&self.client, Vec::new());
         let mut backoff = Duration::ZERO;
         loop {
@@ -99,14 +88,14 @@ impl Entry {
             let pause = (backoff * 2).clamp(min, max);
             let is_disputed = turn == Ok(Next::Dispute);
             backoff = if turn == Ok(Next::Change) { Duration::ZERO } else { pause };
-            status.set(&self.name, turn.err());
+            status.set(&self.name, self.failure(turn));
             let targets = self.targets();
             if targets != keys.targets {
                 keys = KeyWatches::start(&self.client, targets);
             }
             tokio::select! {
                 () = keys.changed.notified() => {}
-                () = changed(&mut files) => {}
+                () = files.notified() => {}
                 () = sleep(pause) => {}
             }
             sleep_until(begun + if is_disputed { pause } else { self.min_interval }).await;
@@ -127,7 +116,7 @@ impl Entry {
             &self.name,
             match turn {
                 Ok(Next::Settle) => Some("the files change all the time".to_owned()),
-                turn => turn.err(),
+                turn => self.failure(turn),
             },
         );
     }
@@ -137,6 +126,14 @@ impl Entry {
             Work::Publish(publisher) => publisher.turn().await,
             Work::Render(file) => file.turn().await.map(|()| Next::Change),
         }
+    }
+
+    /// Returns why the entry is not up to date after this turn.
+    fn failure(&self, turn: Result<Next, String>) -> Option<String> {
+        turn.err().or_else(|| match &self.work {
+            Work::Publish(publisher) => publisher.failure(),
+            Work::Render(_) => None,
+        })
     }
 
     fn targets(&self) -> Vec<Target> {
@@ -176,12 +173,5 @@ async fn watch(client: Client, target: Target, changed: Arc<Notify>) {
         }
         // The turn itself reports the reason, such as a daemon that does not run.
         sleep(RETRY_MIN).await;
-    }
-}
-
-async fn changed(files: &mut Option<FileWatch>) {
-    match files {
-        Some(files) => files.changed().await,
-        None => std::future::pending().await,
     }
 }

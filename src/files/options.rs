@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::variables::Variables;
+
 /// The whole configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -11,6 +13,8 @@ pub struct Options {
     pub(super) state_directory: PathBuf,
     /// Each entry by its section and name, such as `files.nginx` or `publish.certificates`.
     pub(super) entries: BTreeMap<String, EntryOptions>,
+    /// What is allowed but probably not meant, each with its place in the file.
+    pub warnings: Vec<String>,
 }
 
 /// One entry of the configuration.
@@ -19,6 +23,17 @@ pub struct Options {
 pub(super) enum EntryOptions {
     File(FileOptions),
     Publish(PublishOptions),
+}
+
+impl EntryOptions {
+    /// Returns the path that the entry reads: its template or its published directory.
+    pub(super) fn source(&self) -> Option<&PathBuf> {
+        match self {
+            Self::File(FileOptions { content: ContentOptions::Template { path, .. }, .. })
+            | Self::Publish(PublishOptions { directory: path, .. }) => Some(path),
+            Self::File(_) => None,
+        }
+    }
 }
 
 /// A file that is rendered from keys.
@@ -32,12 +47,12 @@ pub(super) struct FileOptions {
     /// The file is not rendered while one of these keys is missing.
     pub(super) required: Vec<String>,
     pub(super) on_missing: OnMissing,
-    /// Owner by name or number. `None` for the user of this process.
+    /// Owner by name or number. `None` keeps the owner of the replaced file.
     pub(super) owner: Option<String>,
-    /// Group by name or number. `None` for the group of this process.
+    /// Group by name or number. `None` keeps the group of the replaced file.
     pub(super) group: Option<String>,
-    /// File mode, at most `0o777`.
-    pub(super) mode: u32,
+    /// File mode, at most `0o777`. `None` keeps the mode of the replaced file.
+    pub(super) mode: Option<u32>,
     /// Program and arguments that must accept new content before it replaces the file.
     pub(super) check: Option<Vec<String>>,
     /// Program and arguments to run after the file has changed.
@@ -60,10 +75,10 @@ pub(super) enum ContentOptions {
 }
 
 /// The form of a document with all keys of a prefix. The prefix is cut off from their names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     /// `NAME="value"` lines for shells and `EnvironmentFile=` of systemd.
-    Env,
+    Env(Variables),
     /// One object of strings.
     Json,
     /// The values alone, one on each line.

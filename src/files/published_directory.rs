@@ -3,7 +3,7 @@
 //! The content of the directory is not trusted: no link is followed, only regular files are opened,
 //! and a name with special characters never becomes part of a key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::OwnedFd;
@@ -25,6 +25,19 @@ pub(super) struct Stamp {
     changed: (i64, u64),
 }
 
+/// The reason why something with a valid name cannot be published.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("a directory")]
+    Directory,
+    #[error("a symbolic link, which is not followed")]
+    Link,
+    #[error("not a regular file")]
+    Special,
+    #[error("longer than {} bytes", limits::VALUE_BYTES_MAX)]
+    TooLong,
+}
+
 /// An open directory and the names in it.
 #[derive(Debug)]
 pub(super) struct PublishedDirectory {
@@ -34,8 +47,8 @@ pub(super) struct PublishedDirectory {
     /// Files that can be published.
     pub(super) files: BTreeMap<String, Stamp>,
     /// Valid names of things that cannot be published. Their keys are left alone.
-    pub(super) present: BTreeSet<String>,
-    /// One line for each file that cannot be published, with the reason.
+    pub(super) present: BTreeMap<String, Obstacle>,
+    /// One line for each file whose name is not valid.
     pub(super) skipped: Vec<String>,
 }
 
@@ -50,7 +63,7 @@ impl PublishedDirectory {
             directory,
             identity: (stat.st_dev, stat.st_ino),
             files: BTreeMap::new(),
-            present: BTreeSet::new(),
+            present: BTreeMap::new(),
             skipped: Vec::new(),
         };
         for entry in Dir::read_from(&listed.directory).map_err(failed)? {
@@ -69,12 +82,18 @@ impl PublishedDirectory {
                     listed.skipped.push(format!("{name}: the name must have 1 to {most} {wanted}"));
                 }
             }
-            if listed.files.len() + listed.skipped.len() > limits::PUBLISHED_FILES_MAX {
+            let count = listed.files.len() + listed.present.len() + listed.skipped.len();
+            if count > limits::PUBLISHED_FILES_MAX {
                 let most = limits::PUBLISHED_FILES_MAX;
                 return Err(format!("{} has more than {most} files", path.display()));
             }
         }
         Ok(listed)
+    }
+
+    /// Returns true if anything has this name, whether or not it can be published.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.files.contains_key(name) || self.present.contains_key(name)
     }
 
     fn add(&mut self, name: &str) -> Result<(), Errno> {
@@ -84,18 +103,17 @@ impl PublishedDirectory {
             Err(error) => return Err(error),
         };
         let most = limits::VALUE_BYTES_MAX;
-        let why = match FileType::from_raw_mode(stat.st_mode) {
+        let obstacle = match FileType::from_raw_mode(stat.st_mode) {
             FileType::RegularFile if stat.st_size <= most as i64 => {
                 self.files.insert(name.to_owned(), Stamp::of(&stat));
                 return Ok(());
             }
-            FileType::RegularFile => format!("longer than {most} bytes"),
-            FileType::Symlink => "a symbolic link, which is not followed".to_owned(),
-            FileType::Directory => "a directory".to_owned(),
-            _ => "not a regular file".to_owned(),
+            FileType::RegularFile => Obstacle::TooLong,
+            FileType::Symlink => Obstacle::Link,
+            FileType::Directory => Obstacle::Directory,
+            _ => Obstacle::Special,
         };
-        self.present.insert(name.to_owned());
-        self.skipped.push(format!("{name}: {why}"));
+        self.present.insert(name.to_owned(), obstacle);
         Ok(())
     }
 

@@ -12,19 +12,19 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::base::limits;
 use crate::client::{
-    Client, Code, Compare, CompareOp, Error, Field, HexId, ListOptions, Operand, PutCondition,
-    PutOptions, Target, TxnOperation, TxnRequest, WriteOptions,
+    Client, Code, Compare, CompareOp, Error, Field, ListOptions, Operand, PutCondition, PutOptions,
+    Target, TxnOperation, TxnRequest, WriteOptions,
 };
 
 use super::follow::Next;
 use super::inputs::status;
 use super::options::{OnConflict, PublishOptions};
+use super::publish_note::Note;
 use super::publish_rule::{Hash, KeyNow, Verdict, Written, is_disputed, judge};
-use super::published_directory::{PublishedDirectory, Stamp};
+use super::published_directory::{Obstacle, PublishedDirectory, Stamp};
 use super::state_file::StateFile;
 use super::target_file::hash;
 
@@ -51,16 +51,8 @@ pub(super) struct Publisher {
     keys: BTreeMap<String, KeyNow>,
     /// Files and keys that the last turn left out, with the reasons.
     skipped: Vec<String>,
-}
-
-/// The note that survives a restart.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Note {
-    cluster: HexId,
-    prefix: String,
-    /// Device and inode of the directory.
-    directory: Option<(u64, u64)>,
-    files: BTreeMap<String, Written>,
+    /// Files whose keys the last turn could not bring up to date, with the reasons.
+    failed: Vec<String>,
 }
 
 /// A key to be changed.
@@ -88,6 +80,7 @@ impl Publisher {
             seen: BTreeMap::new(),
             keys: BTreeMap::new(),
             skipped: Vec::new(),
+            failed: Vec::new(),
         }
     }
 
@@ -98,6 +91,11 @@ impl Publisher {
         prefix.map(|prefix| Target::Prefix(prefix.clone().into())).into_iter().collect()
     }
 
+    /// Names the files that the last turn could not publish, although it published the others.
+    pub(super) fn failure(&self) -> Option<String> {
+        (!self.failed.is_empty()).then(|| format!("not published: {}", listed(&self.failed)))
+    }
+
     /// Compares all files with their keys, and writes the keys that differ. Dropping the future has
     /// the effect of a crash, which the next turn repairs.
     pub(super) async fn turn(&mut self) -> Result<Next, String> {
@@ -105,10 +103,19 @@ impl Publisher {
         let directory = PublishedDirectory::list(&self.entry.directory)
             .map_err(|error| format!("{error}; its keys stay"))?;
         let prefix = self.entry.prefix.replace("{node}", &status.node);
-        self.check_note(&directory, status.cluster_id, prefix)?;
+        self.check_note(&directory, prefix)?;
+        self.failed.clear();
         let mut skipped = directory.skipped.clone();
-        let mut next = self.read_settled(&directory, &mut skipped);
-        self.read_keys().await?;
+        let mut next = self.read_settled(&directory);
+        if self.note.is_of(status.cluster_id, status.epoch) {
+            let known = self.known_keys();
+            self.read_keys(&directory, known).await?;
+        } else {
+            self.read_keys(&directory, BTreeMap::new()).await?;
+            self.note.enter(status.cluster_id, status.epoch, &self.keys);
+            self.save()?;
+        }
+        self.note_obstacles(&directory, &mut skipped);
         let noted = self.note.files.len();
         let (writes, disputed) = self.judge_all(&directory, &mut skipped);
         let is_moved = self.note.directory != Some(directory.identity);
@@ -118,11 +125,11 @@ impl Publisher {
                 let note = self.note.files.entry(write.name.clone()).or_default();
                 note.next = Some(hash.clone());
             }
-            self.state_file.save(&self.note)?;
+            self.save()?;
         }
         if !writes.is_empty() {
-            let written = self.write_all(&directory, writes, &mut skipped).await;
-            self.state_file.save(&self.note)?;
+            let written = self.write_all(&directory, writes).await;
+            self.save()?;
             if !written.map_err(|error| format!("cannot write keys: {error}"))? {
                 next = Next::Settle;
             }
@@ -131,15 +138,29 @@ impl Publisher {
         Ok(if disputed { Next::Dispute } else { next })
     }
 
-    /// Starts a new note for another cluster or prefix. Fails if the directory looks unmounted.
-    fn check_note(
-        &mut self,
-        directory: &PublishedDirectory,
-        cluster: HexId,
-        prefix: String,
-    ) -> Result<(), String> {
-        if (self.note.cluster, &self.note.prefix) != (cluster, &prefix) {
-            self.note = Note { cluster, prefix, ..Note::default() };
+    fn save(&mut self) -> Result<(), String> {
+        self.note.trim();
+        self.state_file.save(&self.note)
+    }
+
+    /// Reports what cannot be published. A link or a subdirectory is a failure only if a key has
+    /// its name, because readers take that key for its content.
+    fn note_obstacles(&mut self, directory: &PublishedDirectory, skipped: &mut Vec<String>) {
+        for (name, obstacle) in &directory.present {
+            if self.keys.contains_key(name) {
+                self.failed.push(format!("{name}: {obstacle}, and its key has an old content"));
+            } else if *obstacle == Obstacle::TooLong {
+                self.failed.push(format!("{name}: {obstacle}"));
+            } else {
+                skipped.push(format!("{name}: {obstacle}"));
+            }
+        }
+    }
+
+    /// Starts a new note for another prefix. Fails if the directory looks unmounted.
+    fn check_note(&mut self, directory: &PublishedDirectory, prefix: String) -> Result<(), String> {
+        if self.note.prefix != prefix {
+            self.note = Note::new(prefix);
         }
         let is_empty = directory.files.is_empty() && directory.present.is_empty();
         let is_other = self.note.directory.is_some_and(|known| known != directory.identity);
@@ -154,7 +175,7 @@ impl Publisher {
     }
 
     /// Reads the files that two turns have found unchanged.
-    fn read_settled(&mut self, directory: &PublishedDirectory, skipped: &mut Vec<String>) -> Next {
+    fn read_settled(&mut self, directory: &PublishedDirectory) -> Next {
         self.known.retain(|name, (stamp, _)| directory.files.get(name) == Some(stamp));
         let seen = take(&mut self.seen);
         let mut next = Next::Change;
@@ -171,34 +192,46 @@ impl Publisher {
                     self.seen.insert(name.clone(), *stamp);
                     next = Next::Settle;
                 }
-                Err(error) => skipped.push(error),
+                Err(error) => {
+                    self.seen.insert(name.clone(), *stamp);
+                    self.failed.push(error);
+                }
             }
         }
         next
     }
 
-    /// Lists all keys under the prefix, and reads the values that are not known from a former turn.
-    async fn read_keys(&mut self) -> Result<(), String> {
+    /// Returns the newest content that is known of each key: from the last turn, or from the note.
+    fn known_keys(&mut self) -> BTreeMap<String, KeyNow> {
+        let mut keys = take(&mut self.keys);
+        for (name, Written { hash, revision, .. }) in &self.note.files {
+            if keys.get(name).is_none_or(|key| key.revision < *revision) {
+                keys.insert(name.clone(), KeyNow { hash: hash.clone(), revision: *revision });
+            }
+        }
+        keys
+    }
+
+    /// Lists all keys under the prefix, and reads the values that have changed since `before`.
+    async fn read_keys(
+        &mut self,
+        directory: &PublishedDirectory,
+        mut before: BTreeMap<String, KeyNow>,
+    ) -> Result<(), String> {
         let prefix = self.note.prefix.clone();
         let options = ListOptions { keys_only: true, ..ListOptions::default() };
         let listed = self.client.list_all_with(&prefix, options).await;
-        let mut before = take(&mut self.keys);
+        self.keys.clear();
         for record in listed.map_err(|error| error.to_string())? {
             let name =
                 record.key.get(prefix.len()..).and_then(|name| std::str::from_utf8(name).ok());
-            let Some(name) = name.filter(|name| {
-                self.known.contains_key(*name) || self.note.files.contains_key(*name)
-            }) else {
+            let Some(name) = name.filter(|name| directory.has(name) || self.note.knows(name))
+            else {
                 continue;
             };
-            let note = self.note.files.get(name).filter(|it| it.revision == record.mod_revision);
-            let known = before.remove(name).filter(|it| it.revision == record.mod_revision);
-            let key = match (known, note) {
-                (Some(known), _) => known,
-                (None, Some(note)) => {
-                    KeyNow { hash: note.hash.clone(), revision: record.mod_revision }
-                }
-                (None, None) => {
+            let key = match before.remove(name).filter(|it| it.revision == record.mod_revision) {
+                Some(known) => known,
+                None => {
                     let record = self.client.get(&record.key).await;
                     let Some(record) = record.map_err(|error| error.to_string())? else { continue };
                     let value = record.value.unwrap_or_default();
@@ -216,9 +249,7 @@ impl Publisher {
         directory: &PublishedDirectory,
         skipped: &mut Vec<String>,
     ) -> (Vec<Write>, bool) {
-        let is_there =
-            |name: &String| directory.files.contains_key(name) || directory.present.contains(name);
-        let vanished = self.note.files.keys().filter(|name| !is_there(name));
+        let vanished = self.note.files.keys().filter(|name| !directory.has(name));
         let names: BTreeSet<String> = self.known.keys().chain(vanished).cloned().collect();
         let (mut writes, mut disputed) = (Vec::new(), false);
         for name in names {
@@ -238,11 +269,11 @@ impl Publisher {
                 Verdict::Conflict => {
                     skipped.push(format!("{name}: another client changed the key and keeps it"));
                 }
-                Verdict::Forget => drop(self.note.files.remove(&name)),
+                Verdict::Forget => self.note.remove(&name),
                 Verdict::Same { ours } => {
                     if let (true, Some(hash), Some(key)) = (ours, file.cloned(), key) {
                         let written = Written { hash, revision: key.revision, next: None };
-                        self.note.files.insert(name, written);
+                        self.note.set(name, written);
                     }
                 }
                 Verdict::Stays => {}
@@ -256,7 +287,6 @@ impl Publisher {
         &mut self,
         directory: &PublishedDirectory,
         writes: Vec<Write>,
-        skipped: &mut Vec<String>,
     ) -> Result<bool, Error> {
         let (mut batch, mut bytes, mut complete) = (Vec::new(), 0, true);
         for write in writes {
@@ -269,13 +299,13 @@ impl Publisher {
                         continue;
                     }
                     Err(error) => {
-                        skipped.push(error);
+                        self.failed.push(error);
                         continue;
                     }
                 },
             };
             if value.len() > BATCHED_FILE_BYTES_MAX {
-                complete &= self.put(write, value, skipped).await?;
+                complete &= self.put(write, value).await?;
                 continue;
             }
             if batch.len() == limits::TXN_OPERATIONS_MAX || bytes + value.len() > BATCH_BYTES_MAX {
@@ -292,19 +322,14 @@ impl Publisher {
     }
 
     /// Writes one long file. Returns false if the key has changed meanwhile.
-    async fn put(
-        &mut self,
-        write: Write,
-        value: Bytes,
-        skipped: &mut Vec<String>,
-    ) -> Result<bool, Error> {
+    async fn put(&mut self, write: Write, value: Bytes) -> Result<bool, Error> {
         let (condition, retrying) = (write.condition, WriteOptions::retrying(RETRY_FOR));
         let options = PutOptions { condition, write: retrying, ..PutOptions::default() };
         match self.client.put_with(self.key(&write.name), value, &options).await {
             Ok(answer) => self.wrote(write, answer.mod_revision),
             Err(error) if error.code() == Some(Code::PreconditionFailed) => return Ok(false),
             Err(error) if error.code() == Some(Code::TooLarge) => {
-                skipped.push(format!("{}: {error}", write.name));
+                self.failed.push(format!("{}: {error}", write.name));
             }
             Err(error) => return Err(error),
         }
@@ -342,9 +367,9 @@ impl Publisher {
     fn wrote(&mut self, write: Write, revision: u64) {
         match write.put {
             Some((_, hash)) => {
-                self.note.files.insert(write.name, Written { hash, revision, next: None });
+                self.note.set(write.name, Written { hash, revision, next: None });
             }
-            None => drop(self.note.files.remove(&write.name)),
+            None => self.note.remove(&write.name),
         }
     }
 
@@ -355,10 +380,17 @@ impl Publisher {
     /// Logs the files and keys that were left out, if they have changed since the last turn.
     fn log_skipped(&mut self, skipped: Vec<String>) {
         if !skipped.is_empty() && skipped != self.skipped {
-            let named: Vec<&str> = skipped.iter().take(LOGGED_MAX).map(String::as_str).collect();
-            let (count, named) = (skipped.len(), named.join("; "));
+            let (count, named) = (skipped.len(), listed(&skipped));
             tracing::warn!("{}: {count} files or keys need attention: {named}", self.name);
         }
         self.skipped = skipped;
+    }
+}
+
+/// Puts the first problems on one line.
+fn listed(problems: &[String]) -> String {
+    match problems.split_at_checked(LOGGED_MAX) {
+        Some((named, rest @ [_, ..])) => format!("{}; and {} more", named.join("; "), rest.len()),
+        _ => problems.join("; "),
     }
 }

@@ -15,7 +15,7 @@ use super::content;
 use super::inputs::{Inputs, Position, targets};
 use super::options::FileOptions;
 use super::state_file::StateFile;
-use super::target_file::{Found, Ownership, Place, fingerprint};
+use super::target_file::{Found, Ownership, Place, Staged, fingerprint};
 
 pub(super) struct RenderedFile {
     client: Client,
@@ -62,22 +62,27 @@ impl RenderedFile {
         }
         let ownership = Ownership::find(&self.entry)?;
         let content = content::make(&self.entry, &inputs)?;
-        let wanted = content.map(|content| Found { content, ownership });
         let place = Place::open(&self.entry.directory, &self.entry.beneath, &ownership)?;
         if !self.swept {
             place.sweep()?;
             self.swept = true;
         }
-        let (there, next) = (fingerprint(place.found()?.as_ref()), fingerprint(wanted.as_ref()));
+        let found = place.found()?;
+        let kept = found.as_ref().map(|found| ownership.keeping(found.ownership, &self.entry));
+        let mut wanted =
+            content.map(|content| Found { content, ownership: kept.unwrap_or(ownership) });
+        let there = fingerprint(found.as_ref());
         // Without a note, the program is expected to use the file that is there.
         let mut reloaded = self.note.as_ref().map_or(&there, |note| &note.reloaded).clone();
-        if there != next {
+        if found != wanted {
             if reloaded != there {
                 // The program may have loaded the file that is replaced now.
                 reloaded.clear();
             }
-            self.replace(&place, wanted, Note { position, reloaded: reloaded.clone() }).await?;
+            let staged = wanted.as_mut().map(|it| stage(&place, it, ownership)).transpose()?;
+            self.replace(&place, staged, Note { position, reloaded: reloaded.clone() }).await?;
         }
+        let next = fingerprint(wanted.as_ref());
         if reloaded != next {
             if let Some(reload) = &self.entry.reload {
                 self.run(reload, "reload", &self.path()).await?;
@@ -92,17 +97,16 @@ impl RenderedFile {
     async fn replace(
         &mut self,
         place: &Place,
-        wanted: Option<Found>,
+        staged: Option<Staged<'_>>,
         note: Note,
     ) -> Result<(), String> {
         let path = self.path();
-        let Some(wanted) = wanted else {
+        let Some(staged) = staged else {
             self.save(note)?;
             place.remove()?;
             tracing::info!("removed {}", path.display());
             return Ok(());
         };
-        let staged = place.stage(&wanted)?;
         if let Some(check) = &self.entry.check {
             self.run(check, "check", &staged.path()).await?;
         }
@@ -130,5 +134,18 @@ impl RenderedFile {
 
     fn path(&self) -> std::path::PathBuf {
         self.entry.directory.join(&self.entry.beneath)
+    }
+}
+
+/// Stages `wanted`. A service that may not give files away cannot keep every owner and group: it
+/// changes them to those of a `new` file, as far as all readers can still read.
+fn stage<'a>(place: &'a Place, wanted: &mut Found, new: Ownership) -> Result<Staged<'a>, String> {
+    let modest = wanted.ownership.yielding_to(new);
+    match place.stage(wanted) {
+        Err(_) if modest != wanted.ownership => {
+            wanted.ownership = modest;
+            place.stage(wanted)
+        }
+        staged => staged,
     }
 }

@@ -26,6 +26,8 @@ use super::options::FileOptions;
 const STAGED_MARK: &str = ".quorumd-";
 /// Number of random hexadecimal digits in that name.
 const STAGED_DIGITS: usize = 16;
+/// Other users cannot read a new file by default, because a key may hold a secret.
+const NEW_MODE: u32 = 0o640;
 
 /// Flags of openat2(2) that refuse links of all kinds and `..`.
 pub(super) const BENEATH: ResolveFlags =
@@ -64,8 +66,8 @@ pub(super) struct Staged<'a> {
 }
 
 impl Ownership {
-    /// Looks up the user and the group of an entry. Users may be created at any time, so each
-    /// rendering looks again.
+    /// Returns the ownership of a new file. Users may be created at any time, so each rendering
+    /// looks them up again.
     pub(super) fn find(entry: &FileOptions) -> Result<Self, String> {
         let user = |name: &str| Ok(User::from_name(name)?.map(|user| user.uid.as_raw()));
         let group = |name: &str| Ok(Group::from_name(name)?.map(|group| group.gid.as_raw()));
@@ -77,7 +79,27 @@ impl Ownership {
             None => rustix::process::getegid().as_raw(),
             Some(name) => find_id("group", name, group)?,
         };
-        Ok(Self { uid, gid, mode: entry.mode })
+        Ok(Self { uid, gid, mode: entry.mode.unwrap_or(NEW_MODE) })
+    }
+
+    /// Takes from the `replaced` file what the entry does not set.
+    pub(super) fn keeping(self, replaced: Self, entry: &FileOptions) -> Self {
+        Self {
+            uid: if entry.owner.is_some() { self.uid } else { replaced.uid },
+            gid: if entry.group.is_some() { self.gid } else { replaced.gid },
+            mode: entry.mode.unwrap_or(replaced.mode & 0o777),
+        }
+    }
+
+    /// Takes from `new` the owner and the group whose change costs nobody the right to read.
+    pub(super) fn yielding_to(self, new: Self) -> Self {
+        let is_public = self.mode & 0o004 != 0;
+        let group_reads = self.mode & 0o040 != 0;
+        Self {
+            uid: if is_public || self.uid == 0 { new.uid } else { self.uid },
+            gid: if is_public || !group_reads || self.gid == 0 { new.gid } else { self.gid },
+            mode: self.mode,
+        }
     }
 }
 
@@ -226,7 +248,13 @@ impl Staged<'_> {
     pub(super) fn replace(mut self) -> Result<(), String> {
         let Place { directory, path, name } = self.place;
         self.place.exists()?;
-        renameat(directory, &self.name, directory, name).map_err(failed("replace", path))?;
+        renameat(directory, &self.name, directory, name).map_err(|error| match error {
+            Errno::BUSY => format!(
+                "{} is itself a mount, which cannot be replaced: mount its directory instead",
+                path.display()
+            ),
+            error => failed("replace", path)(error),
+        })?;
         self.replaced = true;
         // Another process that may write here could have exchanged the new content.
         let ours = fstat(&self.file).map_err(failed("examine", path))?;
@@ -247,7 +275,14 @@ impl Staged<'_> {
         let uid = other(wanted.ownership.uid, stat.st_uid).map(Uid::from_raw);
         let gid = other(wanted.ownership.gid, stat.st_gid).map(Gid::from_raw);
         if uid.is_some() || gid.is_some() {
-            fchown(&self.file, uid, gid).map_err(failed("set the owner of", &path))?;
+            fchown(&self.file, uid, gid).map_err(|error| {
+                let Ownership { uid, gid, .. } = wanted.ownership;
+                format!(
+                    "cannot give {} to user {uid} and group {gid}: {error}; allow the service \
+                     CAP_CHOWN and CAP_FOWNER, or set `owner` and `group` to its own",
+                    self.place.path.display()
+                )
+            })?;
         }
         // The mode comes last, because a change of owner may clear bits of the mode (chown(2)).
         fchmod(&self.file, Mode::from_raw_mode(wanted.ownership.mode))

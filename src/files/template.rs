@@ -13,6 +13,7 @@ use minijinja::value::Value;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, context};
 
 use crate::base::limits;
+use crate::os::decode_text;
 
 use super::inputs::{Inputs, Listed};
 
@@ -25,18 +26,18 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
 }
 
 fn read_file(path: &Path) -> io::Result<String> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     // Opening a pipe would wait for a writer.
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
     let file = fs::File::open(path)?;
-    file.take(limits::TEMPLATE_BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
-    if text.len() > limits::TEMPLATE_BYTES_MAX {
+    file.take(limits::TEMPLATE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > limits::TEMPLATE_BYTES_MAX {
         let most = limits::TEMPLATE_BYTES_MAX;
         return Err(io::Error::other(format!("longer than {most} bytes")));
     }
-    Ok(text)
+    decode_text(&bytes).map(str::to_owned).map_err(io::Error::other)
 }
 
 /// Checks the syntax of a template. The error names the line.
@@ -80,7 +81,8 @@ fn environment() -> Environment<'static> {
     environment.set_syntax(syntax.expect("the delimiters are the usual ones"));
     environment.set_fuel(Some(limits::RENDER_FUEL));
     environment.add_filter("fromjson", |text: &str| {
-        let parsed: Result<serde_json::Value, _> = serde_json::from_str(text);
+        let parsed: Result<serde_json::Value, _> =
+            serde_json::from_str(text.trim_start_matches('\u{feff}'));
         let parsed = parsed.map_err(|error| refused(format!("not valid JSON: {error}")))?;
         Ok(from_json(parsed))
     });

@@ -400,3 +400,58 @@ fn the_service_reports_to_systemd_and_reloads_its_configuration() {
     signal(process.0.id(), Signal::TERM);
     assert_eq!(process.until_ended().code(), Some(0));
 }
+
+#[test]
+fn a_replaced_file_keeps_the_mode_owner_and_group_that_its_entry_does_not_set() {
+    let entry = ONE.replace("mode: \"0604\", ", "");
+    let cluster = start(1, &entry);
+    let node = &cluster.nodes[0];
+    let path = out(node, "one");
+    let render = |value: &str| {
+        node.put("app/one", value);
+        assert_eq!(once(node).0, 0);
+        until_file(node, "one", value);
+        let metadata = fs::metadata(&path).unwrap();
+        (metadata.uid(), metadata.gid(), metadata.mode() & 0o7777)
+    };
+    let (uid, gid, mode) = render("new");
+    assert_eq!(mode, 0o640);
+    let (uid, gid) = if uid == 0 { (4_100, 4_300) } else { (uid, gid) };
+    std::os::unix::fs::chown(&path, Some(uid), Some(gid)).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o654)).unwrap();
+    assert_eq!(render("kept"), (uid, gid, 0o654));
+    configure(node, ONE);
+    assert_eq!(render("set"), (uid, gid, 0o604));
+}
+
+#[test]
+fn a_file_that_is_itself_a_mount_is_named_as_the_cause() {
+    if !in_namespaces(&[]) {
+        return;
+    }
+    let cluster = start(1, ONE);
+    let node = &cluster.nodes[0];
+    let path = out(node, "one");
+    fs::write(&path, "old").unwrap();
+    assert!(Command::new("mount").arg("--bind").args([&path, &path]).status().unwrap().success());
+    node.put("app/one", "new").expect(201);
+    let (status, output) = once(node);
+    assert!(Command::new("umount").arg(&path).status().unwrap().success());
+    assert!(status == 1 && output.contains("one is itself a mount"), "{output}");
+}
+
+#[test]
+fn all_templates_share_one_instance_of_inotify() {
+    let entry = |n| format!("  f{n}: {{path: HOME/out/{n}, template: ./{n}.j2, keys: [k]}}\n");
+    let entries: String = (0..150).map(entry).collect();
+    let cluster = start(1, &format!("files_directories: [HOME/out]\nfiles:\n{entries}"));
+    let node = &cluster.nodes[0];
+    let service = Service::start(node);
+    for content in ["first", "second"] {
+        (0..150).for_each(|n| fs::write(node.home.join(format!("{n}.j2")), content).unwrap());
+        (0..150).for_each(|n| until_file(node, &n.to_string(), content));
+    }
+    let open = fs::read_dir(format!("/proc/{}/fd", service.process.0.id())).unwrap();
+    let open = open.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+    assert_eq!(open.filter(|target| target.as_os_str() == "anon_inode:inotify").count(), 1);
+}

@@ -153,3 +153,66 @@ fn ten_thousand_files_are_published_in_batches_and_only_once() {
     until_key(node, "in/file-7", Some("new"));
     assert_eq!(revision(node), before + 1, "one changed file is one write");
 }
+
+#[test]
+fn published_keys_are_known_again_in_a_new_cluster_with_an_older_backup() {
+    for (rule, disputed) in [("file_wins", "1"), ("key_wins", "theirs")] {
+        let clusters = [(); 2].map(|()| start(&format!(", on_conflict: {rule}")));
+        let [old, new] = clusters.each_ref().map(|cluster| &cluster.nodes[0]);
+        let file = |node: &Node, name: &str| node.home.join("drop").join(name);
+        for name in ["changed", "disputed", "gone-before", "gone-between", "gone-after"] {
+            fs::write(file(old, name), "1").unwrap();
+        }
+        assert_eq!(once(old).0, 0);
+        old.put("in/disputed", "theirs").expect(200);
+        old.put("in/other", "1").expect(201);
+        let backup = old.get("/v1/backup").expect(200).body;
+        fs::write(file(old, "changed"), "2").unwrap();
+        fs::write(file(old, "added"), "2").unwrap();
+        fs::remove_file(file(old, "gone-before")).unwrap();
+        assert_eq!(once(old).0, 0);
+
+        for directory in ["drop", "state"] {
+            fs::rename(old.home.join(directory), new.home.join(directory)).unwrap();
+        }
+        fs::remove_file(file(new, "gone-between")).unwrap();
+        // The service meets the new cluster before the backup does.
+        let _service = Service::start(new);
+        until_key(new, "in/changed", Some("2"));
+        ask(&new.socket, "PUT /v1/backup", &[], &backup).expect(200);
+        fs::remove_file(file(new, "gone-after")).unwrap();
+        for name in ["gone-before", "gone-between", "gone-after"] {
+            until_key(new, &format!("in/{name}"), None);
+        }
+        for (name, value) in
+            [("changed", "2"), ("added", "2"), ("disputed", disputed), ("other", "1")]
+        {
+            until_key(new, &format!("in/{name}"), Some(value));
+        }
+    }
+}
+
+#[test]
+fn a_key_that_cannot_follow_its_file_is_a_failure() {
+    let cluster = start("");
+    let node = &cluster.nodes[0];
+    let [link, long, good] = ["link", "long", "good"].map(|name| node.home.join("drop").join(name));
+    for path in [&link, &long] {
+        fs::write(path, "1").unwrap();
+    }
+    assert_eq!(once(node).0, 0);
+    fs::remove_file(&link).unwrap();
+    std::os::unix::fs::symlink(&good, &link).unwrap();
+    fs::write(&long, vec![0; 1024 * 1024 + 1]).unwrap();
+    fs::write(&good, "2").unwrap();
+    let (status, output) = once(node);
+    assert_eq!(status, 1, "{output}");
+    for text in ["0 up to date", "not published: link: a symbolic link", "long: longer than"] {
+        assert!(output.contains(text), "{output}");
+    }
+    until_key(node, "in/good", Some("2"));
+    until_key(node, "in/link", Some("1"));
+    fs::remove_file(&long).unwrap();
+    ask(&node.socket, "DELETE /v1/kv/in/link", &[], b"").expect(200);
+    assert_eq!(once(node).0, 0, "a link without a key misleads nobody");
+}

@@ -1,0 +1,150 @@
+//! The note in which a publisher remembers its keys over restarts, recoveries and restores.
+//!
+//! Within one epoch, the revision of a key shows who wrote it. A new epoch changes revisions, and
+//! can bring back keys and values from the past, which only their content identifies.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::limits;
+use crate::client::HexId;
+
+use super::publish_rule::{Hash, KeyNow, Written};
+
+/// Most earlier contents that are remembered of one file.
+const EARLIER_CONTENTS_MAX: usize = 16;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Note {
+    cluster: HexId,
+    /// The epoch of the revisions in `files`. Notes of version 0.1.0 have none.
+    epoch: Option<u64>,
+    pub(super) prefix: String,
+    /// Device and inode of the directory.
+    pub(super) directory: Option<(u64, u64)>,
+    pub(super) files: BTreeMap<String, Written>,
+    #[serde(default)]
+    earlier: BTreeMap<String, Earlier>,
+}
+
+/// What was published of a file before it was changed or removed.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Earlier {
+    /// The oldest content comes first.
+    hashes: Vec<Hash>,
+    /// The revision that wrote the newest of them.
+    revision: u64,
+}
+
+impl Note {
+    pub(super) fn new(prefix: String) -> Self {
+        Self { prefix, ..Self::default() }
+    }
+
+    /// Returns true if the noted revisions are those of this cluster and epoch.
+    pub(super) fn is_of(&self, cluster: HexId, epoch: u64) -> bool {
+        self.cluster == cluster && self.epoch == Some(epoch)
+    }
+
+    /// Returns true if a file of this name is published, or was.
+    pub(super) fn knows(&self, name: &str) -> bool {
+        self.files.contains_key(name) || self.earlier.contains_key(name)
+    }
+
+    /// Finds the own keys among the `keys` of another epoch.
+    pub(super) fn enter(&mut self, cluster: HexId, epoch: u64, keys: &BTreeMap<String, KeyNow>) {
+        let only_lacks_epoch = self.cluster == cluster && self.epoch.is_none();
+        (self.cluster, self.epoch) = (cluster, Some(epoch));
+        if only_lacks_epoch {
+            return;
+        }
+        for name in self.files.keys().cloned().collect::<Vec<_>>() {
+            // A key that is missing now was lost, and not deleted by another client.
+            self.set(name, Written::default());
+        }
+        for (name, KeyNow { hash, revision }) in keys {
+            if self.earlier.get(name).is_some_and(|earlier| earlier.hashes.contains(hash)) {
+                let written = Written { hash: hash.clone(), revision: *revision, next: None };
+                self.files.insert(name.clone(), written);
+            }
+        }
+    }
+
+    /// Notes the last write of a key.
+    pub(super) fn set(&mut self, name: String, written: Written) {
+        if let Some(before) = self.files.remove(&name) {
+            self.remember(&name, before, &written.hash);
+        }
+        self.files.insert(name, written);
+    }
+
+    /// Notes that a file is not published any more.
+    pub(super) fn remove(&mut self, name: &str) {
+        if let Some(before) = self.files.remove(name) {
+            self.remember(name, before, "");
+        }
+    }
+
+    fn remember(&mut self, name: &str, before: Written, present: &str) {
+        let hashes = [before.hash].into_iter().chain(before.next);
+        for hash in hashes.filter(|hash| !hash.is_empty() && hash != present) {
+            let earlier = self.earlier.entry(name.to_owned()).or_default();
+            earlier.revision = earlier.revision.max(before.revision);
+            earlier.hashes.retain(|known| *known != hash);
+            earlier.hashes.push(hash);
+            if earlier.hashes.len() > EARLIER_CONTENTS_MAX {
+                earlier.hashes.remove(0);
+            }
+        }
+    }
+
+    /// Forgets the earlier contents of the oldest files, if there are more than a directory holds.
+    pub(super) fn trim(&mut self) {
+        let over = self.earlier.len().saturating_sub(limits::PUBLISHED_FILES_MAX);
+        if over > 0 {
+            let mut all: Vec<_> = std::mem::take(&mut self.earlier).into_iter().collect();
+            all.sort_by_key(|(_, earlier)| earlier.revision);
+            self.earlier = all.into_iter().skip(over).collect();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(hash: impl ToString, revision: u64) -> Written {
+        Written { hash: hash.to_string(), revision, next: None }
+    }
+
+    #[test]
+    fn a_note_without_an_epoch_is_read_and_follows_into_another_cluster() {
+        let text = r#"{"cluster":"1f","prefix":"in/","directory":[1,2],
+            "files":{"a":{"hash":"x","revision":5},"b":{"hash":"y","revision":6}}}"#;
+        let key = |hash: &str| KeyNow { hash: hash.to_owned(), revision: 6 };
+        let keys = BTreeMap::from([("a".to_owned(), key("x")), ("b".to_owned(), key("theirs"))]);
+        for (cluster, expect) in [
+            (0x1f, [written("x", 5), written("y", 6)]),
+            (0x20, [written("x", 6), Written::default()]),
+        ] {
+            let mut note: Note = serde_json::from_str(text).unwrap();
+            note.enter(HexId(cluster), 7, &keys);
+            assert!(note.is_of(HexId(cluster), 7));
+            assert_eq!(note.files.into_values().collect::<Vec<_>>(), expect);
+        }
+    }
+
+    #[test]
+    fn the_oldest_contents_and_files_are_forgotten() {
+        let mut note = Note::default();
+        for number in 1..=limits::PUBLISHED_FILES_MAX as u64 {
+            note.set("busy".to_owned(), written(number, number));
+            note.set(number.to_string(), written("x", number));
+            note.remove(&number.to_string());
+        }
+        note.trim();
+        assert_eq!(note.earlier["busy"].hashes.len(), EARLIER_CONTENTS_MAX);
+        assert!(!note.knows("1") && note.knows("2"));
+    }
+}
