@@ -218,16 +218,19 @@ pub(super) fn definition() -> clap::Command {
 /// Runs a command line, whose first argument is the name of the program. Returns the exit status.
 pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8 {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let line = match CommandLine::try_parse_from(&arguments) {
+    let mut line = match CommandLine::try_parse_from(&arguments) {
         Ok(line) => line,
         Err(error) => {
             // Only help and errors need the definition with the sections, which is slow to build.
-            let error = definition().try_get_matches_from(arguments).err().unwrap_or(error);
+            let error = definition().try_get_matches_from(&arguments).err().unwrap_or(error);
             // This fails only if the output is closed.
             let _ = error.print();
-            return if error.use_stderr() { USAGE } else { SUCCESS };
+            return if error.use_stderr() { USAGE } else { status_of_help(&arguments) };
         }
     };
+    if let Command::Put(put) = &mut line.command {
+        put.set_last_argument(arguments.last());
+    }
     let output = line.output;
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -237,6 +240,17 @@ pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8
         Ok(status) => status,
         Err(failure) => tell(output, &failure),
     }
+}
+
+/// Returns the exit status after the help or the version was printed. `put KEY --help` fails, so
+/// that no script believes that it has stored this value.
+fn status_of_help(arguments: &[OsString]) -> u8 {
+    let parse = |end| Some((CommandLine::try_parse_from(&arguments[..end]).ok()?.command, end));
+    let Some((Command::Put(mut put), end)) = (1..arguments.len()).rev().find_map(parse) else {
+        return SUCCESS;
+    };
+    put.set_last_argument(arguments.get(end));
+    put.check_value_is_no_option().map_or_else(|failure| tell(Output::Text, &failure), |()| SUCCESS)
 }
 
 fn tell(output: Output, failure: &Failure) -> u8 {

@@ -2,24 +2,28 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Read as _};
+use std::io::{self, IsTerminal as _, Read as _};
 use std::path::PathBuf;
 
 use clap::Args;
 
 use super::command::{Session, WriteArgs};
 use super::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
-use super::output::{Output, bytes_of, escaped, print_raw, record_page};
+use super::output::{Output, bytes_of, escaped, print_note, print_raw, record_page};
 use crate::client::{
     DeleteOptions, GetOptions, HexId, ListOptions, PutCondition, PutOptions, ReadOptions, Record,
     TxnAnswer, TxnRequest, TxnResult,
 };
+use crate::os::decode_text;
 
 fn read_options(local: bool) -> ReadOptions {
     if local { ReadOptions::local() } else { ReadOptions::default() }
 }
 
 fn standard_input() -> io::Result<Vec<u8>> {
+    if io::stdin().is_terminal() {
+        print_note("reading from the terminal: end with Ctrl-D");
+    }
     let mut bytes = Vec::new();
     io::stdin().lock().read_to_end(&mut bytes)?;
     Ok(bytes)
@@ -30,6 +34,7 @@ fn standard_input() -> io::Result<Vec<u8>> {
 Examples:
   quorumctl put app/limit 20
   quorumctl put app/limit 21 --if-revision 42
+  quorumctl put app/flags -- --timeout=30s
   quorumctl put app/config - < config.json")]
 pub(super) struct Put {
     /// Key to set
@@ -48,14 +53,38 @@ pub(super) struct Put {
     if_absent: bool,
     #[command(flatten)]
     write_args: WriteArgs,
+    /// The last argument, if it follows the key where the value is missing.
+    #[arg(skip)]
+    in_place_of_value: Option<OsString>,
 }
 
 impl Put {
+    /// Notes the last argument of the command line: `put KEY "$value"` with a value that looks like
+    /// an option is parsed as a command without a value.
+    pub(super) fn set_last_argument(&mut self, last: Option<&OsString>) {
+        self.in_place_of_value =
+            last.filter(|last| self.value.is_none() && **last != self.key).cloned();
+    }
+
+    /// Fails if an option stands where the value was expected.
+    pub(super) fn check_value_is_no_option(&self) -> Result<(), Failure> {
+        let Some(last) = &self.in_place_of_value else { return Ok(()) };
+        let message = format!(
+            "nothing was stored: \"{}\" was read as an option, and there is no value. Write \
+             `put KEY -- VALUE` if it begins with a dash, and `put KEY \"\"` for an empty one",
+            escaped(&bytes_of(last))
+        );
+        Err(Failure::new(USAGE, message))
+    }
+
     pub(super) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let value = match self.value.filter(|value| value != "-") {
-            Some(value) => bytes_of(&value),
+        let value = match self.value.as_ref().filter(|value| *value != "-") {
+            Some(value) => bytes_of(value),
             None => standard_input()?.into(),
         };
+        if value.is_empty() {
+            self.check_value_is_no_option()?;
+        }
         let condition = match (self.if_revision, self.if_absent) {
             (Some(revision), _) => PutCondition::Revision(revision),
             (None, true) => PutCondition::Absent,
@@ -230,7 +259,8 @@ impl Txn {
         };
         let wrong = |error: &dyn std::fmt::Display| Failure::new(USAGE, format!("{name}: {error}"));
         let json = json.map_err(|error| wrong(&error))?;
-        let request: TxnRequest = serde_json::from_slice(&json).map_err(|error| wrong(&error))?;
+        let json = decode_text(&json).map_err(|error| wrong(&error))?;
+        let request: TxnRequest = serde_json::from_str(json).map_err(|error| wrong(&error))?;
         let answer = session.client.txn(&request, &self.write_args.options()).await?;
         session.output.print(&answer, txn_page(&answer))?;
         Ok(if answer.succeeded { SUCCESS } else { CONDITION_FAILED })

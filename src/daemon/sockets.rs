@@ -13,6 +13,7 @@ use anyhow::{Context, anyhow, bail};
 use tokio::net::UnixListener;
 
 use crate::config;
+use crate::os::decode_text;
 
 use super::exit::{ExitCode, Failure};
 
@@ -164,11 +165,19 @@ pub(super) fn read_token(path: &Path) -> anyhow::Result<String> {
             path = path.display()
         );
     }
-    let text = fs::read_to_string(path)
+    let bytes = fs::read(path)
         .with_context(|| format!("cannot read http.token_file {}", path.display()))?;
-    let token = text.trim_end_matches(['\n', '\r']);
-    let length_good = (TOKEN_BYTES_MIN..=TOKEN_BYTES_MAX).contains(&token.len());
-    if !length_good || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+    let text =
+        decode_text(&bytes).with_context(|| format!("http.token_file {}", path.display()))?;
+    let token = text.trim();
+    if let Some(odd) = token.chars().find(|letter| !letter.is_ascii_graphic()) {
+        bail!(
+            "http.token_file {} has the character {odd:?} in its token, which must be one line of \
+             visible ASCII characters",
+            path.display()
+        );
+    }
+    if !(TOKEN_BYTES_MIN..=TOKEN_BYTES_MAX).contains(&token.len()) {
         bail!(
             "http.token_file {} must contain one line of {TOKEN_BYTES_MIN} to {TOKEN_BYTES_MAX} \
              visible ASCII characters, such as the output of `openssl rand -hex 32`",

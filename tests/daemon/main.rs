@@ -38,6 +38,7 @@ mod kill;
 mod members;
 mod monitoring;
 mod namespaces;
+mod odd_input;
 mod partition;
 mod pause;
 mod peer_port;
