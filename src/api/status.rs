@@ -35,6 +35,7 @@ pub(super) fn status_of(host: &Host) -> StatusAnswer {
     view.health.extend(
         more.into_iter().map(|(code, detail)| HealthNote { code: code.to_owned(), detail }),
     );
+    view.notes = notes(host);
     view.bound_processes = host.bindings().processes() as u64;
     view.health.extend(host.reload_refused().map(|reasons| HealthNote {
         code: "reload_failed".to_owned(),
@@ -92,7 +93,7 @@ fn status_view(status: &NodeStatus) -> StatusAnswer {
         links: status.links.iter().map(link_view).collect(),
         snapshots: replica.snapshots.iter().map(|it| snapshot_view(status, it)).collect(),
         health: health(status),
-        notes: notes(status),
+        notes: Vec::new(),
         storage: StorageView {
             data_dir: status.storage.data_dir.clone(),
             raft_bytes: status.storage.raft_bytes,
@@ -152,8 +153,14 @@ fn snapshot_view(status: &NodeStatus, snapshot: &SnapshotStatus) -> SnapshotView
 /// Returns the status of a node that is still starting.
 pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
     let (state, code) = match starting.phase {
-        StartPhase::WaitingToBeAdded { .. } => (NodeState::WaitingToBeAdded, "waiting_to_be_added"),
-        StartPhase::FirstBoot { .. } | StartPhase::Loading => (NodeState::Starting, "starting"),
+        StartPhase::AddressMissing { .. }
+        | StartPhase::DataLost { .. }
+        | StartPhase::WaitingToBeAdded { .. } => {
+            (NodeState::WaitingToBeAdded, "waiting_to_be_added")
+        }
+        StartPhase::FirstBoot { .. } | StartPhase::Listening | StartPhase::Loading => {
+            (NodeState::Starting, "starting")
+        }
     };
     StatusAnswer {
         node: starting.name.clone(),
@@ -189,11 +196,10 @@ pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
 }
 
 /// Returns notes that need no action.
-fn notes(status: &NodeStatus) -> Vec<HealthNote> {
-    let differs = status.members_differ.iter();
-    let note =
-        |detail: &String| HealthNote { code: "members_differ".to_owned(), detail: detail.clone() };
-    differs.map(note).collect()
+fn notes(host: &Host) -> Vec<HealthNote> {
+    let differs = host.enrolment().and_then(|it| it.members_differ());
+    let note = |detail| HealthNote { code: "members_differ".to_owned(), detail };
+    differs.map(note).into_iter().collect()
 }
 
 /// Returns the problems that an operator should know about. Empty if there are none.

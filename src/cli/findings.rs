@@ -105,6 +105,8 @@ const HEALTH: &[(&str, &str, Place, &str)] = &[
         Place::There, "quorumd check"),
     ("leases_nearly_full", "at the limit, nobody can get a lock or a lease",
         Place::Any, "quorumctl lease list"),
+    ("member_file", "after the loss of its data, the host could found a second cluster",
+        Place::Any, "quorumctl members"),
     ("no_leader", "nobody can write or get a lock", Place::Any, "quorumctl status --cluster"),
     ("not_ready", "programs on that host may read old data",
         Place::There, "journalctl -u quorumd -n 50"),

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use crate::api;
 use crate::base::{Span, limits};
-use crate::enroll::{AuthorityOptions, EnrollOptions};
+use crate::enroll::AuthorityOptions;
 use crate::host::AccessRuleOptions;
 use crate::raft;
 use crate::replica;
@@ -164,16 +164,6 @@ impl Config {
             request_bytes_max: self.limits.request_bytes,
             txn_operations_max: self.limits.txn_operations,
             grace: self.shutdown_grace,
-        }
-    }
-
-    /// Returns the options for issuing and renewing certificates.
-    pub fn enroll_options(&self) -> EnrollOptions {
-        EnrollOptions {
-            authority: self.authority.clone(),
-            roots: self.tls.ca.clone(),
-            key: self.tls.key.clone(),
-            renewed: self.tls.renew.then(|| self.tls.cert.clone()),
         }
     }
 

@@ -8,9 +8,11 @@ use std::time::SystemTime;
 
 use anyhow::anyhow;
 
-use crate::config::{self, Config, Finding};
+use crate::config::{self, Config, Finding, MemberRole, Seed};
+use crate::enroll::{EnrollOptions, MemberFile};
 use crate::node::free_bytes;
 use crate::pki::{Authority, Credentials, ExpiryKind, PkiError, exposed_key, replace_obstacle};
+use crate::replica;
 
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::sockets;
@@ -107,6 +109,23 @@ fn read_named_files(
 /// Returns the configuration at `path` and its warnings.
 pub(super) fn read(path: &Path) -> Result<(Config, Vec<Finding>), Failure> {
     config::load(path).map_err(|error| Failure::new(ExitCode::Usage, anyhow!("{error}")))
+}
+
+/// Returns the options for issuing and renewing certificates. `file` is the path of the
+/// configuration.
+pub(super) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
+    let seed = |(name, seed): (&String, &Seed)| {
+        let (address, voter) = (seed.address.clone(), seed.role == MemberRole::Voter);
+        (name.clone(), replica::Seed { address, voter })
+    };
+    EnrollOptions {
+        authority: config.authority.clone(),
+        roots: config.tls.ca.clone(),
+        key: config.tls.key.clone(),
+        renewed: config.tls.renew.then(|| config.tls.cert.clone()),
+        listed: config.members.iter().map(seed).collect(),
+        member_file: MemberFile::new(&config.cluster, &config.name, &config.tls.cert, file),
+    }
 }
 
 /// Loads the node's certificates, and checks that they are for the node in the configuration.

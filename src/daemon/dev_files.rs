@@ -121,6 +121,13 @@ pub(super) fn prepare(
     for node in &plan.nodes {
         prepared.push(prepare_node(&directory, &plan, &node.name, &authority)?);
     }
+    // All members are in this directory, so without their data no earlier cluster can be left.
+    if !prepared.iter().any(|node| node.config.data_dir.join("raft.log").exists()) {
+        for node in &prepared {
+            let member_file = check::enroll_options(&node.config, &node.config_path).member_file;
+            member_file.write_as_new().map_err(|error| anyhow!("{error}"))?;
+        }
+    }
     Ok(DevCluster { directory, nodes: prepared, learners: found.1, _lock: lock })
 }
 

@@ -64,6 +64,8 @@ fn create_node(options: &InitOptions) -> Result<(), Failure> {
     files.change_owner(&files.certificate())?;
     replace_file(&files.roots(), 0o644, authority.certificate_pem()).map_err(failure_from)?;
     files.change_owner(&files.roots())?;
+    let member_file = check::enroll_options(&files.parse_config(&text)?, &files.config).member_file;
+    files.change_owner(member_file.write_as_new().map_err(failure_from)?)?;
     replace_file(&files.config, 0o644, &text).map_err(failure_from)?;
     let (config, _) = check::read(&files.config)?;
     check::credentials(&config)?;

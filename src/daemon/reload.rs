@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use ring::digest::{SHA256, digest};
@@ -16,6 +17,7 @@ use tokio::time::sleep;
 
 use crate::api;
 use crate::config::Config;
+use crate::enroll::EnrollOptions;
 use crate::file_watch::FileWatch;
 use crate::host::{AccessRules, Host, ReloadReport, ReloadRequest};
 use crate::pki::LiveTls;
@@ -37,6 +39,7 @@ pub(super) struct Reloader {
     tls: LiveTls,
     log: LogControl,
     options: watch::Sender<api::Options>,
+    enroll_options: watch::Sender<Arc<EnrollOptions>>,
     token: watch::Sender<String>,
     hangup: Signal,
     /// The reason why the current files are not in force. `None` if they are.
@@ -69,12 +72,14 @@ impl Reloader {
         log: LogControl,
     ) -> io::Result<Self> {
         let options = watch::Sender::new(config.api_options());
+        let enroll_options = watch::Sender::new(Arc::new(check::enroll_options(&config, &path)));
         Ok(Self {
             path,
             config,
             tls,
             log,
             options,
+            enroll_options,
             token: watch::Sender::new(token.unwrap_or_default()),
             hangup: signal(SignalKind::hangup())?,
             refused: None,
@@ -93,6 +98,11 @@ impl Reloader {
         self.options.subscribe()
     }
 
+    /// Returns a receiver for the paths of certificates and keys, which a reload may change.
+    pub fn enroll_options(&self) -> watch::Receiver<Arc<EnrollOptions>> {
+        self.enroll_options.subscribe()
+    }
+
     /// Returns a receiver for the token of the loopback port, which a reload may change.
     pub fn token(&self) -> watch::Receiver<String> {
         self.token.subscribe()
@@ -101,17 +111,20 @@ impl Reloader {
     /// Reloads the files whenever they change or somebody requests it. Runs until it is dropped.
     pub async fn run(&mut self, host: &Host) -> Infallible {
         let mut requests = host.reload_requests();
-        let mut watch = self.watch();
+        let (mut watched, mut watch) = (self.paths(), self.watch());
         loop {
             // The files may have changed since the start read them.
             self.reload_if_changed(host).await;
+            if watched != self.paths() {
+                (watched, watch) = (self.paths(), self.watch());
+                continue;
+            }
             self.log_expiries();
             let cause = tokio::select! {
                 _ = self.hangup.recv() => Cause::Signal,
                 request = requests.next() => Cause::Caller(request),
                 () = changed(watch.as_mut()) => Cause::Files,
             };
-            let paths = self.paths();
             match cause {
                 Cause::Files => {}
                 Cause::Signal => {
@@ -122,9 +135,6 @@ impl Reloader {
                     let result = self.reload(host).await;
                     request.answer(result.map(|changed| ReloadReport { changed }));
                 }
-            }
-            if paths != self.paths() {
-                watch = self.watch();
             }
         }
     }
@@ -240,6 +250,7 @@ impl Reloader {
             tracing::warn!("`log.level` has no effect, because QUORUMD_LOG is set");
         }
         self.options.send_replace(config.api_options());
+        self.enroll_options.send_replace(Arc::new(check::enroll_options(&config, &self.path)));
         host.set_access(AccessRules::new(&config.access_options()));
         self.config = config;
         Ok(changed)
@@ -296,7 +307,6 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<&'static str> {
         ("cluster", old.cluster != new.cluster),
         ("name", old.name != new.name),
         ("listen", old.listen != new.listen),
-        ("ca", old.authority != new.authority),
         ("data_dir", old.data_dir != new.data_dir),
         ("socket.path", old.socket.path != new.socket.path),
         ("socket.mode", old.socket.mode != new.socket.mode),
@@ -329,6 +339,7 @@ fn with_reloadable_settings(old: &Config, new: &Config) -> Config {
     // `members` count only at the first boot, so a changed list is no mistake.
     config.members.clone_from(&new.members);
     config.tls.clone_from(&new.tls);
+    config.authority.clone_from(&new.authority);
     config.http.clone_from(&new.http);
     config.access.clone_from(&new.access);
     config.limits.clone_from(&new.limits);
@@ -342,6 +353,7 @@ fn changed_settings(old: &Config, new: &Config) -> Vec<String> {
     let token_file = |config: &Config| config.http.as_ref().map(|http| http.token_file.clone());
     [
         ("access", old.access_options() != new.access_options()),
+        ("ca", old.authority != new.authority),
         ("tls", old.tls != new.tls),
         ("http.token_file", token_file(old) != token_file(new)),
         ("limits", old.limits != new.limits),
@@ -387,6 +399,7 @@ mod tests {
             ("log: {level: debug}", vec![], vec!["log.level"]),
             ("limits: {connections: 3}", vec![], vec!["limits"]),
             ("shutdown_grace: 1s", vec![], vec!["shutdown_grace"]),
+            ("ca: {dir: ca}", vec![], vec!["ca"]),
             ("tls: {cert: /new}", vec![], vec!["tls"]),
         ] {
             let new = config(more);

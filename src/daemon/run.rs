@@ -15,13 +15,12 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::api;
-use crate::config::{Config, MemberRole, Seed};
-use crate::enroll::Enrolment;
+use crate::config::Config;
+use crate::enroll::{self, EnrollOptions, Enrolment};
 use crate::host::{AccessRules, Host, sees_all_users};
 use crate::node::{self, Node, NodeStatus, Starting, Topic};
 use crate::pki::LiveTls;
 use crate::raft::Role;
-use crate::replica;
 use crate::telemetry;
 
 use super::descriptors::Descriptors;
@@ -162,9 +161,10 @@ async fn serve(
     notify::ready();
     notify::status("starting; at the first boot all members must run at the same time");
     let watchdog_task = WatchdogTask::while_starting();
-    let starting = Starting::new(&config.name, &config.cluster);
+    let enroll = reloader.enroll_options().borrow().clone();
+    let starting = Starting::new(&config.name, &config.cluster).with_past(enroll::past(&enroll));
     let node = tokio::select! {
-        node = Node::start(node_options(config), peers, tls, &starting) => node,
+        node = Node::start(node_options(config, &enroll), peers, tls, &starting) => node,
         never = api::answer_not_ready(&local.listener, &starting) => match never {},
         never = report_start(&starting) => match never {},
         signal = signals.next() => {
@@ -200,11 +200,7 @@ async fn listen(
     listener.map(Some).with_context(|| format!("cannot listen on {address} ({setting})"))
 }
 
-fn node_options(config: &Config) -> node::Options {
-    let seed = |seed: &Seed| replica::Seed {
-        address: seed.address.clone(),
-        voter: seed.role == MemberRole::Voter,
-    };
+fn node_options(config: &Config, enroll: &EnrollOptions) -> node::Options {
     let mut replica = config.replica_options();
     // With this variable, the tests of upgrades run this program as an earlier or a later version.
     if cfg!(debug_assertions)
@@ -215,7 +211,7 @@ fn node_options(config: &Config) -> node::Options {
     node::Options {
         cluster_name: config.cluster.clone(),
         name: config.name.clone(),
-        seeds: config.members.iter().map(|(name, given)| (name.clone(), seed(given))).collect(),
+        seeds: enroll.listed.clone(),
         data_dir: config.data_dir.clone(),
         reserve_bytes: config.disk_reserve_bytes,
         replica,
@@ -241,7 +237,7 @@ async fn serve_until_stopped(
              users that are not mapped there, and no access rule matches them"
         );
     }
-    host.set_enrolment(Enrolment::start(node, &reloader.config().enroll_options()));
+    host.set_enrolment(Enrolment::start(node, reloader.enroll_options()));
     let mut server = tokio::spawn(api::serve(host.clone(), listeners, reloader.options(), stopped));
     let signal = tokio::select! {
         signal = signals.next() => signal,

@@ -255,7 +255,7 @@ async fn order(node: &Node, edit: impl Fn(&Membership, &mut WantedMembers)) -> b
 async fn delete_expired(node: &Node) {
     let now = now_ms(node);
     for (id, found) in list::<TokenRecord>(node, TOKENS) {
-        if has_expired(found.record.expires_ms.saturating_add(EXPIRED_TOKEN_RETENTION_MS), now) {
+        if is_forgotten(found.record.expires_ms, now) {
             delete_record(node, &format!("{TOKENS}{id}"), found.revision).await;
         }
     }
@@ -267,8 +267,27 @@ async fn delete_expired(node: &Node) {
     }
 }
 
+/// Returns true if the record of a token is no longer kept.
+fn is_forgotten(expires_ms: u64, now: u64) -> bool {
+    has_expired(expires_ms, now) && now.abs_diff(expires_ms) >= EXPIRED_TOKEN_RETENTION_MS
+}
+
 async fn delete_record(node: &Node, key: &str, revision: crate::base::Revision) {
     if let Err(error) = Change::default().only_if(key, revision).delete(key).submit_to(node).await {
         tracing::debug!(%error, key, "cannot delete an expired record; retrying");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_forgotten;
+
+    #[test]
+    fn a_token_is_kept_until_an_hour_after_its_end() {
+        let (minute, hour, now) = (60_000, 3_600_000, 1_800_000_000_000);
+        assert!(!is_forgotten(now + 24 * hour + minute, now), "made with a clock that is ahead");
+        assert!(!is_forgotten(now - 59 * minute, now));
+        assert!(is_forgotten(now - hour, now));
+        assert!(is_forgotten(now + 1_000 * hour, now), "no token lives that long");
     }
 }

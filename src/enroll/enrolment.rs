@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -17,10 +18,14 @@ use crate::enroll::records::{
     NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord,
 };
 use crate::enroll::store::{Change, find, list};
-use crate::enroll::{EnrollError, StatusSource, add_members, member_status, renew, rotation};
+use crate::enroll::{
+    EnrollError, MemberFile, StatusSource, add_members, listed, member_file, member_status, renew,
+    rotation,
+};
 use crate::node::{Node, Topic};
 use crate::peer::JoinHandler;
 use crate::pki::exposed_key;
+use crate::replica::Seed;
 
 /// Wait between two checks of this node's record as a signer.
 const ANNOUNCE_EVERY: Duration = Duration::from_secs(2);
@@ -36,7 +41,14 @@ pub struct EnrollOptions {
     pub key: PathBuf,
     /// The file with this node's certificate and key, if the daemon renews them.
     pub renewed: Option<PathBuf>,
+    /// The members that the configuration file lists.
+    pub listed: BTreeMap<String, Seed>,
+    /// The file in which this host remembers its cluster.
+    pub member_file: MemberFile,
 }
+
+/// The options in force, which a reload replaces.
+pub(super) type LiveOptions = watch::Receiver<Arc<EnrollOptions>>;
 
 /// An authority whose key is on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,10 +92,7 @@ pub struct CaMember {
 pub struct Enrolment {
     node: Node,
     keyring: Arc<Keyring>,
-    /// The reason why the configured authority cannot be used.
-    unusable: Option<String>,
-    /// The file with this node's private key.
-    key: PathBuf,
+    options: LiveOptions,
     issuer: Arc<Issuer>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -91,35 +100,34 @@ pub struct Enrolment {
 impl Enrolment {
     /// Starts answering requests for certificates, and starts the tasks. If the authority's key
     /// cannot be used, the log and [`health`](Self::health) say why; everything else works.
-    pub fn start(node: &Node, options: &EnrollOptions) -> Arc<Self> {
-        let (keyring, unusable) = match Keyring::load(options.authority.as_ref()) {
-            Ok(keyring) => (keyring, None),
-            Err(error) => {
-                tracing::warn!(%error, "cannot use the key of the authority (`ca`)");
-                (Keyring::default(), Some(error.to_string()))
-            }
-        };
-        let (keyring, options) = (Arc::new(keyring), Arc::new(options.clone()));
+    pub fn start(node: &Node, options: LiveOptions) -> Arc<Self> {
+        // The file must exist before any caller is served. Its task reports a failure.
+        let _ = options.borrow().member_file.update(&node.status());
+        let keyring = Arc::new(Keyring::new(options.clone()));
+        if let Err(error) = keyring.load() {
+            tracing::warn!(%error, "cannot use the key of the authority (`ca`)");
+        }
         let issuer = Arc::new(Issuer {
             node: node.clone(),
             keyring: keyring.clone(),
-            roots: options.roots.clone(),
+            options: options.clone(),
             status_source: OnceLock::new(),
         });
         let join_handler: Weak<dyn JoinHandler> = Arc::<Issuer>::downgrade(&issuer);
         node.set_join_handler(join_handler);
-        let mut tasks = vec![
+        let tasks = vec![
             tokio::spawn(add_members::run(node.clone())),
             tokio::spawn(announce(node.clone(), keyring.clone())),
             tokio::spawn(rotation::follow(node.clone(), keyring.clone(), options.clone())),
+            tokio::spawn(renew::run(node.clone(), keyring.clone(), options.clone())),
+            tokio::spawn(member_file::keep(node.clone(), options.clone())),
         ];
-        if let Some(own) = &options.renewed {
-            let (own, roots) = (own.as_path().into(), options.roots.as_path().into());
-            let renewal = renew::run(node.clone(), keyring.clone(), own, roots);
-            tasks.push(tokio::spawn(renewal));
-        }
-        let (node, key) = (node.clone(), options.key.clone());
-        Arc::new(Self { node, keyring, unusable, key, issuer, tasks })
+        Arc::new(Self { node: node.clone(), keyring, options, issuer, tasks })
+    }
+
+    /// Describes how the members differ from those in the configuration file, if they do.
+    pub fn members_differ(&self) -> Option<String> {
+        listed::members_differ(&self.options.borrow().listed, &self.node.status().replica)
     }
 
     /// Starts a rotation of the authority. The tasks of the members then carry it out.
@@ -180,22 +188,25 @@ impl Enrolment {
     /// Returns the problems that an operator should know about, each with a code and a message.
     pub fn health(&self) -> Vec<(&'static str, String)> {
         let mut notes = Vec::new();
-        if let Some(error) = &self.unusable {
+        let options = self.options.borrow().clone();
+        let signer = self.keyring.load();
+        if let Err(error) = &signer {
             notes.push(("ca_unusable", format!("cannot use the key of the authority: {error}")));
         }
-        notes.extend(exposed_key(&self.key).map(|warning| ("key_exposed", warning)));
+        notes.extend(exposed_key(&options.key).map(|warning| ("key_exposed", warning)));
         let status = self.node.status();
+        notes.extend(member_file::warning(&options, &status).map(|it| ("member_file", it)));
+        let Ok(Some(signer)) = signer else { return notes };
         let replica = &status.replica;
         let learns = replica.members.iter().any(|it| it.node == replica.node && !it.voter);
-        if self.keyring.has_key() && learns {
+        if learns {
             let sentence = "this node is a learner and does not use the key of the authority \
                             (`ca`): remove the key from this host";
             notes.push(("ca_on_learner", sentence.to_owned()));
         }
-        if self.keyring.is_outdated(&self.node) {
+        if signer.is_outdated(&self.node) {
             let sentence = "the authority was rotated, but this host has the old key (`ca`): copy \
-                            the new one from a holder that `quorumctl ca status` lists, and \
-                            restart";
+                            the new one from a holder that `quorumctl ca status` lists";
             notes.push(("ca_outdated", sentence.to_owned()));
         }
         notes
@@ -218,7 +229,7 @@ async fn announce(node: Node, keyring: Arc<Keyring>) {
         let status = node.status();
         let key = format!("{SIGNERS}{}", status.name);
         let able = keyring.signer(&node, &status);
-        if keyring.has_key() && able.is_none() && status.replica.ready && !warned {
+        if able.is_none() && status.replica.ready && !warned && keyring.has_key() {
             warned = true;
             tracing::warn!(
                 "this node has a key of the authority (`ca`) and cannot sign with it: it is \

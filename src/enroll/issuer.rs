@@ -3,7 +3,6 @@
 //!
 //! `add_members.rs` then makes the hosts with new certificates members.
 
-use std::path::PathBuf;
 use std::pin::Pin as Pinned;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -14,6 +13,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use crate::base::{Revision, limits};
+use crate::enroll::enrolment::LiveOptions;
 use crate::enroll::keyring::{Keyring, Signer};
 use crate::enroll::member_status::StatusSource;
 use crate::enroll::records::{
@@ -41,8 +41,7 @@ const NAME_BYTES_MAX: usize = 63;
 pub(super) struct Issuer {
     pub(super) node: Node,
     pub(super) keyring: Arc<Keyring>,
-    /// The file with the roots that this node trusts.
-    pub(super) roots: PathBuf,
+    pub(super) options: LiveOptions,
     /// Returns the status of this node. Empty until the local API has started.
     pub(super) status_source: OnceLock<Weak<StatusSource>>,
 }
@@ -237,8 +236,9 @@ impl Issuer {
             tracing::error!(%error, name, "cannot sign a certificate");
             JoinRefusal::NoAuthority
         })?;
-        let roots = tokio::fs::read_to_string(&self.roots).await.map_err(|error| {
-            tracing::error!(%error, file = %self.roots.display(), "cannot read the trusted roots");
+        let file = self.options.borrow().roots.clone();
+        let roots = tokio::fs::read_to_string(&file).await.map_err(|error| {
+            tracing::error!(%error, file = %file.display(), "cannot read the trusted roots");
             JoinRefusal::NoAuthority
         })?;
         let status = self.node.status();

@@ -1,4 +1,4 @@
-//! Holds the authority's key on this host, and during a rotation the next authority's key.
+//! Reads the authority's key on this host, and during a rotation the next authority's key.
 //!
 //! ```text
 //! DIR/ca.pem  ca.key         the authority
@@ -10,10 +10,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::enroll::enrolment::AuthorityOptions;
+use crate::enroll::enrolment::{AuthorityOptions, LiveOptions};
 use crate::enroll::rotation::pin_in_force;
 use crate::node::{Node, NodeStatus};
 use crate::pki::{Authority, CheckedRequest, Pin, PkiError, Validity, replace_file};
@@ -39,47 +39,47 @@ impl Signer {
     pub(super) fn pin(&self) -> Pin {
         self.authority.pin()
     }
+
+    /// Returns true if this is the key of a former authority.
+    pub(super) fn is_outdated(&self, node: &Node) -> bool {
+        pin_in_force(node).is_some_and(|pin| pin != self.pin().to_string())
+    }
 }
 
-/// The key with which this daemon signs, if it has one.
-#[derive(Default)]
+/// The key with which this daemon signs, if it has one. It is read for each use, so that a key that
+/// an operator adds, replaces or loses counts at once.
 pub(super) struct Keyring {
-    options: Option<AuthorityOptions>,
-    signer: RwLock<Option<Arc<Signer>>>,
+    options: LiveOptions,
+    /// Keeps readers out of `next` while it is removed.
+    files: Mutex<()>,
 }
 
 impl Keyring {
-    /// Loads the key that the configuration names. Without `options` the keyring is empty.
-    pub(super) fn load(options: Option<&AuthorityOptions>) -> Result<Self, PkiError> {
-        let Some(options) = options else { return Ok(Self::default()) };
-        let next = options.directory.join("next");
+    pub(super) fn new(options: LiveOptions) -> Self {
+        Self { options, files: Mutex::default() }
+    }
+
+    /// Reads the key that the configuration names, if it names one.
+    pub(super) fn load(&self) -> Result<Option<Signer>, PkiError> {
+        let Ok((options, next)) = self.directories() else { return Ok(None) };
+        let _reading = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         let is_active = next.join("active").exists();
-        let directory = if is_active { &next } else { &options.directory };
-        let signer = Some(Arc::new(signer(options, directory)?));
-        Ok(Self { options: Some(options.clone()), signer: RwLock::new(signer) })
+        signer(&options, if is_active { &next } else { &options.directory }).map(Some)
     }
 
     /// Returns true if this host has a key.
     pub(super) fn has_key(&self) -> bool {
-        self.signer.read().unwrap_or_else(PoisonError::into_inner).is_some()
+        matches!(self.load(), Ok(Some(_)))
     }
 
     /// Returns the key if this node may sign now. Only voters may sign, because learners run on
     /// many hosts, which are less protected. The key must be the one of the current authority.
-    pub(super) fn signer(&self, node: &Node, status: &NodeStatus) -> Option<Arc<Signer>> {
-        let signer = self.signer.read().unwrap_or_else(PoisonError::into_inner).clone()?;
+    pub(super) fn signer(&self, node: &Node, status: &NodeStatus) -> Option<Signer> {
+        let signer = self.load().ok()??;
         let own = status.replica.node;
         let votes = status.replica.members.iter().any(|member| member.node == own && member.voter);
-        let is_in_force = pin_in_force(node).is_none_or(|pin| pin == signer.pin().to_string());
         let is_ours = signer.authority.cluster() == status.cluster_name;
-        (votes && is_in_force && is_ours).then_some(signer)
-    }
-
-    /// Returns true if this host has only the key of a former authority.
-    pub(super) fn is_outdated(&self, node: &Node) -> bool {
-        let signer = self.signer.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let pin = signer.map(|signer| signer.pin().to_string());
-        pin.is_some_and(|pin| pin_in_force(node).is_some_and(|in_force| in_force != pin))
+        (votes && is_ours && !signer.is_outdated(node)).then_some(signer)
     }
 
     /// Creates the next authority in its directory, or finds the one that an earlier attempt
@@ -105,10 +105,8 @@ impl Keyring {
     /// Signs with the next authority from now on.
     pub(super) fn activate(&self) -> Result<(), String> {
         let (options, next) = self.directories()?;
-        let signer = signer(options, &next).map_err(|error| error.to_string())?;
-        replace_file(&next.join("active"), 0o600, "").map_err(|error| error.to_string())?;
-        *self.signer.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(signer));
-        Ok(())
+        signer(&options, &next).map_err(|error| error.to_string())?;
+        replace_file(&next.join("active"), 0o600, "").map_err(|error| error.to_string())
     }
 
     /// Replaces the former authority's files with those of the next one. After a crash this can be
@@ -124,13 +122,16 @@ impl Keyring {
             let replaced = replace_file(&options.directory.join(file), mode, &content);
             replaced.map_err(|error| error.to_string())?;
         }
+        let _removing = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         fs::remove_file(next.join("active")).map_err(failed)?;
         fs::remove_dir_all(&next).map_err(failed)
     }
 
-    fn directories(&self) -> Result<(&AuthorityOptions, PathBuf), String> {
-        let options = self.options.as_ref().ok_or("this node has no authority (`ca`)")?;
-        Ok((options, options.directory.join("next")))
+    fn directories(&self) -> Result<(AuthorityOptions, PathBuf), String> {
+        let options = self.options.borrow().authority.clone();
+        let options = options.ok_or("this node has no authority (`ca`)")?;
+        let next = options.directory.join("next");
+        Ok((options, next))
     }
 }
 
@@ -145,6 +146,7 @@ mod tests {
 
     use super::{AuthorityOptions, Keyring};
     use crate::base::Span;
+    use crate::enroll::{EnrollOptions, MemberFile};
     use crate::pki::Authority;
 
     #[test]
@@ -154,8 +156,16 @@ mod tests {
         let options = AuthorityOptions { directory: path.clone(), life: Span::from_secs(60) };
         let old = Authority::create("blue").unwrap();
         old.save(&path).unwrap();
-        let load = || Keyring::load(Some(&options)).unwrap();
-        let pin = || load().signer.into_inner().unwrap().unwrap().pin();
+        let (_, options) = tokio::sync::watch::channel(std::sync::Arc::new(EnrollOptions {
+            authority: Some(options),
+            roots: path.join("ca.pem"),
+            key: path.join("node.pem"),
+            renewed: None,
+            listed: [].into(),
+            member_file: MemberFile::new("blue", "n1", &path, &path),
+        }));
+        let load = || Keyring::new(options.clone());
+        let pin = || load().load().unwrap().unwrap().pin();
         let (new, _) = load().prepare("blue").unwrap();
         assert_eq!(load().prepare("blue").unwrap().0, new, "found again after a crash");
         assert_eq!(pin(), old.pin(), "the next authority must not sign yet");

@@ -40,9 +40,12 @@
 //! [`Enrolment::start`] starts all tasks, and they end with the [`Enrolment`]:
 //!
 //! - *add_members* adds hosts while this node leads.
+//! - *member_file* records this node's cluster outside of its data directory.
 //! - *signer* announces in the store whether this node can sign.
 //! - *rotation* does this node's part when the authority is replaced (`rotation.rs`).
 //! - *renewal* renews this node's certificate, unless certificates are issued by hand.
+//!
+//! No task keeps a path or a key: each step takes them from the configuration in force.
 //!
 //! `peer/` handles frames and connections, and `pki/` the certificates. The local API decides who
 //! may create tokens.
@@ -52,6 +55,8 @@ mod enrolment;
 mod error;
 mod issuer;
 mod keyring;
+mod listed;
+mod member_file;
 mod member_status;
 mod records;
 mod renew;
@@ -61,6 +66,7 @@ mod tokens;
 
 pub use enrolment::{AuthorityOptions, CaMember, CaStatus, EnrollOptions, Enrolment};
 pub use error::EnrollError;
+pub use member_file::{MemberFile, past};
 pub use member_status::StatusSource;
 pub use records::{Phase, Role, TokenState};
 pub use tokens::{NewToken, TokenInfo, create_token, list_tokens, revoke_token};

@@ -15,6 +15,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use tokio::time::sleep;
 
+use crate::enroll::enrolment::LiveOptions;
 use crate::enroll::keyring::Keyring;
 use crate::enroll::records::{SIGNERS, SignerRecord};
 use crate::enroll::rotation::pin_in_force;
@@ -25,60 +26,55 @@ use crate::pki::{
 };
 use crate::wire::{JoinAnswer, JoinRequest};
 
-/// Longest wait between two checks of the certificate. A timer stops while a host is suspended, so
-/// one long wait could end too late.
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
+/// Longest wait between two checks of the certificate. Timers notice neither a suspended host nor
+/// a corrected clock, so one long wait could end too late.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Shortest wait between two checks, and before the next attempt.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// After a failed attempt, the node waits for this fraction of the certificate's remaining life, so
 /// that there is always time for more attempts.
 const RETRY_PART: u32 = 20;
 
-/// Renews the certificate whenever it is due. Never returns. `own` is the file with certificate and
-/// key, `roots` the file with the trusted roots.
-pub(super) async fn run(node: Node, keyring: Arc<Keyring>, own: Arc<Path>, roots: Arc<Path>) {
-    let mut warned = false;
-    // An obstacle is reported at the start, because the first renewal may be two months away.
-    let obstacle = replace_obstacle(&own);
-    if let Some(reason) = &obstacle {
-        tracing::warn!(reason, "cannot renew the certificate of this node");
-    }
-    node.tls().set_renewal(obstacle.map_or(Renewal::Automatic, Renewal::Failed));
+/// Renews the certificate whenever it is due and the configuration asks for that. Never returns.
+pub(super) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions) {
+    let mut has_failed = false;
     loop {
-        let wait = match Credentials::load(&own, &own, &roots) {
-            Err(error) => {
-                tracing::warn!(%error, "cannot renew the certificate of this node");
-                node.tls().set_renewal(Renewal::Failed(error.to_string()));
-                CHECK_INTERVAL_MAX
-            }
-            Ok(credentials) => {
-                let due = due(&credentials, node.status().replica.node.get());
-                match due.duration_since(SystemTime::now()) {
-                    Ok(left) => left,
-                    Err(_) => match renew(&node, &keyring, &own, &roots).await {
-                        Ok(()) => {
-                            warned = false;
-                            node.tls().set_renewal(Renewal::Automatic);
-                            CHECK_INTERVAL_MIN
-                        }
-                        Err(reason) => {
-                            let left = credentials.not_after().duration_since(SystemTime::now());
-                            let left = left.unwrap_or_default();
-                            if !std::mem::replace(&mut warned, true) {
-                                tracing::warn!(
-                                    reason,
-                                    seconds_left = left.as_secs(),
-                                    "cannot renew the certificate of this node; retrying"
-                                );
-                            }
-                            node.tls().set_renewal(Renewal::Failed(reason));
-                            left / RETRY_PART
-                        }
-                    },
-                }
-            }
+        let options = live.borrow_and_update().clone();
+        let (renewal, wait) = match &options.renewed {
+            Some(own) => renew_if_due(&node, &keyring, own, &options.roots).await,
+            None => (Renewal::ByHand, CHECK_INTERVAL_MAX),
         };
-        sleep(wait.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)).await;
+        if let (Renewal::Failed(reason), false) = (&renewal, has_failed) {
+            tracing::warn!(reason, "cannot renew the certificate of this node; retrying");
+        }
+        has_failed = matches!(renewal, Renewal::Failed(_));
+        node.tls().set_renewal(renewal);
+        tokio::select! {
+            () = sleep(wait.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)) => {}
+            Ok(()) = live.changed() => {}
+        }
+    }
+}
+
+/// Returns the state of the renewal, and the time until the next check. `own` is the file with
+/// certificate and key, `roots` the file with the trusted roots.
+async fn renew_if_due(
+    node: &Node,
+    keyring: &Keyring,
+    own: &Path,
+    roots: &Path,
+) -> (Renewal, Duration) {
+    let (credentials, now) = (node.tls().credentials(), SystemTime::now());
+    if let Ok(left) = due(&credentials, node.status().replica.node.get()).duration_since(now) {
+        // An obstacle is reported at once, because the renewal may be two months away.
+        return (replace_obstacle(own).map_or(Renewal::Automatic, Renewal::Failed), left);
+    }
+    match renew(node, keyring, own, roots).await {
+        Ok(()) => (Renewal::Automatic, CHECK_INTERVAL_MIN),
+        Err(reason) => {
+            let left = credentials.not_after().duration_since(now).unwrap_or_default();
+            (Renewal::Failed(reason), left / RETRY_PART)
+        }
     }
 }
 

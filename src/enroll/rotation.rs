@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::sleep;
 
 use crate::base::Revision;
-use crate::enroll::enrolment::EnrollOptions;
+use crate::enroll::enrolment::{EnrollOptions, LiveOptions};
 use crate::enroll::keyring::Keyring;
 use crate::enroll::records::{
     AUTHORITY, JOINS, JoinRecord, NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS,
@@ -36,10 +36,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(400);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Does this node's part of every rotation. Never returns.
-pub(super) async fn follow(node: Node, keyring: Arc<Keyring>, options: Arc<EnrollOptions>) {
+pub(super) async fn follow(node: Node, keyring: Arc<Keyring>, options: LiveOptions) {
     let mut last_warning = String::new();
     loop {
         if node.status().replica.ready {
+            let options = options.borrow().clone();
             let done = async {
                 update_certificates(&node, &keyring, &options).await?;
                 report(&node).await?;

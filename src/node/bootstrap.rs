@@ -3,8 +3,11 @@
 //!
 //! `replica::Bootstrap` decides what the answers mean.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
+
+use tokio::task::JoinSet;
 
 use crate::base::{NodeId, Rng, Span};
 use crate::node::clock::duration;
@@ -20,6 +23,25 @@ use crate::wire::{Genesis, Hello, HelloRefusal, LinkClass};
 const ROUND: Span = Span::from_millis(50);
 /// Longest pause between two rounds. The pause doubles while nothing changes.
 const ROUND_MAX: Span = Span::from_secs(1);
+/// How long a node with an unknown past listens before it founds a cluster alone. Members dial a
+/// lost peer at least once a second, and give up an attempt after two.
+const LISTEN: Span = Span::from_secs(4);
+
+/// What a host knows about earlier clusters without its data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Past {
+    /// It has been a member, and takes no part in the founding of another cluster.
+    Member {
+        /// The file that says so.
+        file: PathBuf,
+        /// The members that it knew last.
+        members: BTreeMap<String, Seed>,
+    },
+    /// It has never been a member.
+    New,
+    /// It may have been a member, and has no record of it.
+    Unknown,
+}
 
 /// A blank node that looks for its cluster.
 pub(super) struct BlankNode<'a> {
@@ -35,9 +57,9 @@ pub(super) struct BlankNode<'a> {
 /// The result of one round of questions.
 #[derive(Debug, Default)]
 struct Round {
-    /// Set if a running cluster does not have this node as a member: the name of the member that
-    /// answered, and whether the cluster has another member with this node's name.
-    unlisted: Option<(String, bool)>,
+    /// Set if a running cluster does not have this node as a member: whether it has another
+    /// member with this node's name, and the name of the member that answered.
+    unlisted: Option<(bool, String)>,
     /// Set if another blank node rejected this one: its name and the reason.
     refused: Option<(String, HelloRefusal)>,
 }
@@ -48,34 +70,30 @@ struct Round {
 pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, StartError> {
     let seeds = newcomer.seeds.clone();
     let mut bootstrap = Bootstrap::new(newcomer.name.clone(), newcomer.node, seeds, rng);
-    if let BootstrapStep::Adopt(genesis) = bootstrap.begin() {
-        return Ok(genesis);
+    match newcomer.starting.past {
+        Past::Member { .. } => bootstrap.forbid_founding(),
+        // Nobody can be asked, but the members of a cluster that this node has founded dial it.
+        Past::Unknown if newcomer.seeds.len() == 1 => {
+            newcomer.starting.waits(StartPhase::Listening);
+            let dialed = newcomer.peer_auth.hellos_changed.notified();
+            let _ = tokio::time::timeout(duration(LISTEN), dialed).await;
+        }
+        Past::New | Past::Unknown => {}
     }
     let mut pause = ROUND;
     loop {
-        for (name, claim) in newcomer.peer_auth.take_hellos() {
-            if let BootstrapStep::Adopt(genesis) = bootstrap.seen(&name, &claim) {
-                return Ok(genesis);
-            }
-            pause = ROUND;
+        for (name, claim) in newcomer.peer_auth.hellos() {
+            bootstrap.seen(&name, &claim);
+        }
+        // Decided after all hellos, because any of them may come from a running cluster.
+        if let BootstrapStep::Adopt(genesis) = bootstrap.begin() {
+            return Ok(genesis);
         }
         let mut round = Round::default();
         if let Some(genesis) = ask_all(newcomer, &mut bootstrap, &mut round).await {
             return Ok(genesis);
         }
-        match round {
-            Round { unlisted: Some((by, replaces)), .. } => {
-                newcomer.starting.waits(newcomer.to_be_added(by, replaces));
-            }
-            // Without a running cluster, blank nodes that reject each other can never form one.
-            Round { refused: Some((by, refusal)), .. } => {
-                return Err(StartError::Refused { by, refusal });
-            }
-            Round { .. } => {
-                let waiting_for = bootstrap.waiting_for();
-                newcomer.starting.waits(StartPhase::FirstBoot { waiting_for });
-            }
-        }
+        newcomer.starting.waits(newcomer.phase_after(round, &bootstrap)?);
         tokio::select! {
             () = tokio::time::sleep(duration(pause)) => {}
             () = newcomer.peer_auth.hellos_changed.notified() => pause = ROUND,
@@ -84,24 +102,25 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     }
 }
 
+/// Asks all nodes at the same time, so that hosts that are gone do not delay the others.
 async fn ask_all(
     newcomer: &BlankNode<'_>,
     bootstrap: &mut Bootstrap,
     round: &mut Round,
 ) -> Option<Genesis> {
-    for name in bootstrap.waiting_for() {
-        let address = &newcomer.seeds[&name].address;
-        let Ok(answer) = introduce(&newcomer.tls.current(), address, &newcomer.hello(&name)).await
-        else {
-            continue;
-        };
+    let mut asking = JoinSet::new();
+    for (name, address) in newcomer.contacts(&bootstrap.waiting_for()) {
+        let (tls, hello) = (newcomer.tls.current(), newcomer.hello(&name));
+        asking.spawn(async move { (name, introduce(&tls, &address, &hello).await) });
+    }
+    while let Some(asked) = asking.join_next().await {
+        let Ok((name, Ok(answer))) = asked else { continue };
         match bootstrap.answered(&name, &answer) {
             BootstrapStep::Adopt(genesis) => return Some(genesis),
             BootstrapStep::Refused { by, refusal } => round.refused = Some((by, refusal)),
             BootstrapStep::Unlisted { by, replaces } => {
                 // A member that lags may not know the member of this name yet.
-                let known = round.unlisted.take().is_some_and(|(_, replaces)| replaces);
-                round.unlisted = Some((by, replaces || known));
+                round.unlisted = round.unlisted.take().max(Some((replaces, by)));
             }
             BootstrapStep::Wait => {}
         }
@@ -110,6 +129,43 @@ async fn ask_all(
 }
 
 impl BlankNode<'_> {
+    /// Returns the names and addresses of the `wanted` nodes, and of the voters that this host knew
+    /// last. A name can have two addresses, because either source may be the outdated one.
+    fn contacts(&self, wanted: &[String]) -> BTreeSet<(String, String)> {
+        let remembered = match &self.starting.past {
+            Past::Member { members, .. } => Some(members),
+            Past::New | Past::Unknown => None,
+        };
+        let all = self.seeds.iter().chain(remembered.into_iter().flatten());
+        all.filter(|(name, seed)| **name != self.name && (seed.voter || wanted.contains(name)))
+            .map(|(name, seed)| (name.clone(), seed.address.clone()))
+            .collect()
+    }
+
+    /// Returns what the node waits for after a round that brought no identity.
+    fn phase_after(&self, round: Round, bootstrap: &Bootstrap) -> Result<StartPhase, StartError> {
+        if let Some((replaces, by)) = round.unlisted {
+            return Ok(self.to_be_added(by, replaces));
+        }
+        let name = self.name.clone();
+        if let Some(by) = bootstrap.dialed_by()
+            && !self.contacts(&bootstrap.waiting_for()).iter().any(|(other, _)| other == by)
+        {
+            return Ok(StartPhase::AddressMissing { name, by: by.clone() });
+        }
+        match (&self.starting.past, round.refused) {
+            // Other blank nodes refuse a former member, and so may a stranger at an old address.
+            (Past::Member { file, .. }, refused)
+                if !matches!(refused, Some((_, HelloRefusal::Format))) =>
+            {
+                Ok(StartPhase::DataLost { name, file: file.clone() })
+            }
+            // Without a running cluster, blank nodes that reject each other can never form one.
+            (_, Some((by, refusal))) => Err(StartError::Refused { by, refusal }),
+            (_, None) => Ok(StartPhase::FirstBoot { waiting_for: bootstrap.missing() }),
+        }
+    }
+
     fn to_be_added(&self, by: String, replaces: bool) -> StartPhase {
         let name = &self.name;
         let command = if replaces {

@@ -46,6 +46,7 @@ mod timings;
 mod wakeups;
 mod writer;
 
+pub use bootstrap::Past;
 pub use clock::Clock;
 pub use disk::free_bytes;
 pub use diverged_file::refuse_diverged;

@@ -8,23 +8,27 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, mpsc};
 
 use crate::base::{NodeId, limits};
+use crate::node::Past;
 use crate::node::error::Ended;
 use crate::peer::PeerAuth;
 use crate::replica::KnownPeers;
-use crate::wire::{Claim, Hello, HelloAnswer, HelloRefusal, LinkClass};
+use crate::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
 pub(super) struct NodePeerAuth {
     known_peers: Mutex<Arc<Mutex<KnownPeers>>>,
     /// False while the node loads its files. Its members may be outdated until then.
     has_replica: AtomicBool,
-    /// Blank members that sent a hello to this blank node. The first boot needs them.
-    hellos: Mutex<Vec<(String, Claim)>>,
+    /// The last claim of each node that sent a hello while this one was blank.
+    hellos: Mutex<BTreeMap<String, Claim>>,
+    /// Notified only about news, because blank nodes would otherwise wake each other without end.
     pub(super) hellos_changed: Notify,
+    /// True if the host has been a member before this start.
+    was_member: bool,
     /// The last rejection by each peer that has not accepted this node since. Contains only reasons
     /// that must be repeated before they count.
     refusals: Mutex<BTreeMap<String, HelloRefusal>>,
-    /// The names of the voters that this node knew when it started.
+    /// The voters in the log at the start, to which the data directory gave its last promises.
     voters_before: BTreeSet<String>,
     reports: mpsc::UnboundedSender<PeerReport>,
 }
@@ -40,11 +44,11 @@ pub(super) enum PeerReport {
 }
 
 impl NodePeerAuth {
-    /// Creates the `PeerAuth` of a node. `voters_before` are the voters that the node knows when it
-    /// starts. They are needed to tell a single wrong peer from a majority.
+    /// Creates the `PeerAuth` of a node. `voters_before` are the voters in its log.
     pub(super) fn new(
         known_peers: KnownPeers,
         voters_before: BTreeSet<String>,
+        past: &Past,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<PeerReport>) {
         // Unbounded, because such events are rare, or end the process.
         let (reports, receiver) = mpsc::unbounded_channel();
@@ -53,6 +57,7 @@ impl NodePeerAuth {
             has_replica: AtomicBool::new(false),
             hellos: Mutex::default(),
             hellos_changed: Notify::new(),
+            was_member: matches!(past, Past::Member { .. }),
             refusals: Mutex::default(),
             voters_before,
             reports,
@@ -66,10 +71,27 @@ impl NodePeerAuth {
         self.has_replica.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the nodes that sent a hello to this blank node since the last call: other blank
-    /// members, and members that want to add this node.
-    pub(super) fn take_hellos(&self) -> Vec<(String, Claim)> {
-        std::mem::take(&mut lock(&self.hellos))
+    /// Returns the nodes that have sent a hello to this blank node: other blank members, and
+    /// members that miss this node or want to add it.
+    pub(super) fn hellos(&self) -> BTreeMap<String, Claim> {
+        lock(&self.hellos).clone()
+    }
+
+    /// Returns the answer of this node while it is blank, and notes who has asked.
+    fn answer_as_blank(&self, hello: &Hello, answer: HelloAnswer) -> HelloAnswer {
+        let from_member = matches!(hello.claim.state, ClaimedState::Member { .. });
+        if self.was_member && !from_member {
+            return HelloAnswer::Refused(HelloRefusal::NotReady);
+        }
+        let mut hellos = lock(&self.hellos);
+        let has_room = hellos.len() < limits::MEMBERS_MAX || hellos.contains_key(&hello.name);
+        if has_room && (from_member || matches!(answer, HelloAnswer::Blank { .. })) {
+            let before = hellos.insert(hello.name.clone(), hello.claim.clone());
+            if before.as_ref() != Some(&hello.claim) {
+                self.hellos_changed.notify_one();
+            }
+        }
+        answer
     }
 
     fn known_peers(&self) -> Arc<Mutex<KnownPeers>> {
@@ -88,6 +110,10 @@ impl NodePeerAuth {
     /// `Removed` and `ClusterIdentity` count when so many voters answer so that the others are no
     /// quorum. A single voter may lag or belong to another cluster. Nodes of another cluster that
     /// dial this one count too, because the members that this node knows may be unreachable.
+    ///
+    /// `ClusterIdentity` ends the process for good, and therefore also needs two voters: one voter
+    /// against this node does not show which of them has the wrong directory. The two then exchange
+    /// nothing, and connect again when the wrong one is repaired.
     fn notice_refusal(&self, by: &str, refusal: HelloRefusal, known: &BTreeSet<String>) {
         let mut refusals = lock(&self.refusals);
         let is_certain = match refusal {
@@ -97,11 +123,9 @@ impl NodePeerAuth {
             }
             HelloRefusal::ClusterIdentity | HelloRefusal::Removed => {
                 refusals.insert(by.to_owned(), refusal);
-                let says_so = |voters: &BTreeSet<String>| {
-                    let saying = voters.iter().filter(|name| refusals.get(*name) == Some(&refusal));
-                    saying.count() > voters.len().saturating_sub(1) / 2
-                };
-                says_so(known) || says_so(&self.voters_before)
+                let saying = known.iter().filter(|name| refusals.get(*name) == Some(&refusal));
+                let at_least = if refusal == HelloRefusal::Removed { 1 } else { 2 };
+                saying.count() >= known.len().div_ceil(2).max(at_least)
             }
             _ => false,
         };
@@ -136,29 +160,24 @@ impl PeerAuth for NodePeerAuth {
         let known_peers = self.known_peers();
         let mut known_peers = lock(&known_peers);
         let answer = known_peers.answer_hello(hello);
+        if known_peers.cluster().is_none() {
+            return self.answer_as_blank(hello, answer);
+        }
         match &answer {
             HelloAnswer::Accepted { .. } if hello.class == LinkClass::Consensus => {
                 if !self.has_replica.load(Ordering::Relaxed) {
                     return HelloAnswer::Refused(HelloRefusal::NotReady);
                 }
                 known_peers.mark_claim(&hello.claim);
-                // A peer that dials this node knows it as a member.
-                if lock(&self.refusals).get(&hello.name) == Some(&HelloRefusal::Removed) {
+                // A peer that dials this node knows it as a member, but has not checked its log.
+                if lock(&self.refusals).get(&hello.name) != Some(&HelloRefusal::RolledBack) {
                     self.forget_refusal(&hello.name);
                 }
             }
             HelloAnswer::Refused(refusal @ HelloRefusal::ClusterIdentity) => {
                 self.notice_refusal(&hello.name, *refusal, &known_peers.voters());
             }
-            HelloAnswer::Blank { .. } => {
-                let mut hellos = lock(&self.hellos);
-                // A node that is missing here sends another hello later.
-                if hellos.len() < limits::MEMBERS_MAX {
-                    hellos.push((hello.name.clone(), hello.claim.clone()));
-                }
-                self.hellos_changed.notify_one();
-            }
-            HelloAnswer::Accepted { .. } => {}
+            HelloAnswer::Accepted { .. } | HelloAnswer::Blank { .. } => {}
             HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) => {}
         }
         answer
@@ -193,7 +212,7 @@ mod tests {
 
     use tokio::sync::mpsc::UnboundedReceiver;
 
-    use super::{NodePeerAuth, PeerReport};
+    use super::{NodePeerAuth, Past, PeerReport};
     use crate::base::{Boot, ClusterId, Index, NodeId, Term};
     use crate::peer::PeerAuth;
     use crate::raft::{Member, Membership};
@@ -211,9 +230,9 @@ mod tests {
         Claim { node: NodeId(node), boot: Boot(1), format: 1, state }
     }
 
-    /// Returns the `NodePeerAuth` of the first of three voters, and its reports.
-    fn peer_auth() -> (std::sync::Arc<NodePeerAuth>, UnboundedReceiver<PeerReport>) {
-        let voters: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
+    /// Returns the `NodePeerAuth` of the first of `count` voters, and its reports.
+    fn peer_auth(count: u64) -> (std::sync::Arc<NodePeerAuth>, UnboundedReceiver<PeerReport>) {
+        let voters: BTreeSet<NodeId> = (1..=count).map(NodeId).collect();
         let member = |node: &NodeId| {
             (*node, Member { name: format!("n{node}"), address: format!("n{node}:1") })
         };
@@ -224,13 +243,22 @@ mod tests {
             Genesis { cluster: ClusterId(1), membership: membership.clone(), index: Index(0) };
         let committed = (Index(5), membership);
         let known_peers = KnownPeers::member(claim(1), genesis, committed, Vec::new());
-        NodePeerAuth::new(known_peers, ["n1", "n2", "n3"].map(str::to_owned).into())
+        // The node has started when n2 was the only voter.
+        NodePeerAuth::new(known_peers, ["n2".to_owned()].into(), &Past::New)
+    }
+
+    #[test]
+    fn the_only_other_voter_cannot_end_this_node_by_being_of_another_cluster() {
+        let (peer_auth, mut reports) = peer_auth(2);
+        let refusal = HelloRefusal::ClusterIdentity;
+        assert_eq!(peer_auth.accept_answer("n2", &HelloAnswer::Refused(refusal)), Err(refusal));
+        assert!(reports.try_recv().is_err());
     }
 
     #[test]
     fn report_of_a_single_voter_does_not_count() {
         for refusal in [HelloRefusal::Removed, HelloRefusal::ClusterIdentity] {
-            let (peer_auth, mut reports) = peer_auth();
+            let (peer_auth, mut reports) = peer_auth(3);
             for by in ["n2", "n2", "n9"] {
                 let refused = peer_auth.accept_answer(by, &HelloAnswer::Refused(refusal));
                 assert_eq!(refused, Err(refusal));
@@ -250,7 +278,7 @@ mod tests {
 
     #[test]
     fn accepting_peer_withdraws_its_earlier_rejection() {
-        let (peer_auth, mut reports) = peer_auth();
+        let (peer_auth, mut reports) = peer_auth(3);
         for by in ["n2", "n3"] {
             let _ = peer_auth.accept_answer(by, &HelloAnswer::Refused(HelloRefusal::Removed));
         }
@@ -262,7 +290,7 @@ mod tests {
 
     #[test]
     fn rollback_counts_when_one_voter_repeats_it() {
-        let (peer_auth, mut reports) = peer_auth();
+        let (peer_auth, mut reports) = peer_auth(3);
         let mut has_ended = || {
             std::iter::from_fn(|| reports.try_recv().ok())
                 .any(|it| matches!(it, PeerReport::Ended(_)))

@@ -25,7 +25,7 @@ use crate::node::{CertificateStatus, Clock, LinkStatus, NodeStatus, StorageStatu
 use crate::peer::{Inbound, Links, Target};
 use crate::pki::{Expiry, ExpiryKind, LiveTls};
 use crate::raft::Member;
-use crate::replica::{Action, Event, MemberStatus, Replica, ReplicaStatus, Seed, Ticket, View};
+use crate::replica::{Action, Event, Replica, ReplicaStatus, Ticket, View};
 
 /// Maximum number of events between two polls of the replica. Large enough that many requests share
 /// one disk write, and small enough that callers do not wait long for each other.
@@ -50,7 +50,6 @@ pub(super) struct Facts {
     pub(super) data_dir: String,
     pub(super) reserve_bytes: u64,
     pub(super) store_bytes_max: u64,
-    pub(super) seeds: BTreeMap<String, Seed>,
     pub(super) started: Instant,
 }
 
@@ -77,8 +76,6 @@ pub(super) struct Runner {
     pub(super) status_at: Instant,
     pub(super) pauses: Pauses,
     pub(super) round_trips: RoundTrips,
-    /// The members when they were last compared with the configuration file, and the differences.
-    pub(super) compared: (Vec<MemberStatus>, Option<String>),
 }
 
 impl Runner {
@@ -267,55 +264,9 @@ impl Runner {
         let draining = self.shared.draining.load(Ordering::Relaxed);
         let mut status = collect(&self.facts, &self.gauges, replica, &view, links, draining);
         status.certificates = certificates(&self.shared.introducer.tls);
-        if status.replica.members != self.compared.0 {
-            let differ = members_differ(&self.facts.seeds, &status.replica);
-            if let Some(differ) = differ.as_ref().filter(|_| differ != self.compared.1) {
-                tracing::info!("{differ}");
-            }
-            self.compared = (status.replica.members.clone(), differ);
-        }
-        status.members_differ = self.compared.1.clone();
         status.longest_pause = self.pauses.longest();
         status
     }
-}
-
-/// Describes how the members of the cluster differ from those in the configuration file. The
-/// differences are only reported: the file counts only at the first boot.
-fn members_differ(seeds: &BTreeMap<String, Seed>, replica: &ReplicaStatus) -> Option<String> {
-    let role = |voter: bool| if voter { "voter" } else { "learner" };
-    let mut differences = Vec::new();
-    for member in &replica.members {
-        match seeds.get(&member.name) {
-            None => differences.push(format!(
-                "{} ({} at {}) is not in the file",
-                member.name,
-                role(member.voter),
-                member.address
-            )),
-            Some(seed) if (seed.voter, &seed.address) != (member.voter, &member.address) => {
-                differences.push(format!(
-                    "{} is a {} at {}, but in the file a {} at {}",
-                    member.name,
-                    role(member.voter),
-                    member.address,
-                    role(seed.voter),
-                    seed.address
-                ));
-            }
-            Some(_) => {}
-        }
-    }
-    let is_member = |name: &String| replica.members.iter().any(|member| member.name == *name);
-    let missing = seeds.keys().filter(|name| !is_member(name));
-    differences.extend(missing.map(|name| format!("{name} is in the file but is not a member")));
-    (!differences.is_empty()).then(|| {
-        format!(
-            "the members of the cluster differ from those in the configuration file, which counts \
-             only at the first boot: {}",
-            differences.join("; ")
-        )
-    })
 }
 
 /// Returns the expiry of each certificate in use.
@@ -365,7 +316,6 @@ pub(super) fn collect(
         },
         links,
         certificates: Vec::new(),
-        members_differ: None,
         longest_pause: Span::ZERO,
         uptime: Clock.instant().since(facts.started),
         draining,

@@ -14,7 +14,7 @@ use crate::node::handle::Shared;
 use crate::node::introduce::Introducer;
 use crate::node::peer_auth::{NodePeerAuth, PeerReport};
 use crate::node::threads::{Stores, spawn};
-use crate::node::{Clock, Node, StartPhase, Starting};
+use crate::node::{Clock, Node, Past, StartPhase, Starting};
 use crate::os::random_u64;
 use crate::peer::Links;
 use crate::pki::LiveTls;
@@ -67,8 +67,8 @@ impl Node {
         let (mut raft_store, mut log) = RaftStore::open_path(&path, fresh)?;
         check_identity(&options, &log)?;
         starting.is(log.identity.node);
-        let (peer_auth, mut reports) =
-            NodePeerAuth::new(first_known_peers(&options, &log), voters(&options, &log));
+        let known_peers = first_known_peers(&options, &starting.past, &log);
+        let (peer_auth, mut reports) = NodePeerAuth::new(known_peers, voters(&log), &starting.past);
         let (sender, inbound) = tokio::sync::mpsc::channel(INBOUND_MAX);
         let consensus = ConsensusThread::start().map_err(peer_port)?;
         let link_options =
@@ -160,21 +160,17 @@ fn check_identity(options: &Options, log: &RecoveredLog) -> Result<(), StartErro
     })
 }
 
-/// Returns the names of the voters that this node knows: first those in the configuration, later
-/// the members. After `quorumd recover`, the configuration may list nodes that are no longer
-/// members. Their reports about the cluster's identity must not count.
-fn voters(options: &Options, log: &RecoveredLog) -> BTreeSet<String> {
-    match log.membership() {
-        Some(membership) => membership.voter_names(),
-        None => {
-            let voters = options.seeds.iter().filter(|(_, seed)| seed.voter);
-            voters.map(|(name, _)| name.clone()).collect()
-        }
-    }
+/// Returns the names of the voters in the newest configuration of the log.
+fn voters(log: &RecoveredLog) -> BTreeSet<String> {
+    log.membership().map(|membership| membership.voter_names()).unwrap_or_default()
 }
 
-fn first_known_peers(options: &Options, log: &RecoveredLog) -> KnownPeers {
-    let members_digest = Bootstrap::members_digest(&options.seeds);
+fn first_known_peers(options: &Options, past: &Past, log: &RecoveredLog) -> KnownPeers {
+    let members_digest = match past {
+        // No configuration has an empty list, so no founder counts this node as one of its own.
+        Past::Member { .. } => Bootstrap::members_digest(&BTreeMap::new()),
+        Past::New | Past::Unknown => Bootstrap::members_digest(&options.seeds),
+    };
     let claim = |state| Claim {
         node: log.identity.node,
         boot: log.boot,

@@ -1,12 +1,18 @@
 //! Publishes what a starting node waits for.
 
+use std::path::PathBuf;
+
 use tokio::sync::watch;
 
 use crate::base::NodeId;
+use crate::node::Past;
 
-/// The status of a starting node. All clones share it.
+/// A starting node. All clones share its status.
 #[derive(Clone, Debug)]
-pub struct Starting(watch::Sender<StartStatus>);
+pub struct Starting {
+    status: watch::Sender<StartStatus>,
+    pub(super) past: Past,
+}
 
 /// The progress of a node's start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,11 +30,27 @@ pub struct StartStatus {
 /// The phase of a node's start, with what the node waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartPhase {
+    /// A member of a running cluster dials the blank node, which has no address to ask it.
+    AddressMissing {
+        /// The name of this node.
+        name: String,
+        /// The name of that member.
+        by: String,
+    },
+    /// The host has been a member, but its data directory is empty, and no member answers.
+    DataLost {
+        /// The name of this node.
+        name: String,
+        /// The file in which the host remembers its cluster.
+        file: PathBuf,
+    },
     /// The first boot of a cluster waits for members that have not answered yet.
     FirstBoot {
         /// The names of the missing members.
         waiting_for: Vec<String>,
     },
+    /// The node listens for members of an earlier cluster before it founds one.
+    Listening,
     /// The node loads its files.
     Loading,
     /// A running cluster does not know the node: an operator has to add it.
@@ -47,10 +69,23 @@ impl StartPhase {
     /// Returns one sentence that describes the phase to people.
     pub fn sentence(&self) -> String {
         match self {
+            Self::AddressMissing { name, by } => format!(
+                "waiting to be added: {by} is a member of a running cluster that expects this \
+                 node; add {by} and its address to `members` in the configuration, restart this \
+                 daemon, and run on a voter: quorumctl members replace {name}"
+            ),
+            Self::DataLost { name, file } => format!(
+                "waiting to be added: the data directory is empty, but this host was a member of \
+                 a cluster, and no other member answers; if the cluster is lost for good, remove \
+                 {} and restart this daemon to begin an empty one; otherwise start the other \
+                 members, and run on a voter: quorumctl members replace {name}",
+                file.display()
+            ),
             Self::FirstBoot { waiting_for } => format!(
                 "first boot: all members must be up together; waiting for {}",
                 waiting_for.join(", ")
             ),
+            Self::Listening => "first boot: listening for members of an earlier cluster".to_owned(),
             Self::Loading => "loading".to_owned(),
             Self::WaitingToBeAdded { by, replaces: true, command } => format!(
                 "waiting to be added: {by} has a member of this name with another data directory; \
@@ -64,33 +99,39 @@ impl StartPhase {
 }
 
 impl Starting {
-    /// Creates the status of the node `name` before its start.
+    /// Creates the status of the node `name` before its start, on a new host.
     pub fn new(name: &str, cluster_name: &str) -> Self {
-        Self(watch::Sender::new(StartStatus {
+        let status = watch::Sender::new(StartStatus {
             name: name.to_owned(),
             cluster_name: cluster_name.to_owned(),
             incarnation: None,
             phase: StartPhase::Loading,
-        }))
+        });
+        Self { status, past: Past::New }
+    }
+
+    /// Sets what the host knows about earlier clusters. Counts only with a blank data directory.
+    pub fn with_past(self, past: Past) -> Self {
+        Self { past, ..self }
     }
 
     /// Returns the current status.
     pub fn status(&self) -> StartStatus {
-        self.0.borrow().clone()
+        self.status.borrow().clone()
     }
 
     /// Returns a receiver that sees each change.
     pub fn subscribe(&self) -> watch::Receiver<StartStatus> {
-        self.0.subscribe()
+        self.status.subscribe()
     }
 
     pub(super) fn is(&self, incarnation: NodeId) {
-        self.0.send_modify(|status| status.incarnation = Some(incarnation));
+        self.status.send_modify(|status| status.incarnation = Some(incarnation));
     }
 
     /// Publishes what the node waits for. Logs it if it has changed.
     pub(super) fn waits(&self, phase: StartPhase) {
-        self.0.send_if_modified(|status| {
+        self.status.send_if_modified(|status| {
             let is_news = status.phase != phase;
             if is_news {
                 tracing::info!("{}", phase.sentence());

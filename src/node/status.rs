@@ -41,9 +41,6 @@ pub struct NodeStatus {
     /// The expiry of the certificates in use: first this node's own, then those of trusted
     /// authorities.
     pub certificates: Vec<CertificateStatus>,
-    /// How the members differ from those in the configuration file, which counts only at the first
-    /// boot. `None` if they are the same.
-    pub members_differ: Option<String>,
     /// The longest time in the last one to two minutes in which the replica was busy without taking
     /// events.
     pub longest_pause: Span,

@@ -93,7 +93,6 @@ pub(super) fn spawn(
         status_at: Clock.instant(),
         pauses: Pauses::default(),
         round_trips: RoundTrips::default(),
-        compared: (Vec::new(), None),
     };
     finish_when_stopped(vec![consensus.run(runner), writer, saver], &shared);
     Node { shared }
@@ -106,7 +105,6 @@ fn facts(options: &Options) -> Facts {
         data_dir: options.data_dir.display().to_string(),
         reserve_bytes: options.reserve_bytes,
         store_bytes_max: options.replica.store_bytes_max,
-        seeds: options.seeds.clone(),
         started: Clock.instant(),
     }
 }

@@ -10,6 +10,9 @@
 //! boot. Such a node keeps asking until an operator replaces the member. A node that the cluster
 //! does not know keeps asking until an operator adds it.
 //!
+//! A cluster is founded once. A node creates no identity if its host has been a member before, or
+//! if a member of a running cluster has dialed it.
+//!
 //! `node/` asks the other nodes. This file decides what their answers mean.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +60,10 @@ pub struct Bootstrap {
     name: String,
     seeds: BTreeMap<String, Seed>,
     known: BTreeMap<String, NodeId>,
-    rng: Rng,
+    /// The members of a running cluster that have dialed this node.
+    running: BTreeSet<String>,
+    /// Draws the identity of the cluster. `None` if this node must not create one.
+    rng: Option<Rng>,
 }
 
 impl Bootstrap {
@@ -70,7 +76,12 @@ impl Bootstrap {
         assert!(seeds.contains_key(&name), "{name} is not among the listed members");
         assert!(seeds.values().any(|seed| seed.voter), "no listed member votes");
         let known = BTreeMap::from([(name.clone(), node)]);
-        Self { name, seeds, known, rng }
+        Self { name, seeds, known, running: BTreeSet::new(), rng: Some(rng) }
+    }
+
+    /// Lets this node only adopt an identity, because its cluster exists already.
+    pub fn forbid_founding(&mut self) {
+        self.rng = None;
     }
 
     /// Returns a hash of the member list, which must be the same on all blank members.
@@ -87,9 +98,24 @@ impl Bootstrap {
         hash
     }
 
-    /// Returns the other members that must still be asked: those that have not been seen yet, and
-    /// always the voter that creates the identity.
+    /// Returns the other nodes to ask next: those that have not been seen, and those that may have
+    /// the identity. A voter that was blank may have adopted it since, from a creator that then
+    /// died. A learner that has it need not be polled, because it dials the voters.
     pub fn waiting_for(&self) -> Vec<String> {
+        let listed = self.seeds.iter();
+        let listed = listed.filter(|(name, seed)| seed.voter || !self.known.contains_key(*name));
+        let names: BTreeSet<&String> = listed.map(|(name, _)| name).chain(&self.running).collect();
+        names.into_iter().filter(|name| **name != self.name).cloned().collect()
+    }
+
+    /// Returns a member of a running cluster that has dialed this node, if there is one.
+    pub fn dialed_by(&self) -> Option<&String> {
+        self.running.first()
+    }
+
+    /// Returns the other members that delay the first boot: those that have not been seen yet, and
+    /// always the voter that creates the identity.
+    pub fn missing(&self) -> Vec<String> {
         let coordinator = self.coordinator();
         let others = self.seeds.keys().filter(|name| **name != self.name);
         others
@@ -98,7 +124,7 @@ impl Bootstrap {
             .collect()
     }
 
-    /// Returns the first step, before any member has answered. A cluster of one needs no answer.
+    /// Returns the step before a round of questions. A cluster of one needs no answer.
     pub fn begin(&mut self) -> BootstrapStep {
         self.step()
     }
@@ -127,9 +153,14 @@ impl Bootstrap {
         }
     }
 
-    /// Notes a blank member that sent a hello or an answer. Returns the next step.
+    /// Notes a node that sent a hello or an answer. Returns the next step.
     pub fn seen(&mut self, peer: &str, claim: &Claim) -> BootstrapStep {
-        if !self.seeds.contains_key(peer) || !matches!(claim.state, ClaimedState::Blank { .. }) {
+        if matches!(claim.state, ClaimedState::Member { .. }) {
+            self.running.insert(peer.to_owned());
+            self.forbid_founding();
+            return BootstrapStep::Wait;
+        }
+        if !self.seeds.contains_key(peer) {
             return BootstrapStep::Wait;
         }
         self.known.insert(peer.to_owned(), claim.node);
@@ -170,7 +201,8 @@ impl Bootstrap {
         let membership =
             Membership::new(pick(true), BTreeSet::new(), pick(false), members.collect())
                 .expect("every seed is a voter or a learner, has one member, and one votes");
-        let cluster = ClusterId(self.rng.next_u64() | 1);
+        let Some(rng) = &mut self.rng else { return BootstrapStep::Wait };
+        let cluster = ClusterId(rng.next_u64() | 1);
         BootstrapStep::Adopt(Genesis { cluster, membership, index: Index(0) })
     }
 }
@@ -180,7 +212,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::{Bootstrap, BootstrapStep, Seed};
-    use crate::base::{Boot, NodeId, Rng};
+    use crate::base::{Boot, ClusterId, Index, NodeId, Rng, Term};
     use crate::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal};
 
     fn seeds() -> BTreeMap<String, Seed> {
@@ -203,7 +235,7 @@ mod tests {
         let mut first = start("b", 2);
         assert_eq!(first.seen("a", &blank(1)), BootstrapStep::Wait);
         assert_eq!(first.seen("c", &blank(3)), BootstrapStep::Wait);
-        assert_eq!(first.waiting_for(), vec!["d".to_owned()]);
+        assert_eq!(first.missing(), vec!["d".to_owned()]);
         let BootstrapStep::Adopt(genesis) = first.seen("d", &blank(4)) else {
             panic!("b creates the identity after it has seen all members");
         };
@@ -214,9 +246,10 @@ mod tests {
         for (name, node) in [("a", 1), ("b", 2), ("d", 4)] {
             assert_eq!(other.seen(name, &blank(node)), BootstrapStep::Wait, "c creates none");
         }
-        assert_eq!(other.waiting_for(), vec!["b".to_owned()], "c keeps asking b");
+        assert_eq!(other.missing(), ["b"]);
+        assert_eq!(other.waiting_for(), ["b", "d"], "b may die after it has told only d");
         let answer = HelloAnswer::Genesis(genesis.clone());
-        assert_eq!(other.answered("b", &answer), BootstrapStep::Adopt(genesis));
+        assert_eq!(other.answered("d", &answer), BootstrapStep::Adopt(genesis));
     }
 
     #[test]
@@ -242,6 +275,23 @@ mod tests {
         let unlisted = BootstrapStep::Unlisted { by: "b".to_owned(), replaces: false };
         assert_eq!(new.answered("b", &unknown), unlisted);
         assert_eq!(new.waiting_for(), ["a", "b", "c"], "d keeps asking");
+    }
+
+    #[test]
+    fn node_that_a_member_has_dialed_asks_it_and_founds_nothing() {
+        let state = ClaimedState::Member {
+            cluster: ClusterId(1),
+            term: Term(1),
+            last_term: Term(1),
+            last_index: Index(1),
+            membership: Index(0),
+        };
+        let mut first = start("b", 2);
+        first.seen("a", &blank(1));
+        first.seen("a", &Claim { state, ..blank(1) });
+        first.seen("c", &blank(3));
+        assert_eq!(first.seen("d", &blank(4)), BootstrapStep::Wait);
+        assert_eq!(first.waiting_for(), ["a", "c", "d"]);
     }
 
     #[test]

@@ -300,7 +300,6 @@ mod tests {
                 not_after: SystemTime::now() + Duration::from_secs(1_000),
                 warning: None,
             }],
-            members_differ: None,
             draining: false,
         }
     }

@@ -92,6 +92,26 @@ fn a_node_with_a_wiped_directory_waits_to_be_replaced() {
 }
 
 #[test]
+fn former_members_take_no_part_in_the_founding_of_another_cluster() {
+    let mut cluster = Cluster::start();
+    for node in &mut cluster.nodes {
+        node.kill();
+        fs::remove_dir_all(&node.data).unwrap();
+    }
+    let forget = |node: &Node| fs::remove_file(node.home.join(format!("{}.member", node.name)));
+    cluster.nodes[..2].iter().try_for_each(forget).unwrap();
+    cluster.run(2);
+    cluster.nodes[2].until_waiting();
+    cluster.run(0);
+    cluster.run(1);
+    crate::join::hosts::until_problem(&cluster.nodes[0], "starting", "waiting for n3");
+    cluster.nodes[2].stop();
+    forget(&cluster.nodes[2]).unwrap();
+    cluster.run(2);
+    cluster.nodes.iter_mut().for_each(Node::until_ready);
+}
+
+#[test]
 fn older_copy_of_a_data_directory_is_refused() {
     let mut cluster = Cluster::start();
     let node = cluster.others(cluster.leader())[1];
