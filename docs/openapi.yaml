@@ -1882,7 +1882,7 @@ components:
               description: The place that this participant had in the queue.
               type: integer
         - title: waiting
-          description: The barrier waits for more participants.
+          description: The barrier waits for more participants. Repeated at least every 3 s.
           type: object
           required: [state, present, count, place, lease]
           properties:
@@ -3571,7 +3571,7 @@ components:
               description: The reason for the loss.
               type: string
         - title: waiting
-          description: The place waits in the queue.
+          description: The place waits in the queue. Repeated at least every 3 s.
           type: object
           required: [state, position, token, lease, holders]
           properties:

@@ -1,87 +1,123 @@
 #!/usr/bin/env node
-// Several copies of a worker run, and exactly one may work. If this one dies, another takes over at
-// once. A worker that may have lost the leadership stops before that. Node 20, no packages.
+// Several copies of a worker run, and only one works. Node 18 or later, no packages.
 //
 //     QUORUMD_SOCKET=/run/quorumd/quorumd.sock node leader_election.mjs reports alice
+//
+// The worker renews its lease between two steps of its work. It continues while its daemon restarts.
+// Another copy takes over at once if this one exits, and after TTL seconds if it hangs or is killed.
 
 import { readFileSync } from 'node:fs';
 import http from 'node:http';
-import { createInterface } from 'node:readline';
+import { json } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 const socketPath = process.env.QUORUMD_SOCKET ?? '/run/quorumd/quorumd.sock';
-const [election = 'reports', me = `pid-${process.pid}`] = process.argv.slice(2);
-const STEP = 1; // The longest time, in seconds, that one piece of work takes.
+const [name = 'reports', me = `pid-${process.pid}`] = process.argv.slice(2);
+const election = `/v1/elections/${encodeURIComponent(name)}`;
+const TTL = Number(process.env.TTL ?? 10);
+const STEP = 1; // The longest time, in seconds, that one step of the work takes. At most TTL / 3.
+
+class Lost extends Error {} // The lease, or its place in the election, has ended.
+class Refused extends Error {} // Trying again would not help.
+
+const stop = new AbortController();
+for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => stop.abort());
 
 // Seconds since the host booted. The clock of Node does not count while the host sleeps.
 const now = () => Number(readFileSync('/proc/uptime', 'ascii').split(' ')[0]);
 
-function ask(method, path, body, timeout) {
-  return new Promise((resolve, reject) => {
-    const request = http.request({ socketPath, method, path, timeout }, resolve);
-    request.on('error', reject);
-    request.on('timeout', () => request.destroy(new Error('no answer in time')));
-    request.end(body);
+async function request(method, path, body, options) {
+  const answer = await new Promise((resolve, reject) => {
+    // Without Node's pool of connections, which has a timeout of its own.
+    const sent = http.request({ socketPath, method, path, agent: false, ...options }, resolve);
+    sent.on('error', reject);
+    sent.on('timeout', () => sent.destroy(new Error('no answer in time')));
+    sent.end(JSON.stringify(body));
   });
+  if (answer.statusCode < 400) return answer;
+  const { code, status, detail } = await json(answer);
+  if (code === 'lease_not_found') throw new Lost(detail);
+  throw status === 429 || status >= 500 ? new Error(detail) : new Refused(detail);
 }
+
+const ask = async (method, path, body) => json(await request(method, path, body, { timeout: 1000 }));
 
 async function* messages(stream) {
-  for await (const line of createInterface({ input: stream })) yield JSON.parse(line);
+  let rest = '';
+  for await (const chunk of stream.setEncoding('utf8')) {
+    const lines = (rest + chunk).split('\n');
+    rest = lines.pop();
+    for (const line of lines) yield JSON.parse(line);
+  }
 }
 
-// Lasts until the stream reports a loss, or until the promised time has passed.
-class Leadership {
-  lost = false;
-  until = 0;
+// Returns the time until which the lease is certainly valid.
+async function renew(lease) {
+  const before = now(); // The answer may be old when it is read, so its time counts from here.
+  return before + (await ask('POST', `/v1/leases/${lease}/keepalive`)).valid_for_ms / 1000;
+}
 
-  constructor(stream, { token, lease }) {
-    Object.assign(this, { token, lease });
-    this.listen(stream).catch(() => {}).finally(() => { this.lost = true; });
-  }
-
-  async listen(stream) {
-    for await (const message of stream) if (message.state === 'lost') return;
-  }
-
-  // Returns true if no other worker can lead for so long. Asks the daemon again if needed.
-  async lasts(seconds) {
-    if (!this.lost && this.until < now() + seconds + 3) {
-      const before = now(); // The promised time begins before the request.
-      try {
-        const answer = await ask('GET', `/v1/leases/${this.lease}?consistency=local`, '', 1000);
-        const { value } = await messages(answer).next();
-        this.until = Math.max(this.until, before + (value?.valid_for_ms ?? 0) / 1000);
-      } catch { /* The earlier promise is still valid. */ }
+// Waits until this worker leads, and returns its token. It leads until the lease ends.
+async function campaign(lease) {
+  const headers = { accept: 'application/x-ndjson' };
+  const options = { headers, timeout: TTL * 1000, signal: stop.signal };
+  const stream = await request('POST', election, { lease, value: me }, options);
+  let position;
+  for await (const message of messages(stream)) {
+    if (['leader', 'at_risk'].includes(message.state)) return message.token;
+    if (['lost', 'error'].includes(message.state)) throw new Lost(message.reason ?? message.detail);
+    if (message.state === 'waiting' && message.position !== position) {
+      position = message.position;
+      console.log(`${me} waits, position ${position}`);
     }
-    return !this.lost && this.until > now() + seconds;
+    await renew(lease).catch(() => {}); // `waiting` arrives at least three times within TTL.
+  }
+  throw new Lost('the stream has ended');
+}
+
+// Works while no other copy can lead before the next step has ended.
+async function lead(lease, token) {
+  let until = 0;
+  while (!stop.signal.aborted) {
+    try {
+      const renewed = await renew(lease);
+      const { leader } = await ask('GET', election);
+      if (leader?.token !== token) throw new Lost('somebody has released the token');
+      until = renewed;
+    } catch (error) {
+      // If the daemon does not answer, its last answer is still valid.
+      if (error instanceof Lost || error instanceof Refused) throw error;
+    }
+    if (now() + STEP > until) throw new Lost('the lease could not be renewed in time');
+    await work(token);
   }
 }
 
-// Waits until this worker leads. The leadership ends when the stream ends.
-async function campaign() {
-  const path = `/v1/elections/${encodeURIComponent(election)}`;
-  const stream = messages(await ask('POST', path, JSON.stringify({ value: me })));
-  for (;;) {
-    const { value: message, done } = await stream.next();
-    if (done) throw new Error('the stream ended');
-    if (message.state === 'leader') return new Leadership(stream, message);
-    console.log(`${me} waits: ${message.position ?? JSON.stringify(message)}`);
-  }
-}
-
-// Should send the token with every change. The receiver should refuse lower tokens.
+// One step. This process can be paused in the middle of it, so register the token with your
+// database before you read, and send it with each write: docs/guarantees.md#fencing-tokens.
 async function work(token) {
-  console.log(`${me} works with token ${token}`);
-  await sleep(STEP * 500);
+  const time = () => (Date.now() / 1000).toFixed(3);
+  const begin = time();
+  await sleep(STEP * 250);
+  console.log(`${me} worked from ${begin} to ${time()} with token ${token}`);
 }
 
-for (;;) {
+while (!stop.signal.aborted) {
   try {
-    const leadership = await campaign();
-    while (await leadership.lasts(STEP)) await work(leadership.token);
-    console.log(`${me} leads no longer`);
+    const { lease } = await ask('POST', '/v1/leases', { ttl: `${TTL}s` });
+    try {
+      await lead(lease, await campaign(lease));
+    } finally {
+      // This lets the next copy in, so the work must have stopped by now.
+      await ask('DELETE', `/v1/leases/${lease}`).catch(() => {});
+    }
   } catch (error) {
-    console.log(`${me} cannot campaign, tries again: ${error.message}`);
+    if (stop.signal.aborted) break;
+    if (error instanceof Refused) {
+      console.error(error.message);
+      process.exit(1);
+    }
+    console.log(`${me} does not lead, tries again: ${error.message}`);
     await sleep(1000);
   }
 }

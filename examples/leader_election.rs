@@ -1,65 +1,99 @@
-//! Several copies of a service run, and exactly one of them may do the work: send the reports, run
-//! the migrations, or own the external address. If this one dies, another must take over at once.
-//! If it is only cut off from the cluster, it must stop before another takes over.
+//! Several copies of a service run, and only one of them does the work: sends the reports, runs the
+//! migrations, or owns the external address. It continues while its daemon restarts. Another copy
+//! takes over at once if this one exits, and after `TTL` seconds if it is paused or killed.
 //!
-//! Start the example in several terminals, on any hosts of the cluster, and kill the leader:
+//! Start the example in several terminals, on any hosts of the cluster, and end the leader:
 //!
 //! ```text
 //! cargo run --example leader_election -- reports alice
 //! cargo run --example leader_election -- reports bob
 //! ```
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use quorumd::client::{CampaignOptions, Client, Error, Hold, Turn};
+use quorumd::client::{CampaignOptions, Client, Code, Condition, Error, Hold, Turn};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+/// The longest time that one step of the work takes. At most a third of the time to live.
+const STEP: Duration = Duration::from_secs(1);
 
 #[tokio::main]
-async fn main() -> Result<(), Error> {
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
     let election = arguments.next().unwrap_or_else(|| "reports".to_owned());
     let me = arguments.next().unwrap_or_else(|| format!("pid-{}", std::process::id()));
-    let client = Client::from_env();
-    let options = CampaignOptions { value: me.clone().into(), ..CampaignOptions::default() };
+    let ttl = std::env::var_os("TTL").map_or(Ok(10), |text| text.to_string_lossy().parse())?;
+    let options = CampaignOptions {
+        value: me.clone().into(),
+        ttl: Some(Duration::from_secs(ttl)),
+        // This process renews the lease. With `false` the daemon does, so that a killed process is
+        // replaced at once, and a paused one never.
+        outlives_process: true,
+        ..CampaignOptions::default()
+    };
+    let (client, mut terminate) = (Client::from_env(), signal(SignalKind::terminate())?);
     loop {
-        match campaign(&client, &election, &options).await {
-            Ok(leadership) => {
-                println!("{me} leads {election} with token {}", leadership.token());
-                // If the leadership is lost, the future of the work is dropped, which stops the
-                // work.
-                tokio::select! {
-                    () = work(&me, leadership.token()) => return Ok(()),
-                    loss = leadership.lost() => println!("{me} leads no longer: {loss:?}"),
-                }
-            }
-            Err(error) if error.is_transient() => {
-                println!("{me} cannot campaign, tries again: {error}");
-                tokio::time::sleep(Duration::from_secs(1)).await;
-            }
-            Err(error) => return Err(error),
+        let mut leadership = None;
+        let turn = async {
+            let held = leadership.insert(campaign(&client, &election, &options).await?);
+            lead(&me, held).await;
+            Ok::<_, Error>(())
+        };
+        let ended = tokio::select! {
+            ended = turn => Some(ended),
+            _ = terminate.recv() => None,
+            _ = tokio::signal::ctrl_c() => None,
+        };
+        // This lets the next copy in, so the work must have stopped by now. If the daemon does not
+        // answer, the lease ends by itself.
+        if let Some(leadership) = leadership {
+            let _ = leadership.release().await;
+        }
+        match ended {
+            None => return Ok(()),
+            Some(Ok(())) => println!("{me} leads no longer"),
+            Some(Err(error)) => return Err(error.into()),
         }
     }
 }
 
-async fn campaign(
-    client: &Client,
-    election: &str,
-    options: &CampaignOptions,
-) -> Result<Hold, Error> {
-    let mut campaign = client.campaign(election, options).await?;
+/// Waits until this copy leads. Fails only if trying again would not help.
+async fn campaign(client: &Client, name: &str, options: &CampaignOptions) -> Result<Hold, Error> {
+    let attempt = async || {
+        let mut campaign = client.campaign(name, options).await?;
+        loop {
+            match campaign.next().await? {
+                Turn::Held(leadership) => return Ok::<_, Error>(leadership),
+                Turn::Waiting { position, .. } => println!("waiting, position {position}"),
+            }
+        }
+    };
     loop {
-        match campaign.next().await? {
-            Turn::Held(leadership) => return Ok(leadership),
-            Turn::Waiting { position, .. } => println!("waiting, position {position}"),
+        match attempt().await {
+            Err(error) if error.is_transient() || error.code() == Some(Code::LeaseNotFound) => {
+                println!("cannot campaign, tries again: {error}");
+                sleep(Duration::from_secs(1)).await;
+            }
+            result => return result,
         }
     }
 }
 
-/// Does the work that only the leader may do. It should send the token with every change outside of
-/// the process. The receiver should refuse tokens that are lower than the greatest one it has seen,
-/// because a process that was stopped for long does not know that it has lost the leadership.
+/// Works while no other copy can lead before the next step has ended.
+async fn lead(me: &str, leadership: &Hold) {
+    while !matches!(leadership.state().condition, Condition::Lost(_))
+        && leadership.valid_until().remaining() > STEP
+    {
+        work(me, leadership.token()).await;
+    }
+}
+
+/// One step. This process can be paused in the middle of it, so register the token with your
+/// database before you read, and send it with each write, as `distributed_lock.rs` does.
 async fn work(me: &str, token: u64) {
-    for report in 1.. {
-        println!("{me} sends report {report} with token {token}");
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+    let time = || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+    let begin = time();
+    sleep(STEP / 4).await;
+    println!("{me} worked from {begin:.3} to {:.3} with token {token}", time());
 }

@@ -5,6 +5,7 @@ receives each change once and in order, even if the daemon restarts. Standard li
     QUORUMD_SOCKET=/run/quorumd/quorumd.sock ./watch_config.py config/   # messages: docs/api.md
 """
 
+import base64
 import http.client
 import json
 import os
@@ -39,6 +40,11 @@ def messages(query):
         connection.close()
 
 
+def field(record, name):
+    """Returns a key or a value: as text if it is UTF-8, and otherwise as bytes."""
+    return record[name] if name in record else base64.b64decode(record[name + "_base64"])
+
+
 def follow(prefix):
     """Yields (revision, settings) after each change."""
     settings, resume, epoch = {}, None, None
@@ -51,7 +57,8 @@ def follow(prefix):
                 if kind == "resync" or (kind == "error" and message["code"] == "compacted"):
                     settings, resume = {}, None
                 elif kind == "snapshot":
-                    settings.update((record["key"], record["value"]) for record in message["keys"])
+                    for record in message["keys"]:
+                        settings[field(record, "key")] = field(record, "value")
                 elif kind == "synced":
                     epoch = message["epoch"]
                     if resume is None:
@@ -59,16 +66,16 @@ def follow(prefix):
                         yield revision, settings
                 elif kind == "changes":
                     for event in message["events"]:
-                        settings.pop(event["key"], None)
+                        settings.pop(field(event, "key"), None)
                         if event["type"] == "put":
-                            settings[event["key"]] = event["value"]
+                            settings[field(event, "key")] = field(event, "value")
                     resume = revision + 1
                     yield revision, settings
                 elif kind == "progress" and resume is not None:
                     resume = max(resume, revision + 1)
                 elif kind == "error":
                     print(message["code"], message["detail"], file=sys.stderr)
-        except (OSError, http.client.HTTPException, json.JSONDecodeError) as error:
+        except (OSError, http.client.HTTPException, ValueError) as error:
             print("interrupted, resuming:", error, file=sys.stderr)
         settings = settings if resume else {}
         time.sleep(0.5)

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use quorumd::client::{
     Client, Error, Target, WatchEventKind, WatchMessage, WatchOptions, WatchStep,
 };
@@ -18,7 +19,8 @@ async fn main() -> Result<(), Error> {
     let prefix = std::env::args().nth(1).unwrap_or_else(|| "config/".to_owned());
     let options = WatchOptions { initial: true, ..WatchOptions::default() };
     let mut watch = Client::from_env().watch(Target::Prefix(prefix.into()), options);
-    let mut settings: BTreeMap<String, String> = BTreeMap::new();
+    // Keys and values are bytes, which need not be text.
+    let mut settings: BTreeMap<Bytes, Bytes> = BTreeMap::new();
     loop {
         let message = match watch.step().await? {
             WatchStep::Interrupted(error) => {
@@ -31,19 +33,17 @@ async fn main() -> Result<(), Error> {
             // The current settings, in one or more messages. `Synced` follows after the last one.
             WatchMessage::Snapshot { keys, .. } => {
                 for record in keys {
-                    settings.insert(text(&record.key), text(&record.value.unwrap_or_default()));
+                    settings.insert(record.key, record.value.unwrap_or_default());
                 }
             }
             WatchMessage::Synced { revision, .. } => apply(revision, &settings),
             // All changes of one transaction.
             WatchMessage::Changes { revision, events } => {
                 for event in events {
-                    let (key, value) = (text(&event.record.key), event.record.value);
+                    let (key, value) = (event.record.key, event.record.value);
                     match event.kind {
                         WatchEventKind::Delete => settings.remove(&key),
-                        WatchEventKind::Put => {
-                            settings.insert(key, text(&value.unwrap_or_default()))
-                        }
+                        WatchEventKind::Put => settings.insert(key, value.unwrap_or_default()),
                     };
                 }
                 apply(revision, &settings);
@@ -55,10 +55,6 @@ async fn main() -> Result<(), Error> {
     }
 }
 
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
-fn apply(revision: u64, settings: &BTreeMap<String, String>) {
+fn apply(revision: u64, settings: &BTreeMap<Bytes, Bytes>) {
     println!("revision {revision}: {settings:?}");
 }

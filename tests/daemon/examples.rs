@@ -1,61 +1,59 @@
-//! Runs the examples that need only an interpreter against a real cluster: leader elections, and a
-//! cron job that runs once for all hosts.
+//! Runs what the documentation teaches: the recipes for fencing, and a cron job for all hosts.
 //!
-//! `readme.rs` runs the other examples, on the cluster of the README's tour.
+//! `examples/faults.rs` runs the other examples while daemons and copies fail.
+
+mod faults;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Cluster, Process, has, program, repository, wait_until};
+use crate::harness::{Cluster, Process, has, program, repository};
 use crate::started::runs;
 
 fn example(name: &str) -> PathBuf {
     repository("examples").join(name)
 }
 
-/// Starts two workers, and checks that one works and the other waits. Then kills the first one, and
-/// checks that the other works with a greater token.
-fn check_one_worker_at_a_time(cluster: &Cluster, interpreter: &str, file: &str, worker: &[&str]) {
-    let election = file.replace('.', "-");
-    let run = |name: &str, node: usize| {
-        let output = cluster.directory.path().join(format!("{file}.{name}"));
-        let out = fs::File::create(&output).unwrap();
-        let mut command = Command::new(interpreter);
-        command.arg(example(file)).args([&election, name]).args(worker);
-        command.env("QUORUMD_SOCKET", cluster.socket(node)).stdin(Stdio::null());
-        command.stderr(out.try_clone().unwrap()).stdout(out);
-        (Process::spawn(&mut command), output)
-    };
-    let says = |output: &Path, wanted: &str| {
-        wait_until(&format!("{file} prints {wanted:?}"), || {
-            let text = fs::read_to_string(output).ok()?;
-            text.lines().find(|line| line.contains(wanted)).map(str::to_owned)
-        })
-    };
-    let token = |line: &str| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
-    let (alice, first) = run("alice", 0);
-    let worked = says(&first, "with token ");
-    let (_bob, second) = run("bob", 1);
-    says(&second, "bob waits");
-    assert!(!fs::read_to_string(&second).unwrap().contains("token"), "{file}: both workers work");
-    drop(alice);
-    let works = says(&second, "with token ");
-    assert!(token(&works) > token(&worked), "{worked}; {works}");
-}
-
+/// Alice has lost the lock to Bob, and both sell one item, with their steps in every order.
 #[test]
-fn election_examples_run_one_worker_at_a_time() {
-    let cluster = Cluster::start();
+fn fencing_recipes_count_every_accepted_write() {
+    const SCRIPT: &str = r#"
+import itertools, re, sqlite3, sys, threading, types
+page = open(sys.argv[1]).read()
+block = lambda language: re.search(f"```{language}\n(.*?)```", page, re.S)[1]
+register, select, update = block("sql").splitlines()
+class Refused(Exception): pass
+exec(block("python"))
+
+def with_sql(token):
+    yield database.execute(register, {"token": token}) and 0
+    row = database.execute(select, {"token": token}).fetchone()
+    yield 0
+    if row: yield database.execute(update, {"token": token, "amount": row[0] - 1}).rowcount
+
+def with_service(token):
+    try:
+        amount = read(service, token)
+        yield 0
+        write(service, amount - 1, token)
+        yield 1
+    except Refused: pass
+
+for order in set(itertools.permutations([41, 57] * 3)):
+    database = sqlite3.connect(":memory:")
+    database.execute("CREATE TABLE stock AS SELECT 'x' id, 5 amount, 0 token")
+    service = types.SimpleNamespace(mutex=threading.Lock(), token=0, value=5)
+    stored = lambda: database.execute("SELECT amount FROM stock").fetchone()[0]
+    for sell, left in (with_sql, stored), (with_service, lambda: service.value):
+        steps = {token: sell(token) for token in (41, 57)}
+        sold = [token for token in order if next(steps[token], 0)]
+        assert 57 in sold and left() == 5 - len(sold), (sell, order)
+"#;
     if has(&["python3"]) {
-        check_one_worker_at_a_time(&cluster, "python3", "leader_election.py", &[]);
-    }
-    if has(&["node"]) {
-        check_one_worker_at_a_time(&cluster, "node", "leader_election.mjs", &[]);
-    }
-    if has(&["bash", "curl", "jq", "setpriv"]) {
-        let script = "echo works with token $QUORUMD_TOKEN; exec sleep 60";
-        check_one_worker_at_a_time(&cluster, "bash", "leader_election.sh", &["sh", "-c", script]);
+        let page = repository("docs/guarantees.md");
+        let output = Command::new("python3").args(["-c", SCRIPT]).arg(page).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }
 

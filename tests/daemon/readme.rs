@@ -41,7 +41,8 @@ fn prepare_tour(directory: &Path) {
     fs::set_permissions(&cargo, executable).expect("the file is ours");
 }
 
-fn example(name: &str) -> Command {
+/// Returns a command that runs one of the Rust examples.
+pub fn example(name: &str) -> Command {
     let path = program("quorumd").with_file_name("examples").join(name);
     assert!(path.exists(), "{name} is not built: run `cargo build --examples`");
     Command::new(path)
@@ -125,11 +126,11 @@ fn rust_examples(dev: &Dev, directory: &Path) {
         spawn(command, &dev.socket(node), &directory.join(name))
     };
     let alice = campaign("alice", 0);
-    until("alice leads", || alice.said().contains("alice leads reports"));
+    until("alice leads", || alice.said().contains("alice worked"));
     let bob = campaign("bob", 2);
     until("bob waits", || bob.said().contains("waiting, position"));
-    drop(alice);
-    until("bob leads after alice was killed", || bob.said().contains("bob leads reports"));
+    alice.signal(rustix::process::Signal::TERM);
+    until("bob leads after alice has ended", || bob.said().contains("bob worked"));
 
     let mut watch = example("watch_config");
     watch.arg("config/");
