@@ -12,8 +12,8 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::api::types::write_json_line;
 use crate::client::{Mode, Place, Record};
+use crate::os::is_invisible;
 
 /// The format of the output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -29,11 +29,7 @@ impl Output {
     /// Prints `answer` as JSON, or `text`. Flushes the output, because somebody may wait for it.
     pub(super) fn print(self, answer: &impl Serialize, text: impl AsRef<str>) -> io::Result<()> {
         match self {
-            Self::Json => {
-                let mut line = Vec::new();
-                write_json_line(&mut line, answer)?;
-                print_raw(&line)
-            }
+            Self::Json => print_line(&visible_json(&serde_json::to_string(answer)?)),
             Self::Text => print_line(text.as_ref()),
         }
     }
@@ -61,25 +57,56 @@ fn print_line(line: &str) -> io::Result<()> {
 
 /// Writes a message to standard error. If standard error is closed, the message is lost.
 pub(super) fn print_note(line: &str) {
-    let _ = writeln!(io::stderr(), "quorumctl: {line}");
+    let _ = writeln!(io::stderr(), "quorumctl: {}", for_terminal(line.as_bytes()));
 }
 
-/// Prints bytes unchanged. On a terminal, a missing end of line is added.
+/// Prints bytes unchanged, except on a terminal, which gets harmless text and an end of line.
 pub(super) fn print_raw(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    out.write_all(bytes)?;
-    if out.is_terminal() && bytes.last().is_some_and(|last| *last != b'\n') {
-        out.write_all(b"\n")?;
+    if out.is_terminal() && !bytes.is_empty() {
+        let text = for_terminal(bytes);
+        writeln!(out, "{}", text.strip_suffix('\n').unwrap_or(&text))?;
+    } else {
+        out.write_all(bytes)?;
     }
     out.flush()
 }
 
-/// Formats bytes on one line. Control characters and invalid UTF-8 become escapes (`\n`, `\xff`).
+/// Formats bytes on one line. Control characters, invisible ones and invalid UTF-8 become escapes
+/// (`\n`, `\u{202e}`, `\xff`).
 pub(super) fn escaped(bytes: &[u8]) -> String {
+    escaped_except(bytes, &[])
+}
+
+/// Does the same as [`escaped`], but keeps lines, tabs and backslashes.
+pub(super) fn for_terminal(bytes: &[u8]) -> String {
+    escaped_except(bytes, &['\n', '\t', '\\'])
+}
+
+/// Escapes the control characters and invisible ones that JSON allows in its strings.
+fn visible_json(json: &str) -> String {
+    let mut line = String::with_capacity(json.len());
+    for character in json.chars() {
+        if is_hidden_after(&line, character) {
+            let mut units = [0; 2];
+            line.extend(character.encode_utf16(&mut units).iter().map(|it| format!("\\u{it:04x}")));
+        } else {
+            line.push(character);
+        }
+    }
+    line
+}
+
+fn is_hidden_after(line: &str, character: char) -> bool {
+    character.is_control() || is_invisible(line.chars().next_back(), character)
+}
+
+fn escaped_except(bytes: &[u8], kept: &[char]) -> String {
     let mut line = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            if character == '\\' || character.is_control() {
+            let is_special = character == '\\' || is_hidden_after(&line, character);
+            if is_special && !kept.contains(&character) {
                 line.extend(character.escape_default());
             } else {
                 line.push(character);
@@ -178,10 +205,21 @@ mod tests {
             ("grüße".as_bytes(), "grüße"),
             (b"a\nb\tc\\", "a\\nb\\tc\\\\"),
             (b"\x00\xff", "\\u{0}\\xff"),
+            ("a\u{202e}b\u{200b}c\u{200d}".as_bytes(), r"a\u{202e}b\u{200b}c\u{200d}"),
+            ("👩\u{200d}🔧 ❤\u{fe0f}".as_bytes(), "👩\u{200d}🔧 ❤\u{fe0f}"),
             (b"\x1b[31m", "\\u{1b}[31m"),
         ] {
             assert_eq!(escaped(bytes), line);
         }
+    }
+
+    #[test]
+    fn values_and_json_cannot_steer_a_terminal() {
+        assert_eq!(for_terminal(b"a\\\tb\n\x1b[2J\r"), "a\\\tb\n\\u{1b}[2J\\r");
+        let text = "a\u{202e}\u{9b}\u{e0041}";
+        let json = visible_json(&serde_json::to_string(text).unwrap());
+        assert!(json.is_ascii(), "{json}");
+        assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
     }
 
     #[test]

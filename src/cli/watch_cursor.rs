@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::exit::{FAILED, Failure, USAGE};
 
+use super::output::for_terminal;
 use crate::os::replace_file;
 
 /// The content of the state file.
@@ -53,7 +54,8 @@ impl CursorFile {
         };
         let cursor: Cursor = serde_json::from_slice(&text)
             .map_err(|error| fails("not a state file; remove it to start again:", &error))?;
-        if cursor.watch != watch {
+        // Version 0.1.0 did not escape invisible characters.
+        if for_terminal(cursor.watch.as_bytes()) != watch {
             let message = format!(
                 "the state file {} belongs to a watch of {}, not of {watch}",
                 path.display(),
