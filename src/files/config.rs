@@ -88,6 +88,9 @@ pub(super) fn read(root: &Node, directory: &Path, report: &mut Report) -> Option
         check_apart(&place, at, &entry, &options.entries, report);
         options.entries.insert(place, entry);
     }
+    if options.entries.is_empty() {
+        report.warnings.push((root.at, "there is no entry in `files` or `publish`".to_owned()));
+    }
     Some(options)
 }
 

@@ -54,7 +54,12 @@ pub fn parse<T>(
     }
     let text = decode_text(bytes)
         .map_err(|error| invalid(vec![((error.line, error.column), error.why.to_owned())]))?;
-    let root = source::parse(text).map_err(|error| invalid(with_causes(text, vec![error])))?;
+    let root = source::parse(text).map_err(|error| {
+        // The parser stumbles at a slip, or only in the next line.
+        let ((line, _), _) = error;
+        let is_explained = typos::causes(text).any(|((cause, _), _)| cause + 1 == line);
+        invalid(with_causes(text, if is_explained { Vec::new() } else { vec![error] }))
+    })?;
     let mut report = Report::default();
     let result = read(&root, directory, &mut report);
     let placed = |mut found: Vec<(Place, String)>| {

@@ -159,6 +159,14 @@ impl<'a> Section<'a> {
         let path = self.path_of(key);
         self.take(key).map_or(Setting::Absent, |node| match parse(&node.value) {
             Ok(value) => Setting::Given(node.at, value),
+            Err(expected) if unquoted(&node.value).is_some_and(|value| parse(&value).is_ok()) => {
+                mistake(
+                    &path,
+                    node,
+                    &format!("{expected}, without quotes or leading zeros"),
+                    report,
+                )
+            }
             Err(expected) => mistake(&path, node, &expected, report),
         })
     }
@@ -230,6 +238,12 @@ pub fn mistake<T>(path: &str, node: &Node, expected: &str, report: &mut Report) 
     let found = found(&node.value);
     report.mistakes.push((node.at, format!("`{path}` must be {expected}; found {found}{hint}")));
     Setting::Bad
+}
+
+/// Returns the number that a text spells.
+fn unquoted(value: &Value) -> Option<Value> {
+    let Value::Text(text) = value else { return None };
+    text.parse().ok().map(Value::Integer)
 }
 
 fn is_text(node: &Node, text: &str) -> bool {

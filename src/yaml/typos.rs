@@ -12,7 +12,9 @@ type Slip = Option<(usize, String)>;
 
 /// Returns the likely causes for which `text` was refused, at most one for each line.
 pub(super) fn causes(text: &str) -> impl Iterator<Item = (LineColumn, String)> {
-    search(text, |line| tab(line).or_else(|| odd_character(line)).or_else(|| missing_space(line)))
+    search(text, |line| {
+        [tab, odd_character, missing_space, fence, star].iter().find_map(|slip| slip(line))
+    })
 }
 
 /// Returns the characters of an accepted text that its author probably did not mean.
@@ -33,6 +35,18 @@ fn tab(line: &str) -> Slip {
     let at = line.find(|letter| letter != ' ')?;
     let message = "this line is indented with a tab, which YAML forbids: use spaces";
     line[at..].starts_with('\t').then(|| (at, message.to_owned()))
+}
+
+fn fence(line: &str) -> Slip {
+    line.starts_with("```").then(|| (0, "this line is Markdown, not YAML: remove it".to_owned()))
+}
+
+fn star(line: &str) -> Slip {
+    let (at, _) = line.match_indices('*').find(|(at, _)| {
+        line[..*at].trim_end().ends_with([':', '[', ','])
+            && !line[at + 1..].starts_with(|letter: char| letter.is_alphanumeric() || letter == '"')
+    })?;
+    Some((at, "a value that begins with * needs quotes, such as \"*\"".to_owned()))
 }
 
 fn odd_character(line: &str) -> Slip {
