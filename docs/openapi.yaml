@@ -2679,7 +2679,8 @@ components:
       properties:
         code:
           description: >-
-            The kind of the problem: `ca_expires`, `ca_on_learner`, `ca_outdated`, `ca_unusable`,
+            The kind of the problem: `access_empty`,
+            `ca_expires`, `ca_on_learner`, `ca_outdated`, `ca_unusable`,
             `certificate_expires`, `change_waits`, `disk_full`, `disk_low`, `draining`,
             `key_exposed`, `leases_nearly_full`, `member_file`,
             `no_leader`, `not_ready`, `peer_unreachable`,
@@ -3992,6 +3993,7 @@ components:
         digest:
           description: >-
             A hash of the whole state. It is equal on all nodes that have the same `applied_index`.
+            Zero for a caller who may not read all keys.
           $ref: "#/components/schemas/HexId"
         pending:
           description: Number of requests that wait for their outcome on this node.

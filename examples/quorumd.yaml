@@ -161,7 +161,7 @@ log:
   # callers may use. A `*` at the end of a name matches any rest.
   ##web: {uids: "1000-1999", unit: "web-*.service", read: ["config/*"], write: ["web/*"]}
   ##backup: {uid: 34, lock: ["nightly-backup"], campaign: ["backup"]}
-  ##operators: {gid: 27, read: ["*"], admin: true}
+  ##operators: {gid: 27, admin: true}
 
 # The maximum time to stop after SIGTERM: to answer pending requests and to close streams. 0s to
 # 10m.

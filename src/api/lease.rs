@@ -217,7 +217,7 @@ pub(super) async fn revoke(context: &Context, ask: ApiRequest) -> Result<Respons
     let idempotency = ask.idempotency()?;
     context.permit(&ask.subject, vec![RequiredRight::Lease])?;
     let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
-    context.check_lease_owners(&requester, [lease]).await?;
+    context.check_revocation(&requester, lease).await?;
     let bind = context.node.view().machine.lease(lease).map(|lease| lease.bind);
     if bind == Some(Bind::Node) {
         let detail = "this is the lease of a whole host, and ends with its daemon";
@@ -246,7 +246,7 @@ pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<B
         let view = context.node.view();
         let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
         context.permit_lease(&ask.subject, lease.uid)?;
-        let keys = lease.keys.iter().cloned().map(KeyName).collect();
+        let keys = context.visible_keys(&ask.subject, lease).into_iter().map(KeyName).collect();
         (LeaseView { keys, ..lease_view(lease, promise, &status) }, StoreVersion::of(&view))
     };
     Ok(json(StatusCode::OK, &answer, store_version))

@@ -164,7 +164,7 @@ pub(super) async fn remove_place(
     let idempotency = ask.idempotency()?;
     context.permit(&ask.subject, vec![use_queue(&queue)])?;
     let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
-    context.check_place_owner(&requester, &queue, token).await?;
+    context.check_release(&requester, &queue, token).await?;
     let operation = Operation::Release { queue, token, by: Some(ask.subject.uid()) };
     let outcome = context.node.submit(operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {

@@ -12,7 +12,9 @@ use crate::base::{KeyRange, LeaseId, Span, Token};
 use crate::host::{Denied, RequiredRight, Subject};
 use crate::node::Consistency;
 use crate::replica::{RequestError, View};
-use crate::state::{IdempotencyKey, QueueKind, QueueName, kind_prefix, queue_prefix};
+use crate::state::{
+    IdempotencyKey, Lease, QueueKind, QueueName, kind_prefix, parse_queue_key, queue_prefix,
+};
 
 use super::context::Context;
 use super::problem::ApiError;
@@ -71,6 +73,16 @@ pub(super) fn use_queue(queue: &QueueName) -> RequiredRight {
         QueueKind::Election => RequiredRight::Campaign(queue.name.clone()),
         QueueKind::Barrier | QueueKind::Lock => RequiredRight::Lock(queue.name.clone()),
     }
+}
+
+/// Returns the access for removing a key of a lease, which may be a place in a queue.
+fn remove_key(key: &Bytes) -> RequiredRight {
+    parse_queue_key(key).map_or_else(|| write_key(key), |(queue, ..)| use_queue(&queue))
+}
+
+/// Returns the accesses for everything that ends with a lease.
+fn end_lease(lease: Option<&Lease>) -> Vec<RequiredRight> {
+    lease.iter().flat_map(|lease| &lease.keys).map(remove_key).collect()
 }
 
 impl Context {
@@ -137,7 +149,55 @@ impl Context {
 
     /// Returns true if the subject may use the leases of all users.
     pub(super) fn may_use_all_leases(&self, subject: &Subject) -> bool {
-        self.host.access().authorize(subject, &[RequiredRight::Admin]).is_ok()
+        self.may(subject, RequiredRight::Admin)
+    }
+
+    /// Returns true if the subject has a right. Logs no refusal.
+    pub(super) fn may(&self, subject: &Subject, wanted: RequiredRight) -> bool {
+        self.host.access().authorize(subject, &[wanted]).is_ok()
+    }
+
+    /// Returns the keys of a lease that the subject may read or remove.
+    pub(super) fn visible_keys(&self, subject: &Subject, lease: &Lease) -> Vec<Bytes> {
+        let is_visible =
+            |key: &&Bytes| self.may(subject, read_key(key)) || self.may(subject, remove_key(key));
+        lease.keys.iter().filter(is_visible).cloned().collect()
+    }
+
+    /// Refuses to end a lease of another user, or one with a key or place that the caller may not
+    /// remove. Processes of one user can have different rights, and rights can be taken away.
+    pub(super) async fn check_revocation(
+        &self,
+        requester: &Requester<'_>,
+        lease: LeaseId,
+    ) -> Result<(), ApiError> {
+        if self.may_use_all_leases(requester.subject) {
+            return Ok(());
+        }
+        // A key may just have been attached through another node.
+        self.wait_for_newest(requester).await?;
+        self.check_lease_owners(requester, [lease]).await?;
+        let wanted = end_lease(self.node.view().machine.lease(lease));
+        self.permit(requester.subject, wanted).map(drop)
+    }
+
+    /// Refuses to release a place of another user, or one whose lease would end with it and take
+    /// along what the caller may not remove. Uses the local state, so that a lock is handed over
+    /// without another round trip.
+    pub(super) async fn check_release(
+        &self,
+        requester: &Requester<'_>,
+        queue: &QueueName,
+        token: Token,
+    ) -> Result<(), ApiError> {
+        self.check_place_owner(requester, queue, token).await?;
+        let wanted = {
+            let view = self.node.view();
+            let lease =
+                view.machine.place(queue, token).and_then(|it| view.machine.lease(it.lease));
+            end_lease(lease.filter(|lease| lease.owned_by_place))
+        };
+        self.permit(requester.subject, wanted).map(drop)
     }
 
     /// Refuses the request if one of these leases belongs to another user.
@@ -172,6 +232,15 @@ impl Context {
         self.own(requester, owner, ApiError::token_not_held).await
     }
 
+    async fn wait_for_newest(&self, requester: &Requester<'_>) -> Result<(), ApiError> {
+        let newest = self.node.barrier(Consistency::Linearizable, requester.timeout).await;
+        newest.map_err(|error| match error {
+            // Nothing has been submitted, so the outcome of the write is not unknown.
+            RequestError::Timeout => ApiError::no_leader(),
+            other => other.into(),
+        })
+    }
+
     async fn own(
         &self,
         requester: &Requester<'_>,
@@ -183,12 +252,7 @@ impl Context {
         }
         let mut found = owner(&self.node.view());
         if found.is_none() {
-            let newest = self.node.barrier(Consistency::Linearizable, requester.timeout).await;
-            newest.map_err(|error| match error {
-                // Nothing has been submitted, so the outcome of the write is not unknown.
-                RequestError::Timeout => ApiError::no_leader(),
-                other => other.into(),
-            })?;
+            self.wait_for_newest(requester).await?;
             found = owner(&self.node.view());
         }
         let Some(owner) = found else {

@@ -172,6 +172,39 @@ async fn streams_end_when_new_rules_forbid_them() {
     assert_eq!(other.message().await["code"], "forbidden");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ending_a_lease_needs_the_rights_for_all_that_ends_with_it() {
+    let server = Server::start(Options::default()).await;
+    let held = server.ask("POST", "/v1/locks/l", &[], r#"{"bind":"process"}"#).await.json();
+    let lease = held["lease"].as_str().unwrap();
+    server.ask("PUT", &format!("/v1/kv/k?lease={lease}"), &[], "1").await;
+    let revoke = format!("/v1/leases/{lease}");
+    let release = format!("/v1/locks/l?token={}", held["token"]);
+    for (write, lock, visible, path, status) in [
+        ("other", "l", 1, &revoke, 403),
+        ("other", "l", 1, &release, 403),
+        ("k", "other", 1, &revoke, 403),
+        ("k", "l", 2, &revoke, 200),
+    ] {
+        server
+            .host
+            .set_access(own(|rule| (rule.write, rule.lock) = (list(&[write]), list(&[lock]))));
+        let shown = server.ask("GET", &revoke, &[], "").await.json();
+        assert_eq!(shown["keys"].as_array().unwrap().len(), visible, "{shown}");
+        assert_eq!(server.ask("DELETE", path, &[], "").await.status, status, "{write} {path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_reader_of_all_keys_sees_the_digest() {
+    let server = Server::start(Options::default()).await;
+    for (pattern, is_shown) in [("app/*", false), ("*", true)] {
+        server.host.set_access(own(|rule| rule.read = list(&[pattern])));
+        let status = server.ask("GET", "/v1/status", &[], "").await.json();
+        assert_eq!(status["digest"] != "0", is_shown, "{status}");
+    }
+}
+
 /// Returns all names of up to three letters, so that every prefix covers several names.
 fn names() -> Vec<String> {
     let mut all = vec![String::new()];

@@ -2,6 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use http::{Response, StatusCode};
 
 use crate::api::types::{
@@ -16,13 +17,18 @@ use crate::replica::{Role, SnapshotPhase, SnapshotStatus};
 use super::answer::{StoreVersion, json};
 use super::context::{ApiRequest, Context, node_name};
 use super::members::{change_waits, member_views};
+use super::permit::read_prefix;
 use super::problem::ApiError;
 use super::stream::Body;
 
 /// `GET /v1/status`
 pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
     ask.params(&[])?.timeout()?;
-    let view = status_of(&context.host);
+    let mut view = status_of(&context.host);
+    // Digests from before and after a write would confirm a guess of the written value.
+    if !context.may(&ask.subject, read_prefix(&Bytes::new())) {
+        view.digest = HexId(0);
+    }
     let store_version =
         StoreVersion { revision: Revision(view.revision), epoch: Epoch(view.epoch) };
     Ok(json(StatusCode::OK, &view, store_version))
@@ -37,6 +43,12 @@ pub(super) fn status_of(host: &Host) -> StatusAnswer {
     );
     view.notes = notes(host);
     view.bound_processes = host.bindings().processes() as u64;
+    view.health.extend(
+        host.access().empty_section().map(|warning| HealthNote {
+            code: "access_empty".to_owned(),
+            detail: warning.to_owned(),
+        }),
+    );
     view.health.extend(host.reload_refused().map(|reasons| HealthNote {
         code: "reload_failed".to_owned(),
         detail: format!(

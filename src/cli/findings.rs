@@ -87,6 +87,8 @@ enum Place {
 /// the command that helps.
 #[rustfmt::skip]
 const HEALTH: &[(&str, &str, Place, &str)] = &[
+    ("access_empty", "more users than you meant may read and write all keys",
+        Place::There, "quorumd check"),
     ("ca_expires", "without a valid authority, no member can connect to another",
         Place::Any, "quorumctl ca rotate"),
     ("ca_on_learner", "with this learner, an attacker could create certificates",

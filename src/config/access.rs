@@ -9,10 +9,14 @@ use nix::unistd::{Group, User};
 
 use crate::base::limits;
 use crate::host::{AccessOptions, AccessRuleOptions};
-use crate::yaml::{Node, Report, Section, Setting, Value, found, values};
+use crate::yaml::{Finding, Node, Report, Section, Setting, Value, found, values};
 
 use super::options::Config;
 
+/// The message about a section without content. It is only a warning while the file is read,
+/// because a daemon that ran with such a file must start again.
+const EMPTY: &str = "`access` has no rules, which lets the group of the socket use all keys: \
+                     remove this line if you mean that, or write `access: {}` to admit only root";
 /// Names of built-in rules.
 const RESERVED: [&str; 2] = ["root", "daemon"];
 /// Without a section `access`, the members of this group may use the daemon.
@@ -24,7 +28,11 @@ const UNIT_BYTES_MAX: usize = 1_024;
 
 /// Reads the section. Returns `None` if there is none.
 pub(super) fn read(node: Option<&Node>, report: &mut Report) -> Option<Vec<AccessRuleOptions>> {
-    let node = node.filter(|node| node.value != Value::Null)?;
+    let node = node?;
+    if node.value == Value::Null {
+        report.warnings.push((node.at, EMPTY.to_owned()));
+        return None;
+    }
     let Value::Map(pairs) = &node.value else {
         let found = found(&node.value);
         let text = format!("`access` must be a section with a name for each rule; found {found}");
@@ -57,6 +65,11 @@ pub(super) fn read(node: Option<&Node>, report: &mut Report) -> Option<Vec<Acces
         }
     }
     Some(rules)
+}
+
+/// Returns the warning about a section `access` without content, if it is among `warnings`.
+pub fn empty_access(warnings: &[Finding]) -> Option<String> {
+    warnings.iter().find(|warning| warning.message == EMPTY).map(Finding::to_string)
 }
 
 fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOptions {

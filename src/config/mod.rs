@@ -23,5 +23,6 @@ mod options;
 mod config_test;
 
 pub use crate::yaml::{ConfigError, Finding};
+pub use access::empty_access;
 pub use check::{load, parse};
 pub use options::{Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};

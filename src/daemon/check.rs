@@ -35,7 +35,8 @@ fn print_findings(path: &Path) -> Result<(), Failure> {
     let (config, warnings) = read(path)?;
     let authority = config.authority.as_ref().map(|it| Authority::load(&it.directory));
     let authority = authority.and_then(Result::err).map(|error| error.to_string());
-    let checked_files = read_named_files(config, warnings, authority.into_iter().collect())?;
+    let mistakes = authority.into_iter().chain(config::empty_access(&warnings)).collect();
+    let checked_files = read_named_files(config, warnings, mistakes)?;
     let CheckedFiles { config, warnings, credentials, .. } = checked_files;
     for warning in &warnings {
         print_line(&format!("{warning} (warning)"));

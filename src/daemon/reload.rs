@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::api;
-use crate::config::Config;
+use crate::config::{Config, empty_access};
 use crate::enroll::EnrollOptions;
 use crate::file_watch::FileWatch;
 use crate::host::{AccessRules, Host, ReloadReport, ReloadRequest};
@@ -222,7 +222,8 @@ impl Reloader {
 
     /// Applies the new files. Changes nothing if it returns an error.
     fn apply(&mut self, host: &Host, checked_files: CheckedFiles) -> Result<Vec<String>, String> {
-        let CheckedFiles { config, credentials, token, .. } = checked_files;
+        let CheckedFiles { config, credentials, token, warnings } = checked_files;
+        let empty_access = empty_access(&warnings);
         let mut mistakes: Vec<String> = needs_restart(&self.config, &config)
             .into_iter()
             .map(|setting| {
@@ -232,6 +233,8 @@ impl Reloader {
             })
             .collect();
         mistakes.extend(self.tls.accepts(&credentials).err().map(|error| error.to_string()));
+        // Commenting out the last rule must not open the store.
+        mistakes.extend(empty_access.clone().filter(|_| self.config.access.is_some()));
         if !mistakes.is_empty() {
             return Err(mistakes.join("\n"));
         }
@@ -251,7 +254,9 @@ impl Reloader {
         }
         self.options.send_replace(config.api_options());
         self.enroll_options.send_replace(Arc::new(check::enroll_options(&config, &self.path)));
-        host.set_access(AccessRules::new(&config.access_options()));
+        host.set_access(
+            AccessRules::new(&config.access_options()).with_empty_section(empty_access),
+        );
         self.config = config;
         Ok(changed)
     }

@@ -48,7 +48,8 @@ pub struct AccessRuleOptions {
     pub lock: Vec<String>,
     /// Patterns for elections in which the caller may campaign, and which it may read.
     pub campaign: Vec<String>,
-    /// True if the caller may administer the cluster.
+    /// True if the caller may administer the cluster. This includes all other rights, because
+    /// backups and new voters give an administrator the whole store anyway.
     pub admin: bool,
 }
 
@@ -139,6 +140,8 @@ impl Subject {
 pub struct AccessRules {
     rules: Vec<Rule>,
     overflow: OverflowIds,
+    /// The warning, if these are the default rules only because the section `access` is empty.
+    empty_section: Option<String>,
 }
 
 /// One rule in force, with parsed patterns.
@@ -188,14 +191,24 @@ impl AccessRules {
             Some(configured) => rules.extend(configured.iter().cloned().map(Rule::new)),
             None => rules.extend(options.socket_groups.iter().map(|gid| members(*gid))),
         }
-        Self { rules, overflow: OverflowIds::of_this_host() }
+        Self { rules, overflow: OverflowIds::of_this_host(), empty_section: None }
+    }
+
+    /// Adds the warning about an empty section `access`, for the status.
+    pub fn with_empty_section(self, empty_section: Option<String>) -> Self {
+        Self { empty_section, ..self }
+    }
+
+    /// Returns the warning about an empty section `access`.
+    pub fn empty_section(&self) -> Option<&str> {
+        self.empty_section.as_deref()
     }
 
     /// Creates only the given rules, without those for root and this daemon's user.
     #[cfg(test)]
     pub(crate) fn only(rules: Vec<AccessRuleOptions>) -> Self {
         let overflow = OverflowIds { uid: 65_534, gid: 65_534 };
-        Self { rules: rules.into_iter().map(Rule::new).collect(), overflow }
+        Self { rules: rules.into_iter().map(Rule::new).collect(), overflow, empty_section: None }
     }
 
     /// Checks that the rules allow all of these actions to the subject.
@@ -339,11 +352,12 @@ impl Rule {
     fn allows(&self, resolved: &ResolvedRight) -> bool {
         let covers = |patterns: &[NamePattern], range| patterns.iter().any(|it| it.covers(range));
         match resolved {
-            ResolvedRight::Admin => self.options.admin,
+            _ if self.options.admin => true,
+            ResolvedRight::Admin => false,
             ResolvedRight::Campaign(name) => covers(&self.campaign, name),
             ResolvedRight::Lease => {
                 let lists = [&self.write, &self.lock, &self.campaign];
-                self.options.admin || lists.iter().any(|list| !list.is_empty())
+                lists.iter().any(|list| !list.is_empty())
             }
             ResolvedRight::Lock(name) => covers(&self.lock, name),
             ResolvedRight::ReadElections(names) => {
@@ -353,7 +367,7 @@ impl Rule {
             ResolvedRight::ReadLocks(names) => {
                 covers(&self.read, names) || covers(&self.lock, names)
             }
-            ResolvedRight::ReadReservations => self.options.admin || !self.read.is_empty(),
+            ResolvedRight::ReadReservations => !self.read.is_empty(),
             ResolvedRight::Write(keys) => covers(&self.write, keys),
         }
     }

@@ -197,7 +197,7 @@ fn leases_belong_to_their_user_and_to_administrators() {
         let answer = rules.authorize_lease(&subject(uid, &[], None), owner);
         assert_eq!(answer.is_ok(), allowed, "user {uid} uses a lease of user {owner}");
     }
-    assert!(!may(&rules, &subject(4, &[], None), &read("x")), "administrators cannot read keys");
+    assert!(may(&rules, &subject(4, &[], None), &read("x")), "a backup has this key too");
     assert!(may(&rules, &subject(4, &[], None), &read("_tokens/x")));
 }
 

@@ -30,12 +30,12 @@ access:
 ";
 
 /// Returns true if this test can send requests as other users.
-fn can_send_as_other_users() -> bool {
+pub fn can_send_as_other_users() -> bool {
     is_root() && has(&["curl", "setpriv"])
 }
 
 /// Starts a cluster of one node. Every user can connect to its socket.
-fn open_cluster(more: &str) -> Cluster {
+pub fn open_cluster(more: &str) -> Cluster {
     let options = Options { more: more.to_owned(), size: Some(1), ..Options::default() };
     let cluster = Cluster::with(&options);
     allow_all_users_to_connect(&cluster);
@@ -52,18 +52,18 @@ fn allow_all_users_to_connect(cluster: &Cluster) {
 }
 
 /// A user with its groups, who sends requests.
-struct Caller {
+pub struct Caller {
     uid: u32,
     groups: &'static [u32],
 }
 
 impl Caller {
-    const fn new(uid: u32, groups: &'static [u32]) -> Self {
+    pub const fn new(uid: u32, groups: &'static [u32]) -> Self {
         Self { uid, groups }
     }
 
     /// Returns a command that runs a program as this caller.
-    fn command(&self, program: &str) -> Command {
+    pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new("setpriv");
         command.arg(format!("--reuid={}", self.uid)).arg(format!("--regid={}", self.uid));
         match self.groups {
@@ -79,7 +79,7 @@ impl Caller {
 
     /// Sends a request, and returns the status and the body of the answer.
     #[track_caller]
-    fn ask(&self, socket: &Path, line: &str, body: &str) -> (u16, Value) {
+    pub fn ask(&self, socket: &Path, line: &str, body: &str) -> (u16, Value) {
         answer(self.command("curl"), socket, line, body)
     }
 }
@@ -160,7 +160,7 @@ fn access_rules_decide_what_each_caller_may_do() {
         (&team, "PUT /v1/kv/app/y", "1", 200, None),
         (&both, "GET /v1/kv?prefix=", "", 200, None),
         (&both, "POST /v1/compact", r#"{"revision":2}"#, 200, None),
-        (&both, "PUT /v1/kv/app/y", "1", 403, Some("team")),
+        (&both, "PUT /v1/kv/app/y", "1", 200, None),
     ] {
         let (found, answer) = who.ask(socket, line, body);
         assert_eq!(found, status, "{} {line}: {answer}", who.uid);
@@ -377,6 +377,7 @@ fn quorumctl_access_shows_which_rule_decides() {
         (&["check", "--uid", "4100", "campaign", "leader"], 4, "no rule allows it"),
         (&["check", "write", "anything"], 0, "by the rule"),
         (&["check", "--user", "root", "admin"], 0, "by the rule root"),
+        (&["check", "--uid", "4200", "--gid", "4300", "write", "a"], 0, "by the rule both"),
         (&["list"], 0, "q-web-*.service"),
     ] {
         let (code, text, errors) = ctl(arguments);
@@ -596,4 +597,25 @@ fn access_rules_apply_on_the_port_for_etcd_clients() {
             assert_eq!(status, "403", "{header}, {media_type}");
         }
     }
+}
+
+#[test]
+fn an_empty_section_starts_with_a_problem_and_never_replaces_rules() {
+    let cluster = open_cluster("access:\n  #web: {uid: 4100, read: a}\n");
+    let node = &cluster.nodes[0];
+    let has_problem = || node.status().unwrap()["health"].to_string().contains("access_empty");
+    wait_until("the problem is reported", || has_problem().then_some(()));
+    let checked = quorumd().args(["check", "--config"]).arg(&node.config).output().unwrap();
+    let said = String::from_utf8_lossy(&checked.stderr);
+    assert!(checked.status.code() == Some(2) && said.contains("write `access: {}`"), "{said}");
+    let empty = fs::read_to_string(&node.config).unwrap();
+    let reload = |text: &str| {
+        fs::write(&node.config, text).unwrap();
+        post(&node.socket, "/v1/reload", "")
+    };
+    reload(&empty).expect(200);
+    reload(&empty.replace("#web", "web")).expect(200);
+    assert!(!has_problem());
+    assert!(reload(&empty).expect(412).text().contains("`access` has no rules"));
+    assert!(node.get("/v1/access").text().contains("\"web\""));
 }

@@ -46,6 +46,7 @@ mod process_bound;
 mod publish;
 mod readme;
 mod recover;
+mod rights;
 mod run;
 mod running;
 mod snapshot;

@@ -58,7 +58,9 @@ pub(super) async fn revoke(
     call: Call,
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Fault> {
-    let lease = own_lease(&call, request.ID).await?;
+    call.permit(vec![RequiredRight::Lease])?;
+    let lease = LeaseId(unsigned(request.ID));
+    call.context.check_revocation(&call.requester(), lease).await?;
     let bind = call.context.node.view().machine.lease(lease).map(|lease| lease.bind);
     if bind == Some(Bind::Node) {
         return Err(PERMISSION_DENIED);
@@ -165,7 +167,7 @@ pub(super) async fn time_to_live(
                 (answer.TTL, answer.grantedTTL) =
                     (seconds(left.min(lease.ttl)), seconds(lease.ttl));
                 if request.keys {
-                    answer.keys = lease.keys.iter().cloned().collect();
+                    answer.keys = call.context.visible_keys(&call.client.subject, lease);
                 }
             }
         }

@@ -46,7 +46,8 @@ pub enum NodeState {
 /// A problem, or a note, that an operator should know about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthNote {
-    /// The kind of the problem: `ca_expires`, `ca_on_learner`, `ca_outdated`, `ca_unusable`,
+    /// The kind of the problem: `access_empty`,
+    /// `ca_expires`, `ca_on_learner`, `ca_outdated`, `ca_unusable`,
     /// `certificate_expires`, `change_waits`, `disk_full`, `disk_low`, `draining`, `key_exposed`,
     /// `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`,
     /// `reload_failed`, `removed`, `snapshot_refused`, `starting`, `store_nearly_full` or
@@ -179,6 +180,7 @@ pub struct StatusAnswer {
     #[serde(default)]
     pub bound_processes: u64,
     /// A hash of the whole state. It is equal on all nodes that have the same `applied_index`.
+    /// Zero for a caller who may not read all keys.
     pub digest: HexId,
     /// Number of requests that wait for their outcome on this node.
     pub pending: u64,
