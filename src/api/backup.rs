@@ -14,11 +14,14 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 
 use crate::api::types::RestoreAnswer;
-use crate::base::{Revision, Span, WallMillis, limits};
+use crate::base::{Epoch, Revision, Span, WallMillis, limits};
 use crate::host::RequiredRight;
+use crate::node::{Clock, Consistency};
 use crate::os::random_u64;
 use crate::replica::RequestError;
-use crate::state::{BackupRecord, Operation, Outcome, RangeContent, RangeQuery, Record, Selection};
+use crate::state::{
+    BackupRecord, EpochStart, Operation, Outcome, RangeContent, RangeQuery, Record, Selection,
+};
 use crate::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
 
 use super::answer::{StoreVersion, json, stamp};
@@ -159,14 +162,14 @@ impl Upload {
     /// Restores the backup. Returns the number of its keys, and the revision of the restored store.
     async fn restore(mut self, timeout: Span) -> Result<(u64, Revision), ApiError> {
         let id = random_u64();
-        let keys = match self.stage(id, timeout).await {
-            Ok(keys) => keys,
+        let (keys, epoch) = match self.stage(id, timeout).await {
+            Ok(staged) => staged,
             Err(error) => {
                 body::discard(self.body).await;
                 return Err(error);
             }
         };
-        let finish = Operation::FinishRestore { id, keys };
+        let finish = Operation::FinishRestore { id, keys, epoch };
         let outcome = self.context.node.submit(finish, None, timeout).await?;
         match self.context.accepted_outcome(outcome)? {
             Outcome::Done { revision } => Ok((keys, revision)),
@@ -174,19 +177,52 @@ impl Upload {
         }
     }
 
-    /// Submits all keys, and returns their number. If this fails, nothing has changed.
-    async fn stage(&mut self, id: u64, timeout: Span) -> Result<u64, ApiError> {
+    /// Submits all keys, and returns their number and the new epoch. If this fails, nothing has
+    /// changed.
+    async fn stage(&mut self, id: u64, timeout: Span) -> Result<(u64, Option<Epoch>), ApiError> {
         let BackupBlock::Header(header) = self.next().await? else {
             unreachable!("the header is the first block");
         };
-        self.submit(Operation::BeginRestore { id }, timeout).await?;
+        let start = self.epoch_start(&header, timeout).await?;
+        let begin = match start {
+            Some(EpochStart { revision, .. }) => Operation::BeginRestoreAt { id, revision },
+            None => Operation::BeginRestore { id },
+        };
+        self.submit(begin, timeout).await?;
         let added = self.add_keys(id, timeout).await;
         if added.is_err() {
             // Frees the memory of the keys. If this fails too, the cluster does it some minutes
             // later.
             let _ = self.submit(Operation::AbortRestore { id }, timeout).await;
         }
-        added.map(|()| header.keys)
+        added.map(|()| (header.keys, start.map(|start| start.epoch)))
+    }
+
+    /// Returns the numbers that follow those of the backup. Returns `None` in format 1, which only
+    /// counts on from the numbers of the store.
+    async fn epoch_start(
+        &self,
+        header: &BackupHeader,
+        timeout: Span,
+    ) -> Result<Option<EpochStart>, ApiError> {
+        self.context.node.barrier(Consistency::Linearizable, timeout).await?;
+        let start =
+            EpochStart::draw(Clock.now().wall, random_u64()).after(header.epoch, header.revision);
+        if !start.is_exact() {
+            return Err(ApiError::invalid("the backup has an impossible revision or epoch"));
+        }
+        let machine = &self.context.node.view().machine;
+        if machine.format() >= 2 {
+            return Ok(Some(start));
+        }
+        let next_revision = machine.revision().get() + limits::EPOCH_REVISIONS;
+        if header.epoch > machine.epoch() || header.revision.get() >= next_revision {
+            return Err(ApiError::conflict(
+                "the backup is ahead of this cluster, which can continue from it only when all \
+                 members are upgraded: see `quorumctl status --cluster`",
+            ));
+        }
+        Ok(None)
     }
 
     async fn add_keys(&mut self, id: u64, timeout: Span) -> Result<(), ApiError> {

@@ -10,7 +10,7 @@ use super::context::node_name;
 /// Returns the past holders of a lock, or the past leaders of an election.
 pub(super) fn past_holders(view: &View, status: &NodeStatus, queue: &QueueName) -> Vec<PastHolder> {
     let holder = |hold: &Hold| {
-        let HoldEnd { at, reason } = hold.end?;
+        let HoldEnd { at, reason, .. } = hold.end?;
         Some(PastHolder {
             token: hold.token.get(),
             node: node_name(status, hold.node),

@@ -96,8 +96,11 @@ async fn changed_after(
 ) -> bool {
     // If the key exists and is unchanged, no event up to `store_version` matters.
     // If it does not exist, it may have been deleted at any revision after `after`.
+    let is_of_earlier_epoch = after < context.node.view().machine.epoch_revision();
     let from = match record {
         Some(record) if record.mod_revision > after => return true,
+        // The caller may have seen a later value, which a recovery has lost.
+        Some(record) if record.mod_revision < after && is_of_earlier_epoch => return true,
         Some(_) => after.max(store_version.revision),
         None => after,
     };
@@ -354,7 +357,7 @@ pub(super) fn record_view(record: &Record) -> RecordView {
 pub(super) fn idempotency_conflict(outcome: &Outcome) -> ApiError {
     match outcome {
         Outcome::Duplicate => crate::replica::RequestError::OutcomeUnknown.into(),
-        _ => ApiError::conflict("this Idempotency-Key was used for another kind of request"),
+        _ => ApiError::idempotency_key_reused(),
     }
 }
 

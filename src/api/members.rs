@@ -66,8 +66,11 @@ pub(super) async fn put(
     let framing = Framing::of(&ask.parts.headers);
     let wants_json = accepts(&ask.parts.headers, "application/json");
     let request: MembersRequest = body::json(ask.body, context.options.request_bytes_max).await?;
-    let status = leader_members(context, timeout).await?;
-    let wanted = resolve(context, &status, &request).await?;
+    let (status, base) = leader_members(context, timeout).await?;
+    // An index that this node has shown for the present members stands for the leader's.
+    let outdated =
+        request.index.map(Index).filter(|index| *index != status.replica.membership_index);
+    let wanted = resolve(context, &status, outdated.unwrap_or(base), &request).await?;
     let goal = wanted.goal();
     let warnings = warnings(&wanted);
     let reply = context.node.order(MembersAction::Change(wanted), timeout).await?;
@@ -93,13 +96,13 @@ pub(super) async fn edit_members(
     timeout: Span,
     edit: impl FnOnce(&mut WantedMembers) -> bool,
 ) -> Result<bool, ApiError> {
-    let status = leader_members(context, timeout).await?;
+    let (status, base) = leader_members(context, timeout).await?;
     let membership = &status.replica.membership;
     let present = |nodes: &BTreeSet<NodeId>| {
         nodes.iter().map(|node| (*node, membership.members()[node].clone())).collect()
     };
     let mut wanted = WantedMembers {
-        base: status.replica.membership_index,
+        base,
         voters: present(membership.voters()),
         learners: present(membership.learners()),
         ..WantedMembers::default()
@@ -123,8 +126,7 @@ pub(super) async fn cancel(
 ) -> Result<Response<Body>, ApiError> {
     let timeout = ask.params(&[])?.timeout()?;
     body::json::<EmptyBody>(ask.body, context.options.request_bytes_max).await?;
-    let status = leader_members(context, timeout).await?;
-    let base = status.replica.membership_index;
+    let (status, base) = leader_members(context, timeout).await?;
     let reply = context.node.order(MembersAction::Cancel { base }, timeout).await?;
     let report = accepted_report(context, reply)?;
     let membership = &status.replica.membership;
@@ -184,20 +186,29 @@ pub(super) async fn lead(
 struct EmptyBody {}
 
 /// Waits until this node knows the leader's present members, so that the change is based on them.
-async fn leader_members(context: &Context, timeout: Span) -> Result<Arc<NodeStatus>, ApiError> {
+/// Also returns the leader's index for them, which in format 1 can differ from this node's.
+async fn leader_members(
+    context: &Context,
+    timeout: Span,
+) -> Result<(Arc<NodeStatus>, Index), ApiError> {
     let deadline = Instant::now() + duration(timeout);
     let mut follower = context.node.follow(Topic::Status);
     let reply = context.node.order(MembersAction::Report, timeout).await?;
     let report = accepted_report(context, reply)?;
     loop {
         let status = context.node.status();
-        if status.replica.membership_index >= report.index {
-            return Ok(status);
+        if knows_members_at(&status, report.index) {
+            return Ok((status, report.index));
         }
         if timeout_at(deadline, follower.changed()).await.is_err() {
             return Err(RequestError::NotReady.into());
         }
     }
+}
+
+/// Returns true if this node has the members that were in force at `index`, or later ones.
+fn knows_members_at(status: &NodeStatus, index: Index) -> bool {
+    status.replica.membership_index.max(status.replica.commit) >= index
 }
 
 fn accepted_report(context: &Context, reply: MembersReply) -> Result<ChangeReport, ApiError> {
@@ -232,12 +243,13 @@ fn names(status: &NodeStatus, nodes: &[NodeId]) -> String {
 async fn resolve(
     context: &Context,
     status: &NodeStatus,
+    base: Index,
     request: &MembersRequest,
 ) -> Result<WantedMembers, ApiError> {
     let membership = &status.replica.membership;
     let mut seen = BTreeSet::new();
     let mut wanted = WantedMembers {
-        base: request.index.map_or(status.replica.membership_index, Index),
+        base,
         force: request.force,
         supersede: request.supersede,
         ..WantedMembers::default()
@@ -412,7 +424,7 @@ impl Change {
         if replica.removed.is_some() && !stays(&replica.node) {
             return Ok(ChangeProgress::Done(self.done(status)));
         }
-        if replica.membership_index < self.index {
+        if !knows_members_at(status, self.index) {
             return Ok(ChangeProgress::NotReceived);
         }
         let members = &replica.membership;

@@ -114,6 +114,11 @@ impl ApiError {
         Self::new(Code::Conflict, detail)
     }
 
+    /// 409: the `Idempotency-Key` belongs to another request.
+    pub(super) fn idempotency_key_reused() -> Self {
+        Self::conflict("this Idempotency-Key was used for another request: use a new one")
+    }
+
     /// 409: others hold the lock or election, and the caller's wait has timed out.
     pub(super) fn lock_held(holders: Vec<Place>) -> Self {
         let detail = match holders.len() {
@@ -380,6 +385,7 @@ impl From<(Refusal, Vec<Place>)> for ApiError {
             Refusal::OtherMode { token } => Self::conflict(format!(
                 "this lease already has a place in the other mode: release its token {token} first"
             )),
+            Refusal::IdempotencyKeyReused => Self::idempotency_key_reused(),
             Refusal::RestoreEnded => Self::conflict(
                 "another restore has begun, or this one made no progress for too long: nothing was \
                  changed",

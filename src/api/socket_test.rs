@@ -237,7 +237,7 @@ async fn keys_are_bytes_with_revisions() {
     for (name, value) in [
         ("etag", "\"3\""),
         ("quorumd-revision", "3"),
-        ("quorumd-epoch", "1"),
+        ("quorumd-epoch", again.header("quorumd-epoch")),
         ("quorumd-create-revision", "2"),
         ("quorumd-mod-revision", "3"),
         ("quorumd-version", "2"),
@@ -468,9 +468,9 @@ async fn long_polls_answer_with_the_next_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watches_deliver_whole_revisions() {
     let server = Server::start(Options::default()).await;
-    server.put("p/a", "1").await;
+    let epoch: u64 = server.put("p/a", "1").await.header("quorumd-epoch").parse().unwrap();
     let mut watch = server.stream("GET", "/v1/watch?prefix=p/&prev=true", Value::Null).await;
-    assert_eq!(watch.message().await, json!({"type": "synced", "revision": 2, "epoch": 1}));
+    assert_eq!(watch.message().await, json!({"type": "synced", "revision": 2, "epoch": epoch}));
     let path = "/v1/watch?prefix=p/&initial=true";
     let mut initial = server.stream("GET", path, Value::Null).await;
     let snapshot = initial.message().await;
@@ -513,7 +513,8 @@ async fn watches_support_server_sent_events_and_resume() {
     let mut stream =
         Messages { status: 200, body, buffer: Vec::new(), last: String::new(), connection };
     assert_eq!(stream.line().await.unwrap(), "id: 2");
-    let data = r#"data: {"type":"synced","revision":2,"epoch":1}"#;
+    let epoch = &server.get("/v1/status").await.json()["epoch"];
+    let data = format!(r#"data: {{"type":"synced","revision":2,"epoch":{epoch}}}"#);
     assert_eq!(stream.line().await.unwrap(), data);
     assert_eq!(stream.line().await.unwrap(), "");
     assert_eq!(stream.line().await.unwrap(), "id: 3");

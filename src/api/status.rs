@@ -246,9 +246,14 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
         note("change_waits", waits);
     }
     if status.replica.disk_full {
+        let consequence = match status.replica.role {
+            crate::replica::Role::Leader => "writes are refused until then",
+            _ if status.replica.falls_behind => "this host receives no changes until then",
+            _ => "this host cannot lead, and stops receiving changes when its log cannot grow",
+        };
         let detail = format!(
             "{} bytes are free on the disk of {}, but {} are required: free some space, because \
-             writes are refused until then",
+             {consequence}",
             storage.free_bytes, storage.data_dir, storage.reserve_bytes
         );
         note("disk_full", detail);

@@ -34,8 +34,16 @@ pub(super) async fn txn(context: &Context, ask: ApiRequest) -> Result<Response<B
     context.permit(&ask.subject, wanted)?;
     let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_lease_owners(&requester, leases).await?;
+    let reads = txn.then.iter().chain(&txn.or_else).filter_map(|operation| match operation {
+        TxnOperation::Get(selection) => Some(selection.clone()),
+        _ => None,
+    });
+    let reads: Vec<Selection> = reads.collect();
     let outcome = run_txn(context, txn, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
+        Outcome::Txn { results, .. } if !has_read_only(&results, &reads) => {
+            Err(ApiError::idempotency_key_reused())
+        }
         Outcome::Txn { succeeded, revision, results } => {
             let result = |result| result_view(result, revision);
             let results = results.into_iter().map(result).collect::<Option<_>>();
@@ -47,6 +55,17 @@ pub(super) async fn txn(context: &Context, ask: ApiRequest) -> Result<Response<B
         }
         other => Err(idempotency_conflict(&other)),
     }
+}
+
+/// Returns true if the results contain only keys that the request reads. A stored answer can come
+/// from a process with other rights, and a fingerprint can be forged.
+fn has_read_only(results: &[TxnResult], reads: &[Selection]) -> bool {
+    results.iter().all(|result| match result {
+        TxnResult::Got(records) => {
+            reads.iter().any(|read| records.iter().all(|record| read.contains(&record.key)))
+        }
+        TxnResult::Deleted(_) | TxnResult::Put { .. } | TxnResult::Txn { .. } => true,
+    })
 }
 
 /// Runs a transaction that was checked. One that only reads needs no log entry and no idempotency

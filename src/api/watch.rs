@@ -53,7 +53,7 @@ pub(super) async fn watch(
     let framing = Framing::of(&ask.parts.headers);
     context.node.barrier(Consistency::Local { min_revision: None }, timeout).await?;
     if request.epoch > Some(context.node.view().machine.epoch()) {
-        // The daemon was restarted, and has not applied again the entry that began this epoch.
+        // This node may lag behind the entry that began this epoch.
         context.node.barrier(Consistency::Linearizable, timeout).await?;
     }
     let slot = context.stream_slot(ask.caller.uid)?;

@@ -89,9 +89,8 @@ number!(
     LeaseId, "{:x}"
 );
 number!(
-    /// Identifies the history that revisions belong to. `quorumd recover` begins a new epoch when
-    /// it restarts a cluster from one node, because the same revisions may then stand for different
-    /// changes.
+    /// Identifies the history that revisions belong to. The founding of a cluster, its recovery
+    /// from one node and the restore of a backup each begin a new one (`state/epoch.rs`).
     Epoch, "{}"
 );
 number!(

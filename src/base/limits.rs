@@ -116,11 +116,13 @@ pub const IDEMPOTENCY_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum number of expired idempotency keys that one entry removes. An entry adds at most one
 /// key, so the expired ones cannot accumulate; and no entry takes long.
 pub const IDEMPOTENCY_FORGOTTEN_MAX: usize = 16;
-/// Distance between the revision of a store and the revision that it gets by the restore of a
-/// backup. Other writes go on meanwhile, and must not reach that revision. At 100,000 writes a
-/// second, they need almost three hours for it. JSON numbers are exact up to nine million times
-/// this distance. Must be equal on all replicas.
-pub const RESTORE_REVISIONS: u64 = 1_000_000_000;
+/// Least distance between the revisions of two epochs. Other writes go on during a restore, and
+/// must not reach the revision with which it ends. At 100,000 writes a second, they need almost
+/// three hours for it. Must be equal on all replicas.
+pub const EPOCH_REVISIONS: u64 = 1_000_000_000;
+/// Maximum of epochs and of the revisions at which they begin, because JSON numbers are exact up to
+/// here.
+pub const EXACT_NUMBER_MAX: u64 = (1 << 53) - 1;
 /// Time in milliseconds without progress, measured by the log's clock, after which the restore of a
 /// backup is given up. Must be equal on all replicas.
 pub const RESTORE_IDLE_MILLIS_MAX: u64 = 5 * 60 * 1_000;
@@ -194,6 +196,9 @@ pub const INFLIGHT_MESSAGES_MAX: usize = 256;
 /// keeps far less for members that lag behind. It only grows this large while the state cannot be
 /// saved.
 pub const LOG_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Size in bytes up to which a leader's log grows for a member that receives a snapshot, or the
+/// entries after it. It stays below `LOG_BYTES_MAX`, so that one slow member stops no write.
+pub const LOG_CATCH_UP_BYTES_MAX: u64 = LOG_BYTES_MAX / 2;
 /// Number of entries that are kept for members that lag behind. A member that lacks older ones gets
 /// a snapshot.
 pub const LOG_RETAINED_ENTRIES_DEFAULT: u64 = 100_000;
@@ -339,6 +344,11 @@ pub const PROGRESS_INTERVAL: Span = Span::from_secs(5);
 /// Number of the newest revisions that a node keeps for active watchers even when they are
 /// compacted: a compaction at the newest revision must not end watches that are a moment behind.
 pub const WATCH_GRACE_REVISIONS: usize = 1_000;
+/// Size in bytes of the unread revisions above which no further one is set aside for a watcher.
+pub const WATCH_UNREAD_BYTES: u64 = 64 * 1024;
+/// Maximum size in bytes of one such revision: the largest request, and the values that it
+/// replaces.
+pub const WATCH_UNREAD_REVISION_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Maximum size in bytes of the encoded watch messages that are kept to be sent to further
 /// watchers.
 pub const WATCH_RENDER_BYTES_MAX: usize = 8 * 1024 * 1024;

@@ -18,6 +18,9 @@ pub enum Mutation {
     /// A follower commits up to the end of its log, and not only the entries that the append proved
     /// equal (Raft paper, figure 2, AppendEntries 5).
     AppendCommitsUnproven,
+    /// A leader removes the entries after a snapshot when the snapshot has arrived, although its
+    /// receiver still needs them.
+    CatchUpLosesLog,
     /// A leader changes the members before it has committed an entry of its own term (Ongaro,
     /// raft-dev, July 2015).
     ChangeBeforeOwnCommit,
@@ -26,6 +29,8 @@ pub enum Mutation {
     ChangeOverUncommitted,
     /// Half of the voters counts as a majority when acknowledgements are counted (openraft#1802).
     CommitByHalf,
+    /// A clean stop does not write the commit index.
+    CommitLostAtStop,
     /// A leader commits entries of an earlier term by counting their replicas (Raft paper, figure
     /// 8; logcabin#44).
     CommitOldTermByCounting,
@@ -45,9 +50,15 @@ pub enum Mutation {
     /// An expiry that a deposed leader decided by its clock revokes leases under the next leader
     /// (etcd#15247).
     ExpiryIgnoresTerm,
+    /// A blank node asks only the first voter for the cluster, once it has seen all others.
+    FoundersAskOnlyFirst,
+    /// Every new cluster begins with the same epoch and the same lease ids.
+    FoundingRepeatsNumbers,
     /// A heartbeat sends the leader's whole commit index to a follower that may hold other entries
     /// there (Raft paper, figure 2).
     HeartbeatCommitsUnmatched,
+    /// The times of a hold are those of the log's clock, which lags after a night without a leader.
+    HoldTimedByLogClock,
     /// A retry with the same idempotency key is executed again.
     IdempotencyKeyIgnored,
     /// A node that installs a snapshot keeps conflicting entries after it (hashicorp/raft#697).
@@ -71,6 +82,8 @@ pub enum Mutation {
     /// The log is cut up to the applied index, even if the state is not saved that far
     /// (baidu/braft#461).
     LogCutBeyondSave,
+    /// After a restart, the members have the index at which the log was cut.
+    MembersIndexFromCut,
     /// A new leader removes the entries that it does not know to be committed.
     NewLeaderDropsTail,
     /// A new leader expires leases after half of their time to live.
@@ -82,6 +95,8 @@ pub enum Mutation {
     /// The time for which a holder may rely on its lease counts from the arrival of the answer, and
     /// not from the sending of the request.
     PromiseFromAnswer,
+    /// A watcher is too slow when the history has moved past it, even if none of its keys changed.
+    QuietWatcherLags,
     /// A linearizable read is served before its read index is applied (canonical/dqlite#258).
     ReadBeforeApplied,
     /// A new leader serves reads before an entry of its own term is committed (etcd#7331).
@@ -91,10 +106,14 @@ pub enum Mutation {
     /// A leader serves reads without checking with a quorum that it still leads (Jepsen on etcd
     /// 0.4.1, 2014).
     ReadWithoutQuorum,
+    /// A cluster that was recovered from one member continues at the revision of this member.
+    RecoveryKeepsRevision,
     /// A refused vote is decoded as a granted one.
     RefusalReadAsGrant,
     /// A rejected append counts as an acknowledgement (microsoft/CCF#5674).
     RejectionCounts,
+    /// A restore ignores the revision of its backup (etcd#16028).
+    RestoreIgnoresBackup,
     /// A local read with a minimum revision is served before the node has that revision.
     RevisionWaitIgnored,
     /// The saved state contains entries that are not in the durable log yet.
@@ -109,6 +128,9 @@ pub enum Mutation {
     /// A snapshot contains its sender's newest configuration, even if that is not committed
     /// (canonical/raft#250).
     SnapshotTakesNewestConfig,
+    /// A node serves its saved state before it has applied the entries that it knows to be
+    /// committed.
+    StartServesSavedState,
     /// The log is written without a sync (Jepsen on NATS 2.12.1).
     SyncSkipped,
     /// A restarted node removes the entries that it does not know to be committed.
@@ -139,9 +161,11 @@ impl Mutation {
         Mutation::AckBeforeSync,
         Mutation::AnswerOfEarlierTermCounts,
         Mutation::AppendCommitsUnproven,
+        Mutation::CatchUpLosesLog,
         Mutation::ChangeBeforeOwnCommit,
         Mutation::ChangeOverUncommitted,
         Mutation::CommitByHalf,
+        Mutation::CommitLostAtStop,
         Mutation::CommitOldTermByCounting,
         Mutation::CompactionDropsLiveValue,
         Mutation::ConditionIgnored,
@@ -150,7 +174,10 @@ impl Mutation {
         Mutation::DedupeOffByOne,
         Mutation::DuplicateApplied,
         Mutation::ExpiryIgnoresTerm,
+        Mutation::FoundersAskOnlyFirst,
+        Mutation::FoundingRepeatsNumbers,
         Mutation::HeartbeatCommitsUnmatched,
+        Mutation::HoldTimedByLogClock,
         Mutation::IdempotencyKeyIgnored,
         Mutation::InstallKeepsLog,
         Mutation::JointHalfCommits,
@@ -160,23 +187,28 @@ impl Mutation {
         Mutation::LeaderCountsUnwritten,
         Mutation::LearnerCounts,
         Mutation::LogCutBeyondSave,
+        Mutation::MembersIndexFromCut,
         Mutation::NewLeaderDropsTail,
         Mutation::NewLeaderShortensLeases,
         Mutation::PreVoteTakesVote,
         Mutation::ProgressTooEarly,
         Mutation::PromiseFromAnswer,
+        Mutation::QuietWatcherLags,
         Mutation::ReadBeforeApplied,
         Mutation::ReadBeforeOwnCommit,
         Mutation::ReadByOlderRound,
         Mutation::ReadWithoutQuorum,
+        Mutation::RecoveryKeepsRevision,
         Mutation::RefusalReadAsGrant,
         Mutation::RejectionCounts,
+        Mutation::RestoreIgnoresBackup,
         Mutation::RevisionWaitIgnored,
         Mutation::SaveAheadOfLog,
         Mutation::SaveLosesRow,
         Mutation::SharedOvertakes,
         Mutation::SlotsOffByOne,
         Mutation::SnapshotTakesNewestConfig,
+        Mutation::StartServesSavedState,
         Mutation::SyncSkipped,
         Mutation::TailForgottenAtRestart,
         Mutation::TruncateWithoutConflict,

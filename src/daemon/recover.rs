@@ -19,10 +19,11 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::base::ClusterId;
 use crate::config::Config;
+use crate::node::Clock;
 use crate::node::refuse_diverged;
 use crate::os::random_u64;
 use crate::replica::{LastMember, MemberRole, RecoverError, StateSummary};
-use crate::state::{Row, RowKey, StateMachine};
+use crate::state::{EpochStart, Row, RowKey, StateMachine};
 use crate::storage::{
     Identity, RaftStore, RecoveredLog, StateStore, StorageError, check, finish_install,
 };
@@ -116,7 +117,8 @@ fn force_new_cluster(path: &Path, is_confirmed: bool) -> Result<(), Failure> {
     }
     let address = address(&config, &last_member)?;
     let cluster = ClusterId(random_u64() | 1);
-    let (genesis, batch) = last_member.new_cluster(cluster, &address);
+    let start = EpochStart::draw(Clock.now().wall, random_u64());
+    let (genesis, batch) = last_member.new_cluster(cluster, start, &address);
     store.start_cluster(&genesis, &batch).map_err(storage)?;
     print_line(&describe_result(&config, &last_member, cluster));
     Ok(())
@@ -331,8 +333,8 @@ fn describe_result(config: &Config, last_member: &LastMember, cluster: ClusterId
     format!(
         "\nDone: {name} is the only voter of cluster {} with the new identity {cluster}.\n\
          Kept: everything up to term {}, index {}: {}.\n\
-         A new epoch begins, so watchers must read all keys again. All leases get their full time \
-         to live again.\n\nNext:\n\
+         A new epoch begins with much greater revisions and tokens, so watchers must read all keys \
+         again. All leases get their full time to live again.\n\nNext:\n\
          1. Start this node:     systemctl start quorumd   (or: quorumd run --config ...)\n\
          2. Wipe the others:     remove the data directories of {}; the new cluster refuses nodes \
          with old data\n\

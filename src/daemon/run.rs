@@ -323,6 +323,6 @@ fn status_line(status: &NodeStatus) -> String {
     };
     let connected = status.links.iter().filter(|link| link.connected).count();
     let ready = if replica.ready { "ready" } else { "not ready" };
-    let disk = if replica.disk_full { "; disk full: writes are refused" } else { "" };
+    let disk = if replica.disk_full { "; disk nearly full" } else { "" };
     format!("{role}; {ready}; {connected} of {} peers connected{disk}", status.links.len())
 }

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
-use crate::base::{NodeId, Rng, Span};
+use crate::base::{Rng, Span};
 use crate::node::clock::duration;
 use crate::node::error::StartError;
 use crate::node::peer_auth::NodePeerAuth;
-use crate::node::{StartPhase, Starting};
+use crate::node::{Clock, StartPhase, Starting};
 use crate::peer::{PeerAuth, introduce};
 use crate::pki::LiveTls;
 use crate::replica::{Bootstrap, BootstrapStep, Seed};
@@ -47,7 +47,6 @@ pub enum Past {
 pub(super) struct BlankNode<'a> {
     pub(super) cluster_name: String,
     pub(super) name: String,
-    pub(super) node: NodeId,
     pub(super) seeds: BTreeMap<String, Seed>,
     pub(super) tls: &'a LiveTls,
     pub(super) peer_auth: &'a Arc<NodePeerAuth>,
@@ -69,7 +68,8 @@ struct Round {
 /// start or add hosts at any time.
 pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, StartError> {
     let seeds = newcomer.seeds.clone();
-    let mut bootstrap = Bootstrap::new(newcomer.name.clone(), newcomer.node, seeds, rng);
+    let (own, wall) = (newcomer.peer_auth.claim(), Clock.now().wall);
+    let mut bootstrap = Bootstrap::new(newcomer.name.clone(), &own, seeds, wall, rng);
     match newcomer.starting.past {
         Past::Member { .. } => bootstrap.forbid_founding(),
         // Nobody can be asked, but the members of a cluster that this node has founded dial it.

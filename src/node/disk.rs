@@ -1,9 +1,14 @@
 //! Watches the free space of the data directory. Writes are rejected before the disk is full,
 //! because a store cannot be used after an error of its file.
+//!
+//! While there is space, some is allocated beyond the end of `raft.log`. When another program then
+//! fills the disk, a follower goes on with it, and keeps serving and voting.
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use rustix::fs::FallocateFlags;
 use tokio::sync::watch;
 
 use crate::node::mailbox::Mailbox;
@@ -13,9 +18,12 @@ use crate::replica::Event;
 /// Time between two checks of the free space.
 const INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
 
+/// Maximum number of bytes that are allocated ahead for the log: some 30,000 small writes.
+const SPARE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
 /// Returns the free bytes that an unprivileged process may use on the file system of `path`
 /// (statvfs(3), `f_bavail`).
-pub fn free_bytes(path: &std::path::Path) -> std::io::Result<u64> {
+pub fn free_bytes(path: &Path) -> std::io::Result<u64> {
     let stat = rustix::fs::statvfs(path)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
@@ -38,9 +46,8 @@ impl Threshold {
 }
 
 /// Reports the free space until the node stops. Below `reserve` bytes, the node as a leader rejects
-/// writes. Below half of `reserve` the disk counts as full, and the node also rejects entries from
-/// other leaders. Between the two limits, the node stays up to date until the other disks are low
-/// too.
+/// writes. Below half of `reserve`, and with less than a quarter of the log's spare space left, the
+/// disk counts as full, and the node also rejects entries from other leaders.
 pub(super) async fn run(
     data_dir: PathBuf,
     reserve: u64,
@@ -50,6 +57,7 @@ pub(super) async fn run(
 ) {
     let mut low = Threshold { bytes: reserve, reached: false };
     let mut full = Threshold { bytes: reserve / 2, reached: false };
+    let (log_path, spare_wanted) = (data_dir.join("raft.log"), SPARE_BYTES_MAX.min(reserve / 4));
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -60,7 +68,7 @@ pub(super) async fn run(
         }
         let Ok(bytes) = free_bytes(&data_dir) else { continue };
         gauges.free_bytes.store(bytes, Ordering::Relaxed);
-        gauges.raft_bytes.store(size(&data_dir.join("raft.log")), Ordering::Relaxed);
+        gauges.raft_bytes.store(size(&log_path), Ordering::Relaxed);
         gauges.state_bytes.store(size(&data_dir.join("state.redb")), Ordering::Relaxed);
         let (is_low, tell_low) = low.look(bytes);
         if is_low != low.reached {
@@ -69,9 +77,15 @@ pub(super) async fn run(
         if !tell_low || mailbox.send_event(Event::DiskLow { low: is_low }) {
             low.reached = is_low;
         }
+        let spare = spare_bytes(&log_path);
+        if spare < spare_wanted / 2 && bytes >= reserve / 2 + 2 * spare_wanted {
+            // Without it, as on ZFS, the node only stops earlier on a full disk.
+            let _ = allocate_ahead(&log_path, spare_wanted);
+        }
         // Repeated while the disk is full, because the writer reports "not full" after each
         // successful write.
-        let (is_full, tell_full) = full.look(bytes);
+        let (is_full, tell_full) =
+            full.look(if spare > spare_wanted / 4 { u64::MAX } else { bytes });
         if !tell_full || mailbox.send_event(Event::Disk { full: is_full }) {
             full.reached = is_full;
         }
@@ -80,16 +94,23 @@ pub(super) async fn run(
 
 fn log(is_low: bool, free_bytes: u64, reserve_bytes: u64) {
     if is_low {
-        tracing::error!(
-            free_bytes,
-            reserve_bytes,
-            "the disk is nearly full: writes are rejected until space is freed"
-        );
+        tracing::error!(free_bytes, reserve_bytes, "the disk is nearly full: free some space");
     } else {
-        tracing::info!(free_bytes, "the disk has space again: writes continue");
+        tracing::info!(free_bytes, "the disk has space again");
     }
 }
 
-fn size(path: &std::path::Path) -> u64 {
+fn size(path: &Path) -> u64 {
     std::fs::metadata(path).map_or(0, |metadata| metadata.len())
+}
+
+/// Returns the bytes that belong to a file beyond its end.
+fn spare_bytes(path: &Path) -> u64 {
+    std::fs::metadata(path).map_or(0, |file| (file.blocks() * 512).saturating_sub(file.len()))
+}
+
+/// Allocates space beyond the end of a file, whose length and content stay as they are.
+fn allocate_ahead(path: &Path, bytes: u64) -> std::io::Result<()> {
+    let file = std::fs::File::options().write(true).open(path)?;
+    Ok(rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, file.metadata()?.len() + bytes)?)
 }

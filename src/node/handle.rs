@@ -192,8 +192,7 @@ impl Node {
     pub fn watch(&self, request: WatchRequest) -> Result<Watcher, WatchError> {
         let view = self.view();
         let cursor = Cursor::open(request, &view.history, &view.machine)?;
-        let wake_at = cursor.wake_at(&view.history);
-        let (id, notify) = self.wakeups().add_watcher(cursor.filter(), wake_at);
+        let (id, notify) = self.wakeups().add_watcher(&cursor, &view.history);
         drop(view);
         Ok(Watcher::new(self.clone(), cursor, id, notify))
     }

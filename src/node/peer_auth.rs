@@ -239,8 +239,12 @@ mod tests {
         let members: BTreeMap<NodeId, Member> = voters.iter().map(member).collect();
         let membership = Membership::new(voters, BTreeSet::new(), BTreeSet::new(), members);
         let membership = membership.expect("all vote");
-        let genesis =
-            Genesis { cluster: ClusterId(1), membership: membership.clone(), index: Index(0) };
+        let genesis = Genesis {
+            cluster: ClusterId(1),
+            membership: membership.clone(),
+            index: Index(0),
+            epoch: None,
+        };
         let committed = (Index(5), membership);
         let known_peers = KnownPeers::member(claim(1), genesis, committed, Vec::new());
         // The node has started when n2 was the only voter.

@@ -24,7 +24,7 @@ use crate::node::writer::Write;
 use crate::node::{CertificateStatus, Clock, LinkStatus, NodeStatus, StorageStatus};
 use crate::peer::{Inbound, Links, Target};
 use crate::pki::{Expiry, ExpiryKind, LiveTls};
-use crate::raft::Member;
+use crate::raft::{Member, PersistToken};
 use crate::replica::{Action, Event, Replica, ReplicaStatus, Ticket, View};
 
 /// Maximum number of events between two polls of the replica. Large enough that many requests share
@@ -126,6 +126,9 @@ impl Runner {
             }
             self.pauses.add(start, Clock.instant());
             if stop {
+                let last = Box::new(self.replica.last_write());
+                // Closed only if the writer has failed, which itself ends the process.
+                let _ = self.writes.send(Write::Batch(PersistToken::default(), last));
                 return Ok(());
             }
             // Without this, the connections would wait for as long as there are events.

@@ -91,7 +91,7 @@ impl Saver {
         open_snapshots.close_all();
         drop(store);
         loop {
-            if !mailbox.send_always(Event::Disk { full: true }) {
+            if !mailbox.send_always(Event::DiskLow { low: true }) {
                 return Err(Ended::StoppedOnFullDisk);
             }
             std::thread::sleep(duration(FULL_DISK_RETRY));
@@ -99,7 +99,7 @@ impl Saver {
                 .and_then(|(mut store, _)| again(&mut store).map(|()| store));
             match saved {
                 Ok(store) => {
-                    mailbox.send_always(Event::Disk { full: false });
+                    mailbox.send_always(Event::DiskLow { low: false });
                     return Ok(Self { store, path, identity, queue, open_snapshots, mailbox });
                 }
                 Err(StorageError::Full { .. }) => {}

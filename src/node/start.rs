@@ -80,7 +80,6 @@ impl Node {
             let newcomer = BlankNode {
                 cluster_name: options.cluster_name.clone(),
                 name: options.name.clone(),
-                node: log.identity.node,
                 seeds: options.seeds.clone(),
                 tls: &tls,
                 peer_auth: &peer_auth,

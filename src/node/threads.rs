@@ -73,7 +73,7 @@ pub(super) fn spawn(
         path: state_path,
         identity: stores.identity,
         queue: save_queue,
-        open_snapshots: OpenSnapshots::default(),
+        open_snapshots: OpenSnapshots::beside(replica.shared_view()),
         mailbox,
     };
     let saver = supervise("saver", &shared, move || saver.run());

@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::base::{LeaseId, Revision};
+use crate::base::{LeaseId, limits};
 use crate::node::Node;
 use crate::replica::Published;
 use crate::state::{LeaseChange, QueueName};
-use crate::watch::{Cursor, Delivery, Filter, Registry, WatcherId};
+use crate::watch::{Cursor, Delivery, History, Registry, WatcherId};
 
 /// Something other than keys whose changes a task can follow.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,9 +26,16 @@ pub enum Topic {
 }
 
 /// All tasks that wait for changes on one node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Wakeups {
     waiting: Mutex<Waiting>,
+}
+
+impl Default for Wakeups {
+    fn default() -> Self {
+        let registry = Registry::new(limits::WATCH_UNREAD_BYTES);
+        Self { waiting: Mutex::new(Waiting { registry, ..Waiting::default() }) }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -105,12 +112,12 @@ impl Wakeups {
     /// change.
     pub(super) fn add_watcher(
         &self,
-        filter: &Filter,
-        wake_at: Option<Revision>,
+        cursor: &Cursor,
+        history: &History,
     ) -> (WatcherId, Arc<Notify>) {
         let mut waiting = self.waiting();
         let id = WatcherId(waiting.next_id());
-        waiting.registry.add(id, filter, wake_at);
+        waiting.registry.add(id, cursor, history);
         let notify = Arc::new(Notify::new());
         waiting.watchers.insert(id, Arc::clone(&notify));
         (id, notify)
@@ -173,10 +180,11 @@ impl Watcher {
     /// Returns the next delivery if there is one, without waiting.
     pub fn try_next(&mut self, budget_bytes: usize) -> Option<Delivery> {
         let view = self.node.view();
-        match self.cursor.next(&view.history, &view.machine, budget_bytes) {
-            Delivery::Idle => None,
-            delivery => Some(delivery),
-        }
+        let wakeups = self.node.wakeups();
+        let unread = wakeups.waiting().registry.unread(self.id);
+        let delivery = self.cursor.next(unread, &view.history, &view.machine, budget_bytes);
+        wakeups.waiting().registry.has_read(self.id, &self.cursor);
+        (!matches!(delivery, Delivery::Idle)).then_some(delivery)
     }
 
     /// Returns the position in the history.

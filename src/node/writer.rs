@@ -71,11 +71,14 @@ impl Writer {
             let took = Clock.instant().since(started);
             self.last_write.store(took.as_micros(), Ordering::Relaxed);
             observe(&self.durations, took);
-            if !self.mailbox.send_always(Event::Written(token)) {
-                break;
-            }
+            // A replica that has stopped needs no report, but its last writes still count.
+            self.mailbox.send_always(Event::Written(token));
         }
-        self.store.flush().map_err(Ended::Storage)
+        match self.store.flush() {
+            // The next start learns the commit index from the leader.
+            Ok(()) | Err(StorageError::Full { .. }) => Ok(()),
+            Err(error) => Err(Ended::Storage(error)),
+        }
     }
 
     /// Waits for the next batch. Returns `None` if the queue is closed.

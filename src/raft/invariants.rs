@@ -69,7 +69,11 @@ fn check_configurations(raft: &Raft, newest: Option<(Index, &Membership)>) {
     // A node that was added later starts with the configuration of that time, and then receives
     // older ones in the log. So the second configuration need not be one step from the first.
     for (before, index, after) in raft.configurations.steps().skip(1) {
-        check_step(before, index, after);
+        // `quorumd recover` opens a term with its node alone, and a leader with an empty entry.
+        let opens_term = raft.term_at(index) != raft.term_at(index.previous());
+        if !(opens_term && after.members().len() == 1) {
+            check_step(before, index, after);
+        }
         let loses = before.is_voter(raft.node) && !after.is_voter(raft.node);
         assert!(!loses || index <= raft.commit, "{} lost its vote at {index} too early", raft.node);
     }

@@ -5,9 +5,24 @@
 
 use std::collections::VecDeque;
 
+use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, Span};
 use crate::raft::log::Log;
 use crate::raft::{Options, Progress, ProgressState};
+
+/// Time without progress after which the log is no longer kept for a member that got a snapshot.
+const CATCH_UP_PATIENCE: Span = Span::from_secs(60);
+
+/// Returns the time that the slowest supported link, of 1 Mbit/s, needs for an append. Until then a
+/// missing answer does not mean a loss, and repeating the append would only jam the link.
+fn transfer_time(bytes: usize) -> Span {
+    Span::from_millis(125).times(bytes as u64 / (16 * 1024))
+}
+
+/// Returns the longest time that can pass between the arrivals of two of these appends.
+fn longest_transfer(inflight: &VecDeque<Inflight>) -> Span {
+    transfer_time(inflight.iter().map(|sent| sent.bytes).max().unwrap_or(0))
+}
 
 /// The state of the replication to one member.
 ///
@@ -28,12 +43,15 @@ pub(super) struct PeerProgress {
     /// The time of the last message from the member in this term. It starts with the start of the
     /// term, so that the member has time to answer.
     last_contact: Instant,
+    /// Set from the end of a snapshot until the member has all committed entries: the time of its
+    /// last progress.
+    catching_up: Option<Instant>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum PeerProgressState {
     Probe {
-        /// When the unanswered probe was sent. `None` if there is none.
+        /// When the unanswered probe was sent completely. `None` if there is none.
         sent: Option<Instant>,
     },
     /// The member lacks entries that the log no longer holds. It gets no appends until it has a
@@ -62,7 +80,8 @@ impl PeerProgress {
     /// Creates the progress of a member about which nothing is known. It is probed from `next`.
     pub(super) fn new(next: Index, now: Instant) -> Self {
         let state = PeerProgressState::Probe { sent: None };
-        Self { state, matched: Index(0), next, sent_commit: Index(0), last_contact: now }
+        let (matched, sent_commit) = (Index(0), Index(0));
+        Self { state, matched, next, sent_commit, last_contact: now, catching_up: None }
     }
 
     pub(super) fn matched(&self) -> Index {
@@ -123,7 +142,7 @@ impl PeerProgress {
         assert!(last.next() >= next, "an append up to {last} was sent, before next {next}");
         self.sent_commit = self.sent_commit.max(commit.min(last));
         match &mut self.state {
-            PeerProgressState::Probe { sent } => *sent = Some(now),
+            PeerProgressState::Probe { sent } => *sent = Some(now + transfer_time(size)),
             PeerProgressState::Snapshot { .. } => panic!("{last} was sent instead of a snapshot"),
             PeerProgressState::Replicate { inflight, bytes, window_advanced_at } => {
                 if last >= next {
@@ -144,6 +163,9 @@ impl PeerProgress {
     pub(super) fn accepted(&mut self, index: Index, start: Index, now: Instant) -> bool {
         if index < self.matched || (index == self.matched && !self.is_probing()) {
             return false;
+        }
+        if self.snapshot_index().is_some() || (self.catching_up.is_some() && index > self.matched) {
+            self.catching_up = Some(now);
         }
         self.matched = index;
         self.next = self.next.max(index.next());
@@ -211,7 +233,7 @@ impl PeerProgress {
             PeerProgressState::Snapshot { .. } => false,
             PeerProgressState::Replicate { inflight, window_advanced_at, .. } => {
                 let Some(newest) = inflight.back() else { return false };
-                let silence = now.since(*window_advanced_at);
+                let silence = now.since(*window_advanced_at + longest_transfer(inflight));
                 // If the member lacks the newest entry that was sent, an append was lost. Otherwise
                 // there are three possible reasons for the missing acknowledgement: it was lost,
                 // the member holds other entries there, or its disk is slow. Then the leader waits
@@ -248,7 +270,9 @@ impl PeerProgress {
     /// Forgets the appends in flight to a member that was silent for an election timeout, so that
     /// they do not fill its window. The member is probed again once it answers a heartbeat.
     pub(super) fn stop_replicating(&mut self, now: Instant) {
-        if matches!(self.state, PeerProgressState::Replicate { .. }) {
+        if let PeerProgressState::Replicate { inflight, window_advanced_at, .. } = &self.state
+            && now >= *window_advanced_at + longest_transfer(inflight)
+        {
             self.probe_from_matched();
             self.state = PeerProgressState::Probe { sent: Some(now) };
         }
@@ -277,6 +301,26 @@ impl PeerProgress {
         }
     }
 
+    /// Returns the index after which the log must be kept for the member, from the start of its
+    /// snapshot until it has caught up. If the log were let go earlier, a member whose snapshot
+    /// takes longer than the log lasts would get one snapshot after another.
+    pub(super) fn needs_log_after(&self, now: Instant) -> Option<Index> {
+        let catches_up = self.catching_up.is_some_and(|at| now.since(at) < CATCH_UP_PATIENCE)
+            && !mutation::active(Mutation::CatchUpLosesLog);
+        match self.state {
+            PeerProgressState::Snapshot { index } => index,
+            PeerProgressState::Probe { .. } => catches_up.then(|| self.next.previous()),
+            PeerProgressState::Replicate { .. } => catches_up.then_some(self.matched),
+        }
+    }
+
+    /// Notes that the member has caught up, if it holds everything up to `commit`.
+    pub(super) fn compare_with(&mut self, commit: Index) {
+        if self.matched >= commit {
+            self.catching_up = None;
+        }
+    }
+
     /// Returns the index of the snapshot that is being sent to the member.
     pub(super) fn snapshot_index(&self) -> Option<Index> {
         match self.state {
@@ -287,10 +331,11 @@ impl PeerProgress {
 
     /// Records that the snapshot arrived or was given up. A probe after the snapshot's index finds
     /// out which.
-    pub(super) fn snapshot_ended(&mut self, last_index: Index) {
+    pub(super) fn snapshot_ended(&mut self, last_index: Index, now: Instant) {
         if let PeerProgressState::Snapshot { index } = self.state {
             let arrived = index.unwrap_or(self.matched).max(self.matched).min(last_index);
             self.next = arrived.next();
+            self.catching_up = index.map(|_| now);
             self.state = PeerProgressState::Probe { sent: None };
         }
     }
@@ -329,5 +374,32 @@ impl PeerProgress {
     fn probe_from_matched(&mut self) {
         self.next = self.matched.next();
         self.state = PeerProgressState::Probe { sent: None };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PeerProgress;
+    use crate::base::{Index, Instant, Span};
+    use crate::raft::Options;
+
+    /// Heartbeats queue behind the appends, and are answered before the disk has written them.
+    #[test]
+    fn appends_on_a_slow_link_are_not_taken_for_lost() {
+        let (options, at) =
+            (Options::default(), |seconds| Instant::ZERO + Span::from_secs(seconds));
+        let mut progress = PeerProgress::new(Index(1), at(0));
+        progress.accepted(Index(0), Index(0), at(0));
+        for last in 1..=8 {
+            progress.sent(Index(last), 1 << 20, Index(8), at(0));
+        }
+        for arrived in 1..8 {
+            let now = at(3 * arrived);
+            progress.stop_replicating(now);
+            assert!(!progress.heartbeat_answered(Index(arrived), now, &options));
+            progress.accepted(Index(arrived), Index(0), now);
+            assert_eq!(progress.next(), Index(9), "appends are sent again");
+        }
+        assert!(progress.heartbeat_answered(Index(7), at(30), &options), "the last one is lost");
     }
 }

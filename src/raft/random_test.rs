@@ -560,7 +560,7 @@ impl World {
         if node.disk.installing.is_some() {
             return;
         }
-        let retain = Retain { entries: 6, bytes: 1_000 };
+        let retain = Retain { entries: 6, bytes: 1_000, catch_up_bytes: 4_000 };
         let cut = raft.compactable(retain).min(node.saved);
         if cut > node.disk.start && node.writes.is_empty() {
             raft.compact(cut);

@@ -581,7 +581,8 @@ impl Script {
         match name {
             "compactable" => {
                 let entries = args.next_pos().map_or(Ok(u64::MAX), str::parse)?;
-                let retain = Retain { entries, bytes: u64::MAX };
+                let catch_up_bytes = args.next_pos().map_or(Ok(u64::MAX), str::parse)?;
+                let retain = Retain { entries, bytes: u64::MAX, catch_up_bytes };
                 writeln!(out, "{node}: up to {}", raft.compactable(retain))?;
             }
             "contacts" => {

@@ -94,6 +94,7 @@ impl Raft {
         let round_due = now >= leader.learner_schedule.round_at;
         let (mut is_round_pending, mut learners_in_round) = (false, 0);
         for (member, peer_progress) in &mut leader.progress {
+            peer_progress.compare_with(commit);
             let removed = leader.removed.get(member);
             if peer_progress.needs_snapshot(log) {
                 if removed.is_none() && peer_progress.await_snapshot(now, options.election_timeout)

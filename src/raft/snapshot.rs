@@ -5,13 +5,8 @@
 
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, NodeId, Term};
-use crate::raft::progress::PeerProgress;
 use crate::raft::roles::State;
 use crate::raft::{Membership, Raft};
-
-/// While a snapshot is being sent, the log keeps the entries after it, but at most this many times
-/// the amount of [`Retain`]. A transfer that never ends must not fill the memory.
-const PINNED_TIMES_MAX: u64 = 4;
 
 /// The point after which a log begins. The state contains everything up to it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -32,22 +27,24 @@ pub struct Retain {
     pub entries: u64,
     /// Maximum size of the entries in bytes.
     pub bytes: u64,
+    /// Size in bytes up to which the log grows beyond these limits for a member that catches up
+    /// from a snapshot. A member that is slower than the writers must not fill the memory.
+    pub catch_up_bytes: u64,
 }
 
 impl Raft {
     /// Returns the index up to which the log may be removed. Entries up to there are applied and
     /// durable on this node. They are also either durable on every member, as far as the leader has
-    /// reported, or more than `retain` before the end of the log. While a snapshot is being sent,
-    /// the entries after it are kept too, up to a limit.
+    /// reported, or more than `retain` before the end of the log. What a member needs
+    /// after its snapshot is kept too.
     pub fn compactable(&self, retain: Retain) -> Index {
         let limit = self.applied.min(self.log.durable());
-        let mut beyond = self.log.beyond(retain.entries, retain.bytes, limit);
-        if let Some(pinned) = self.pinned().filter(|pinned| *pinned < beyond) {
-            let times = |amount: u64| amount.saturating_mul(PINNED_TIMES_MAX);
-            let most = self.log.beyond(times(retain.entries), times(retain.bytes), limit);
-            beyond = pinned.max(most);
-        }
-        self.matched_by_all().max(beyond).min(limit)
+        let unneeded = self.pinned().map_or(limit, |pinned| {
+            pinned.max(self.log.beyond(u64::MAX, retain.catch_up_bytes, limit)).min(limit)
+        });
+        let beyond = self.log.beyond(retain.entries, retain.bytes, unneeded);
+        // What all members had may be more than a member has that was added since.
+        self.matched_by_all().max(beyond).min(unneeded)
     }
 
     /// Removes the log up to `index`. Panics if `index` is not applied or not durable on this node.
@@ -106,7 +103,7 @@ impl Raft {
         if let State::Leader(leader) = &mut self.state
             && let Some(peer_progress) = leader.progress.get_mut(&to)
         {
-            peer_progress.snapshot_ended(last);
+            peer_progress.snapshot_ended(last, now);
             leader.dirty = true;
         }
     }
@@ -169,10 +166,11 @@ impl Raft {
         }
     }
 
-    /// Returns the lowest index of the snapshots that are being sent. Their receivers need the log
-    /// after it.
+    /// Returns the lowest index after which a member needs the log to catch up from a snapshot.
+    /// Members whose entries are gone already do not count.
     fn pinned(&self) -> Option<Index> {
         let State::Leader(leader) = &self.state else { return None };
-        leader.progress.values().filter_map(PeerProgress::snapshot_index).min()
+        let needed = leader.progress.values().filter_map(|peer| peer.needs_log_after(self.now));
+        needed.filter(|index| *index >= self.log.start_index()).min()
     }
 }

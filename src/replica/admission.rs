@@ -99,7 +99,11 @@ impl Admission {
             return Err(ForwardRefusal::Forbidden);
         }
         let now = self.clock.steady(machine.wall(), pressure.now);
-        let stored_bytes = machine.history_bytes() + machine.staged_bytes(now);
+        // A backup replaces the present keys, so each of the two has the whole quota.
+        let stored_bytes = match command.operation {
+            Operation::RestoreKeys { .. } => machine.staged_bytes(now),
+            _ => machine.history_bytes(),
+        };
         if stored_bytes >= pressure.store_bytes_max && adds_data(&command.operation) {
             return Err(ForwardRefusal::Quota);
         }
@@ -212,6 +216,7 @@ fn adds_data(operation: &Operation) -> bool {
         | Operation::Acquire(_)
         | Operation::AdoptLeases { .. }
         | Operation::BeginRestore { .. }
+        | Operation::BeginRestoreAt { .. }
         | Operation::BindLease { .. }
         | Operation::CancelWait { .. }
         | Operation::Compact { .. }
@@ -224,7 +229,7 @@ fn adds_data(operation: &Operation) -> bool {
         | Operation::RaiseFormat { .. }
         | Operation::Release { .. }
         | Operation::RevokeLeases { .. }
-        | Operation::StartEpoch => false,
+        | Operation::StartEpoch { .. } => false,
     }
 }
 

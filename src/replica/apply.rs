@@ -8,13 +8,13 @@ use bytes::Bytes;
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, LeaseId, Term};
 use crate::raft::{Entry, Payload};
-use crate::replica::{Action, Now, Replica, View};
+use crate::replica::{Action, Replica, View};
 use crate::state::{Applied, Bind, Command, Holder, LeaseChange, Operation, Outcome};
 use crate::watch::History;
 use crate::wire::decode_stamped;
 
 impl Replica {
-    pub(super) fn apply(&mut self, now: Now, entries: Vec<Entry>) {
+    pub(super) fn apply(&mut self, now: Instant, entries: Vec<Entry>) {
         let Some(last) = entries.last().map(|entry| entry.index) else { return };
         if self.stopped {
             return;
@@ -23,21 +23,16 @@ impl Replica {
         let mut view = Self::view_mut(&shared);
         let mut changed = None;
         for entry in entries {
-            self.checkpoint.applied(entry.size_bytes(), now.instant);
+            self.checkpoint.applied(entry.size_bytes(), now);
             match entry.payload {
                 Payload::Command(bytes) => {
-                    if !self.apply_command(
-                        &mut view,
-                        now.instant,
-                        (entry.index, entry.term),
-                        &bytes,
-                    ) {
+                    if !self.apply_command(&mut view, now, (entry.index, entry.term), &bytes) {
                         return;
                     }
                 }
                 Payload::Empty => view.machine.skip(entry.index, entry.term),
                 Payload::Membership(membership) => {
-                    view.machine.skip(entry.index, entry.term);
+                    view.machine.change_members(entry.index, entry.term);
                     changed = Some((entry.index, membership));
                 }
             }
@@ -46,7 +41,7 @@ impl Replica {
         drop(view);
         self.raft.applied(last);
         if let Some((index, membership)) = changed {
-            self.members_applied(now.instant, index, &membership);
+            self.members_applied(now, index, &membership);
         }
     }
 
@@ -58,7 +53,7 @@ impl Replica {
         (index, term): (Index, Term),
         bytes: &Bytes,
     ) -> bool {
-        let (wall, command) = match decode_stamped(bytes) {
+        let (stamp, command) = match decode_stamped(bytes) {
             Ok(decoded) => decoded,
             Err(error) => {
                 self.stopped = true;
@@ -69,7 +64,7 @@ impl Replica {
                 return false;
             }
         };
-        let applied = view.machine.apply(index, term, wall, &command);
+        let applied = view.machine.apply(index, term, stamp, &command);
         if !self.follow_format(view.machine.format()) {
             return false;
         }
@@ -81,7 +76,7 @@ impl Replica {
         }
         match applied.compacted {
             Some(revision) if revision > view.history.newest() => {
-                tracing::info!(%revision, epoch = %view.machine.epoch(), "a backup was restored");
+                tracing::info!(%revision, epoch = %view.machine.epoch(), "a new epoch has begun");
                 view.history = History::of(self.options.watch_history(), &view.machine);
                 self.published.installed = Some(revision);
             }

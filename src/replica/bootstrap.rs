@@ -17,8 +17,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{ClusterId, Index, NodeId, Rng};
+use crate::base::mutation::{self, Mutation};
+use crate::base::{ClusterId, Index, NodeId, Rng, WallMillis};
 use crate::raft::{Member, Membership};
+use crate::state::EpochStart;
 use crate::wire::{Claim, ClaimedState, Genesis, HelloAnswer, HelloRefusal};
 
 /// One member as listed in the configuration file.
@@ -60,6 +62,10 @@ pub struct Bootstrap {
     name: String,
     seeds: BTreeMap<String, Seed>,
     known: BTreeMap<String, NodeId>,
+    /// The newest format that each known node can read.
+    formats: BTreeMap<String, u32>,
+    /// When this node began to look, which dates the first epoch.
+    began: WallMillis,
     /// The members of a running cluster that have dialed this node.
     running: BTreeSet<String>,
     /// Draws the identity of the cluster. `None` if this node must not create one.
@@ -67,16 +73,23 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Creates a blank node named `name` with the incarnation `node`. `rng` must be seeded from the
+    /// Creates a blank node named `name` that claims to be `own`. `rng` must be seeded from the
     /// kernel's randomness, because the cluster's identity is drawn from it.
     ///
     /// Panics if the list has no voter or does not contain `name`. The caller has checked the
     /// configuration before.
-    pub fn new(name: String, node: NodeId, seeds: BTreeMap<String, Seed>, rng: Rng) -> Self {
+    pub fn new(
+        name: String,
+        own: &Claim,
+        seeds: BTreeMap<String, Seed>,
+        began: WallMillis,
+        rng: Rng,
+    ) -> Self {
         assert!(seeds.contains_key(&name), "{name} is not among the listed members");
         assert!(seeds.values().any(|seed| seed.voter), "no listed member votes");
-        let known = BTreeMap::from([(name.clone(), node)]);
-        Self { name, seeds, known, running: BTreeSet::new(), rng: Some(rng) }
+        let known = BTreeMap::from([(name.clone(), own.node)]);
+        let formats = BTreeMap::from([(name.clone(), own.format)]);
+        Self { name, seeds, known, formats, began, running: BTreeSet::new(), rng: Some(rng) }
     }
 
     /// Lets this node only adopt an identity, because its cluster exists already.
@@ -102,6 +115,9 @@ impl Bootstrap {
     /// the identity. A voter that was blank may have adopted it since, from a creator that then
     /// died. A learner that has it need not be polled, because it dials the voters.
     pub fn waiting_for(&self) -> Vec<String> {
+        if mutation::active(Mutation::FoundersAskOnlyFirst) {
+            return self.missing();
+        }
         let listed = self.seeds.iter();
         let listed = listed.filter(|(name, seed)| seed.voter || !self.known.contains_key(*name));
         let names: BTreeSet<&String> = listed.map(|(name, _)| name).chain(&self.running).collect();
@@ -164,6 +180,7 @@ impl Bootstrap {
             return BootstrapStep::Wait;
         }
         self.known.insert(peer.to_owned(), claim.node);
+        self.formats.insert(peer.to_owned(), claim.format);
         self.step()
     }
 
@@ -203,7 +220,9 @@ impl Bootstrap {
                 .expect("every seed is a voter or a learner, has one member, and one votes");
         let Some(rng) = &mut self.rng else { return BootstrapStep::Wait };
         let cluster = ClusterId(rng.next_u64() | 1);
-        BootstrapStep::Adopt(Genesis { cluster, membership, index: Index(0) })
+        let epoch = EpochStart::draw(self.began, rng.next_u64()).epoch;
+        let epoch = self.formats.values().all(|format| *format >= 2).then_some(epoch);
+        BootstrapStep::Adopt(Genesis { cluster, membership, index: Index(0), epoch })
     }
 }
 
@@ -212,7 +231,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::{Bootstrap, BootstrapStep, Seed};
-    use crate::base::{Boot, ClusterId, Index, NodeId, Rng, Term};
+    use crate::base::{Boot, ClusterId, Index, NodeId, Rng, Term, WallMillis};
     use crate::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal};
 
     fn seeds() -> BTreeMap<String, Seed> {
@@ -222,7 +241,7 @@ mod tests {
     }
 
     fn start(name: &str, node: u64) -> Bootstrap {
-        Bootstrap::new(name.to_owned(), NodeId(node), seeds(), Rng::new(node))
+        Bootstrap::new(name.to_owned(), &blank(node), seeds(), WallMillis(0), Rng::new(node))
     }
 
     fn blank(node: u64) -> Claim {
@@ -295,6 +314,21 @@ mod tests {
     }
 
     #[test]
+    fn cluster_gets_an_epoch_only_if_all_founders_can_read_it() {
+        for format in [1, 2] {
+            let new = |node| Claim { format: 2, ..blank(node) };
+            let mut first =
+                Bootstrap::new("b".to_owned(), &new(2), seeds(), WallMillis(0), Rng::new(1));
+            first.seen("a", &Claim { format, ..blank(1) });
+            first.seen("c", &new(3));
+            let BootstrapStep::Adopt(genesis) = first.seen("d", &new(4)) else {
+                panic!("b has seen all members")
+            };
+            assert_eq!(genesis.epoch.is_some(), format == 2);
+        }
+    }
+
+    #[test]
     fn copied_data_directory_is_refused() {
         let mut first = start("b", 2);
         first.seen("a", &blank(1));
@@ -306,7 +340,8 @@ mod tests {
     fn cluster_of_one_starts_alone() {
         let seeds =
             BTreeMap::from([("n1".to_owned(), Seed { address: "n1:1".to_owned(), voter: true })]);
-        let mut only = Bootstrap::new("n1".to_owned(), NodeId(9), seeds, Rng::new(1));
+        let mut only =
+            Bootstrap::new("n1".to_owned(), &blank(9), seeds, WallMillis(0), Rng::new(1));
         assert!(matches!(only.begin(), BootstrapStep::Adopt(_)));
     }
 }

@@ -5,7 +5,7 @@
 //! lag. Such members receive a snapshot.
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Index, Instant};
+use crate::base::{Index, Instant, limits};
 use crate::raft::Retain;
 use crate::replica::{Action, Now, Options, Replica};
 use crate::state::UnsavedRows;
@@ -131,6 +131,11 @@ impl Replica {
         let retain = Retain {
             entries: self.options.log_retained_entries,
             bytes: self.options.log_retained_bytes,
+            catch_up_bytes: if self.disk.refuses_writes() {
+                0
+            } else {
+                limits::LOG_CATCH_UP_BYTES_MAX
+            },
         };
         let unsaved = mutation::active(Mutation::LogCutBeyondSave);
         let saved = if unsaved { self.raft.status().applied } else { self.checkpoint.saved };

@@ -22,8 +22,8 @@ use crate::state::{
 };
 use crate::storage::{Cut, Disk, Identity, RecoveredLog, StateStore};
 use crate::wire::{
-    Claim, ClaimedState, Genesis, Hello, HelloAnswer, LinkClass, MembersAction, MembersReply,
-    PeerMessage,
+    Claim, ClaimedState, FORMAT, Genesis, Hello, HelloAnswer, LinkClass, MembersAction,
+    MembersReply, PeerMessage,
 };
 
 pub(super) struct Cluster {
@@ -239,7 +239,7 @@ impl Cluster {
     /// refuses.
     pub(super) fn join(&mut self, node: NodeId, name: &str, via: NodeId) -> bool {
         let state = ClaimedState::Blank { members_digest: 0 };
-        let claim = Claim { node, boot: Boot(1), format: 1, state };
+        let claim = Claim { node, boot: Boot(1), format: FORMAT, state };
         let known_peers = self.replicas[&via].shared_known_peers();
         let answer =
             known_peers.lock().expect("no test panics with it").answer_hello(&hello(name, claim));
@@ -433,7 +433,7 @@ pub(super) fn blank_log(node: NodeId, size: u64) -> RecoveredLog {
     RecoveredLog {
         identity: Identity { node, name: format!("n{node}"), cluster_name: "test".to_owned() },
         boot: Boot(1),
-        genesis: Some(Genesis { cluster: ClusterId(1), membership, index: Index(0) }),
+        genesis: Some(Genesis { cluster: ClusterId(1), membership, index: Index(0), epoch: None }),
         hard_state: Default::default(),
         cut: Cut::default(),
         entries: Vec::new(),

@@ -30,7 +30,7 @@ use crate::replica::{
     Action, Event, KnownPeers, MemberStatus, Now, Options, Published, ReplicaStatus, RequestError,
     Ticket, UnavailableReason, View,
 };
-use crate::state::{Operation, Outcome};
+use crate::state::{IdempotencyKey, Operation, Outcome};
 use crate::wire::{ForwardRefusal, PeerMessage};
 
 /// The ticket of the read by which the replica finds out whether it has caught up. The owner
@@ -179,10 +179,8 @@ impl Replica {
             Event::Saved => self.checkpoint.saved(),
             Event::Snapshot(done) => self.snapshot_done(at, done),
             Event::Submit { ticket, operation, idempotency, deadline } => {
-                if self.admit(ticket, deadline)
-                    && let Err(error) = self.requests.submit(ticket, operation, idempotency, at)
-                {
-                    self.answer(ticket, Err(error));
+                if self.admit(ticket, deadline) {
+                    self.submit(ticket, operation, idempotency, at);
                 }
             }
             Event::Timeout => {}
@@ -216,7 +214,7 @@ impl Replica {
                 break;
             }
             let ready = self.raft.ready();
-            self.process_ready(now, ready);
+            self.process_ready(at, ready);
         }
         let format = self.view().machine.format();
         self.follow_format(format);
@@ -294,14 +292,16 @@ impl Replica {
             members: status.membership.members().iter().map(member).collect(),
             joint: status.membership.is_joint(),
             membership: status.membership.clone(),
-            membership_index: self.raft.membership_index(),
+            membership_index: self.members_index(),
             membership_committed: self.raft.committed_membership().0
                 == self.raft.membership_index(),
             change: self.change_report(self.now),
             ready: self.caught_up
                 && status.leader.is_some()
+                && !self.falls_behind()
                 && self.own_membership.removal().is_none(),
             disk_full: self.disk.refuses_writes(),
+            falls_behind: self.falls_behind(),
             format: self.format.present,
             pending: self.callers.len() + self.requests.own(),
             snapshots: self.receiver.status().into_iter().chain(self.sender.status()).collect(),
@@ -351,6 +351,28 @@ impl Replica {
     pub(super) fn next_context(&mut self) -> ReadContext {
         self.contexts_used += 1;
         ReadContext(self.contexts_used)
+    }
+
+    /// Returns true if the cluster goes on without this node, because its disk takes no entries.
+    pub(super) fn falls_behind(&self) -> bool {
+        self.disk.full && !self.leadership.leads
+    }
+
+    fn submit(
+        &mut self,
+        ticket: Ticket,
+        operation: Operation,
+        idempotency: Option<IdempotencyKey>,
+        now: Instant,
+    ) {
+        let submitted = match self.falls_behind() {
+            // The others would apply the write, and this node would never learn its outcome.
+            true => Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull)),
+            false => self.requests.submit(ticket, operation, idempotency, now),
+        };
+        if let Err(error) = submitted {
+            self.answer(ticket, Err(error));
+        }
     }
 
     fn submit_own(&mut self, operation: Operation, now: Instant) {

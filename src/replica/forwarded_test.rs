@@ -89,6 +89,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         }
         Operation::AbortRestore { .. }
         | Operation::BeginRestore { .. }
+        | Operation::BeginRestoreAt { .. }
         | Operation::Compact { .. }
         | Operation::Delete { .. }
         | Operation::DeleteRest { .. }
@@ -97,6 +98,6 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::RestoreKeys { .. }
-        | Operation::StartEpoch => {}
+        | Operation::StartEpoch { .. } => {}
     }
 }

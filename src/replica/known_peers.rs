@@ -69,6 +69,8 @@ impl KnownPeers {
             "a member claims another cluster than its own"
         );
         let known = membership.1.members().clone();
+        // The state may name a newer one.
+        let format = if genesis.epoch.is_some() { 2 } else { 1 };
         let mut known_peers = Self {
             claim,
             genesis: Some(genesis),
@@ -77,7 +79,7 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: marks.into_iter().map(|mark| (mark.node, mark)).collect(),
             marks_changed: false,
-            format: 1,
+            format,
             readable: BTreeMap::new(),
         };
         known_peers.set_members(membership, known);
@@ -111,7 +113,7 @@ impl KnownPeers {
                 return self.answer_blank_node(*members_digest);
             }
             (ClaimedState::Blank { .. }, Some(genesis)) => {
-                return self.answer_added_node(genesis.cluster, hello);
+                return self.answer_added_node(genesis, hello);
             }
             // The member asks which incarnation it is about to add.
             (ClaimedState::Member { .. }, None) if hello.class == LinkClass::Bootstrap => {
@@ -158,12 +160,12 @@ impl KnownPeers {
 
     /// Answers a blank node that looks for its cluster. The node receives the configuration that
     /// contains it, but only once that is committed: an uncommitted one may still be replaced.
-    fn answer_added_node(&self, cluster: ClusterId, hello: &Hello) -> HelloAnswer {
+    fn answer_added_node(&self, genesis: &Genesis, hello: &Hello) -> HelloAnswer {
         match self.committed.members().get(&hello.claim.node) {
             Some(member) if member.name == hello.name => HelloAnswer::Genesis(Genesis {
-                cluster,
                 membership: self.committed.clone(),
                 index: self.committed_index,
+                ..*genesis
             }),
             Some(_) => HelloAnswer::Refused(HelloRefusal::Incarnation),
             None if self.known.contains_key(&hello.claim.node) => {
@@ -322,8 +324,12 @@ mod tests {
         let members: BTreeMap<_, _> = voters.iter().map(member).collect();
         let membership =
             Membership::new(voters, BTreeSet::new(), BTreeSet::new(), members).expect("both vote");
-        let genesis =
-            Genesis { cluster: ClusterId(1), membership: membership.clone(), index: Index(0) };
+        let genesis = Genesis {
+            cluster: ClusterId(1),
+            membership: membership.clone(),
+            index: Index(0),
+            epoch: None,
+        };
         let committed = (Index(10), membership);
         KnownPeers::member(claim(1, 1, 1, (1, 1)), genesis, committed, Vec::new())
     }
@@ -453,7 +459,8 @@ mod tests {
             Membership::new(before.voters().clone(), BTreeSet::new(), learners, contacts.clone());
         let after = after.expect("a new learner is valid");
         known_peers.set_members((Index(11), after.clone()), contacts);
-        let genesis = Genesis { cluster: ClusterId(1), membership: after, index: Index(11) };
+        let genesis =
+            Genesis { cluster: ClusterId(1), membership: after, index: Index(11), epoch: None };
         assert_eq!(known_peers.answer_hello(&blank("n3", 3)), HelloAnswer::Genesis(genesis));
     }
 }

@@ -13,9 +13,11 @@ use bytes::Bytes;
 use crate::base::{ClusterId, Epoch, Index, RequestId, Revision, Sequence, Term, WallMillis};
 use crate::raft::{Entry, HardState, Member, Membership, Payload};
 use crate::replica::RecoverError;
-use crate::state::{Command, Operation, RangeContent, RangeQuery, Selection, StateMachine};
+use crate::state::{
+    Command, EpochStart, Operation, RangeContent, RangeQuery, Selection, StateMachine,
+};
 use crate::storage::{LogBatch, RecoveredLog};
-use crate::wire::{Genesis, decode_stamped, encode_command, stamp_command};
+use crate::wire::{FORMAT, Genesis, decode_stamped, encode_command, stamp_command};
 
 /// A member whose process does not run, as read from its two files.
 #[derive(Debug)]
@@ -64,7 +66,7 @@ impl LastMember {
     /// Reads the log to its end, and applies all entries to a copy of the saved state.
     pub fn new(log: RecoveredLog, machine: Option<StateMachine>) -> Result<Self, RecoverError> {
         let genesis = log.genesis.clone().ok_or(RecoverError::NoGenesis)?;
-        let mut machine = machine.unwrap_or_else(|| StateMachine::new(Epoch(1)));
+        let mut machine = machine.unwrap_or_else(|| StateMachine::founded(genesis.epoch));
         let applied = machine.applied_index();
         if applied < log.cut.index {
             return Err(RecoverError::Gap { state: applied, log: log.cut.index });
@@ -110,13 +112,18 @@ impl LastMember {
     }
 
     /// Returns the identity of the new cluster `cluster`, which contains only this node, and the
-    /// batch to write to its log. The batch appends the configuration and the command that begins
-    /// the next epoch. Both are committed, in a new term.
+    /// batch to write to its log. The batch appends the configuration, raises the format, because
+    /// no other member has to read it, and begins the next epoch. All is committed, in a new term.
     ///
     /// The node votes for itself in that term, as if it had been elected. All earlier entries are
     /// committed with the new ones, because this log *is* the quorum of the new cluster. `address`
     /// is where other nodes will reach this one.
-    pub fn new_cluster(&self, cluster: ClusterId, address: &str) -> (Genesis, LogBatch) {
+    pub fn new_cluster(
+        &self,
+        cluster: ClusterId,
+        start: EpochStart,
+        address: &str,
+    ) -> (Genesis, LogBatch) {
         let identity = &self.log.identity;
         let member = Member { name: identity.name.clone(), address: address.to_owned() };
         let membership = Membership::new(
@@ -131,26 +138,30 @@ impl LastMember {
         // maximum.
         let term = self.all.term.next();
         let first = self.all.index.next();
-        // Opening the files counted as a boot. This is the only request of that boot.
-        let request = RequestId { node: identity.node, boot: self.log.boot, sequence: Sequence(1) };
-        let operation = Operation::StartEpoch;
-        let command = Command { request, floor: Sequence(1), idempotency: None, operation };
+        // Opening the files counted as a boot. These are the only requests of that boot.
+        let command = |sequence, operation| {
+            let request = RequestId { node: identity.node, boot: self.log.boot, sequence };
+            let command = Command { request, floor: sequence, idempotency: None, operation };
+            Payload::Command(stamp_command(self.all.wall, &encode_command(&command)))
+        };
         let payloads = [
             Payload::Membership(membership.clone()),
-            Payload::Command(stamp_command(self.all.wall, &encode_command(&command))),
+            command(Sequence(1), Operation::RaiseFormat { term, format: FORMAT }),
+            command(Sequence(2), Operation::StartEpoch { start: Some(start) }),
         ];
         let entries: Vec<Entry> = (0..)
             .zip(payloads)
             .map(|(offset, payload)| Entry { term, index: first.plus(offset), payload })
             .collect();
-        let commit = first.plus(1);
+        let commit = self.all.index.plus(entries.len() as u64);
         let batch = LogBatch {
             hard_state: Some(HardState { term, vote: Some(identity.node), commit }),
             entries: vec![entries],
             must_sync: true,
             ..LogBatch::default()
         };
-        (Genesis { cluster, membership, index: Index(0) }, batch)
+        // New members may still receive the log from its first entry on.
+        (Genesis { cluster, membership, index: Index(0), epoch: self.genesis.epoch }, batch)
     }
 }
 
@@ -180,11 +191,12 @@ impl StateSummary {
 fn apply(machine: &mut StateMachine, entry: &Entry) -> Result<(), RecoverError> {
     match &entry.payload {
         Payload::Command(bytes) => {
-            let (wall, command) = decode_stamped(bytes)
+            let (stamp, command) = decode_stamped(bytes)
                 .map_err(|error| RecoverError::Entry { index: entry.index, error })?;
-            machine.apply(entry.index, entry.term, wall, &command);
+            machine.apply(entry.index, entry.term, stamp, &command);
         }
-        Payload::Empty | Payload::Membership(_) => machine.skip(entry.index, entry.term),
+        Payload::Membership(_) => machine.change_members(entry.index, entry.term),
+        Payload::Empty => machine.skip(entry.index, entry.term),
     }
     Ok(())
 }
@@ -202,7 +214,7 @@ mod tests {
     };
     use crate::raft::{Entry, HardState, Member, Membership, Payload, Role};
     use crate::replica::{Action, Event, Now, Options, Recovery, Replica};
-    use crate::state::{Command, Condition, Operation};
+    use crate::state::{Command, Condition, EpochStart, Operation};
     use crate::storage::{Cut, Identity, LogBatch, RecoveredLog};
     use crate::wire::{Genesis, encode_command, stamp_command};
 
@@ -243,7 +255,12 @@ mod tests {
         RecoveredLog {
             identity: Identity { node: NodeId(node), name, cluster_name: "c".to_owned() },
             boot: Boot(5),
-            genesis: Some(Genesis { cluster: ClusterId(7), membership, index: Index(0) }),
+            genesis: Some(Genesis {
+                cluster: ClusterId(7),
+                membership,
+                index: Index(0),
+                epoch: None,
+            }),
             hard_state: HardState { term: Term(1 << 62), vote: Some(NodeId(2)), commit: Index(6) },
             cut: Cut::default(),
             entries: (1..=10).map(put).collect(),
@@ -271,7 +288,8 @@ mod tests {
             (Index(6), Revision(7), 6)
         );
         assert_eq!((all.index, all.revision, all.keys), (Index(10), Revision(11), 10));
-        let (genesis, batch) = last_member.new_cluster(ClusterId(8), "n1:1");
+        let start = EpochStart::draw(WALL, 5);
+        let (genesis, batch) = last_member.new_cluster(ClusterId(8), start, "n1:1");
         assert_eq!(genesis.cluster, ClusterId(8));
         let left = after(last_member.log(), genesis, batch);
 
@@ -290,8 +308,10 @@ mod tests {
         assert_eq!(replica.raft().role(), Role::Leader, "it needs no other vote");
         let view = replica.shared_view();
         let view = view.read().expect("no writer panicked");
-        assert_eq!(view.machine.epoch(), all.epoch.next());
-        assert_eq!(view.machine.revision(), Revision(11), "uncommitted entries are kept");
+        assert_eq!(view.machine.epoch(), start.epoch);
+        assert_eq!(view.machine.revision(), Revision(1_000_000_011));
+        assert!(view.machine.get(b"k10", None).unwrap().is_some(), "uncommitted entries are kept");
+        crate::state::check(&view.machine);
         assert_eq!(replica.status().members.len(), 1);
 
         let again = LastMember::new(left, None).expect("the log is complete");

@@ -7,14 +7,25 @@
 //! Only the first entry of a cluster uses the wall clock as it is.
 //!
 //! The clock does not advance while there is no leader, or under a leader that writes no entry.
-//! Keys and history are then kept a little longer.
+//! Keys and history are then kept a little longer. After an idle night and a change of the leader
+//! it is hours behind, so entries then carry the wall clock too, for the times that people see.
 
 use crate::base::{Instant, Span, WallMillis};
 use crate::replica::Now;
+use crate::state::Stamp;
 
 /// After this time, the clock continues from a new base. A wrong wall clock can therefore move it
 /// at once by only a tenth of this time.
 const REBASE_AFTER: Span = Span::from_secs(1);
+
+/// Difference in milliseconds up to which the clock of the log stands for the wall clock.
+const AGREES_WITHIN_MILLIS: u64 = 100;
+
+/// Returns the stamp of an entry, given both clocks and the format in which the members write.
+pub(super) fn stamp(log: WallMillis, wall: WallMillis, format: u32) -> Stamp {
+    let differs = log.0.abs_diff(wall.0) > AGREES_WITHIN_MILLIS;
+    Stamp { log, wall: (differs && format >= 2).then_some(wall) }
+}
 
 /// The clock of one leader. Each new leader starts with a new one.
 #[derive(Debug, Default)]

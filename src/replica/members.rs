@@ -30,6 +30,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, NodeId, Span, limits};
 use crate::raft::{ChangeError, Goal, Member, Membership, ProgressState, Role, TransferError};
 use crate::replica::requests::first_number;
@@ -117,6 +118,16 @@ impl Members {
 }
 
 impl Replica {
+    /// Returns the number by which orders name the configuration in force, which is the same on all
+    /// members. The core alone cannot tell it: after a restart or a snapshot it knows only that the
+    /// configuration is not newer than the start of the log.
+    pub fn members_index(&self) -> Index {
+        let (in_log, view) = (self.raft.membership_index(), self.view());
+        let is_applied = in_log <= view.machine.applied_index()
+            && !mutation::active(Mutation::MembersIndexFromCut);
+        view.machine.members_index().filter(|_| is_applied).unwrap_or(in_log)
+    }
+
     /// Sends the orders of this node's callers to the leader.
     pub(super) fn route_members(&mut self, now: Instant) {
         let Some(leader) = self.leadership.leader else { return };
@@ -264,11 +275,10 @@ impl Replica {
     /// Checks that an order is based on the current configuration, and that this configuration is
     /// committed.
     fn check_base(&self, base: Index) -> Result<(), MembersRefusal> {
-        let index = self.raft.membership_index();
-        if base != index {
+        if base != self.members_index() {
             return Err(MembersRefusal::ChangedMeanwhile);
         }
-        if self.raft.committed_membership().0 != index {
+        if self.raft.committed_membership().0 != self.raft.membership_index() {
             return Err(MembersRefusal::Busy);
         }
         Ok(())
@@ -354,7 +364,7 @@ impl Replica {
     /// if another node leads.
     pub(super) fn change_report(&self, now: Instant) -> ChangeReport {
         let membership = self.raft.membership();
-        let (index, last_index) = (self.raft.membership_index(), self.raft.last_index());
+        let (index, last_index) = (self.members_index(), self.raft.last_index());
         let mut report = ChangeReport { index, last_index, ..ChangeReport::default() };
         let Some(goal) = membership.goal().filter(|_| self.leadership.leads) else {
             return report;

@@ -34,7 +34,7 @@ fn wanted(cluster: &Cluster, seen_by: NodeId, voters: &[u64], learners: &[u64]) 
     let member =
         |&node: &u64| (NodeId(node), Member { name: name(node), address: format!("n{node}:1") });
     WantedMembers {
-        base: cluster.replicas[&seen_by].raft().membership_index(),
+        base: cluster.replicas[&seen_by].members_index(),
         voters: voters.iter().map(member).collect(),
         learners: learners.iter().map(member).collect(),
         ..WantedMembers::default()
@@ -357,7 +357,7 @@ fn waiting_change_can_be_cancelled() {
     let order = wanted(&cluster, leader, &[1, 2, 3, 4, 5], &[]);
     taken(change(&mut cluster, leader, order));
     let at = cluster.node_other_than(leader);
-    let base = cluster.replicas[&leader].raft().membership_index();
+    let base = cluster.replicas[&leader].members_index();
     let stale = cluster.order(at, MembersAction::Cancel { base: Index(0) }, TIMEOUT);
     cluster.advance(Span::from_millis(10));
     assert_eq!(refused(reply(&cluster, at, stale)), MembersRefusal::ChangedMeanwhile);
@@ -387,7 +387,7 @@ fn a_change_that_would_lose_the_live_quorum_needs_force() {
 #[test]
 fn invalid_configurations_are_rejected() {
     let (mut cluster, leader) = started(3);
-    let before = cluster.replicas[&leader].raft().membership_index();
+    let before = cluster.replicas[&leader].members_index();
     let order = wanted(&cluster, leader, &[], &[1, 2, 3]);
     assert_eq!(refused(change(&mut cluster, leader, order)), MembersRefusal::NoVoter);
     let many: Vec<u64> = (1..=10).collect();
@@ -398,7 +398,7 @@ fn invalid_configurations_are_rejected() {
     let order = wanted(&cluster, leader, &[1, 2, 3], &[4]);
     let stale = WantedMembers { base: Index(before.get() + 7), ..order };
     assert_eq!(refused(change(&mut cluster, leader, stale)), MembersRefusal::ChangedMeanwhile);
-    assert_eq!(cluster.replicas[&leader].raft().membership_index(), before);
+    assert_eq!(cluster.replicas[&leader].members_index(), before);
 }
 
 #[test]
@@ -420,10 +420,8 @@ fn the_leader_dies_at_every_step_of_a_change_and_it_is_finished() {
         let next = cluster.leader_among(&rest).expect("a majority is up and elects a leader");
         // The new leader continues the change if its log has it. Otherwise the order starts the
         // change again.
-        let again = WantedMembers {
-            base: cluster.replicas[&next].raft().membership_index(),
-            ..order.clone()
-        };
+        let again =
+            WantedMembers { base: cluster.replicas[&next].members_index(), ..order.clone() };
         taken(change(&mut cluster, at, again));
         for node in [4, 5] {
             if !cluster.replicas.contains_key(&NodeId(node)) {
@@ -450,11 +448,11 @@ fn order_repeated_after_a_lost_answer_changes_nothing() {
     cluster.cut.insert((leader, at));
     cluster.advance(Span::from_millis(300));
     assert!(!cluster.replies.contains_key(&(at, ticket)));
-    let index = cluster.replicas[&leader].raft().membership_index();
+    let index = cluster.replicas[&leader].members_index();
     cluster.heal();
     cluster.advance(Span::from_secs(2));
     taken(reply(&cluster, at, ticket));
-    assert_eq!(cluster.replicas[&leader].raft().membership_index(), index, "one change");
+    assert_eq!(cluster.replicas[&leader].members_index(), index, "one change");
 }
 
 #[test]

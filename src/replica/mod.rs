@@ -107,6 +107,7 @@ pub use last_member::{LastMember, MemberRole, StateSummary};
 pub use options::Options;
 pub use promises::{Promise, PromiseState, Promises};
 pub use recover::{RecoverError, Recovery};
+pub use reservations::{Origin, Reservations};
 pub use snapshot_job::{OpenSnapshots, SnapshotDone, SnapshotJob};
 pub use snapshots::{SnapshotPhase, SnapshotStatus};
 pub use status::{MemberStatus, Removal, ReplicaStatus, RequestError, UnavailableReason};

@@ -2,12 +2,13 @@
 //! requires.
 //!
 //! A change of only the commit index causes no write. It is written together with the next write
-//! that must be synced. If it is lost, the node only applies some entries again
+//! that must be synced, or at a clean stop. After a crash the node learns it from the leader again
 //! (`raft::HardState`).
 
+use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, Term};
 use crate::raft::{HardState, Message, PersistToken, Ready};
-use crate::replica::{Action, Now, Replica};
+use crate::replica::{Action, Replica};
 use crate::storage::{Cut, LogBatch};
 use crate::wire::PeerMessage;
 
@@ -25,7 +26,7 @@ pub(super) struct Unwritten {
 }
 
 impl Replica {
-    pub(super) fn process_ready(&mut self, now: Now, ready: Ready) {
+    pub(super) fn process_ready(&mut self, now: Instant, ready: Ready) {
         for message in ready.messages {
             self.send(message.to, PeerMessage::Raft(message));
         }
@@ -41,16 +42,24 @@ impl Replica {
         let write = (ready.entries, begin);
         let after = ready.messages_after_persist;
         self.write(ready.token, ready.must_sync, write, after);
-        self.handle_finished_writes(now.instant);
+        self.handle_finished_writes(now);
         self.apply(now, ready.committed);
         for read in ready.reads {
             self.reads.confirmed(read.context, read.index);
-            self.keepalives_confirmed(read.context, now.instant);
+            self.keepalives_confirmed(read.context, now);
         }
         for context in ready.reads_aborted {
             self.reads.aborted(context);
             self.admission.keepalives_confirmed(context);
         }
+    }
+
+    /// Returns the last write before a clean stop. It keeps the commit index, so that the next
+    /// start shows everything that this one has shown.
+    pub fn last_write(&mut self) -> LogBatch {
+        let hard_state = self.lazy_hard_state.take();
+        let hard_state = hard_state.filter(|_| !mutation::active(Mutation::CommitLostAtStop));
+        LogBatch { hard_state, ..LogBatch::default() }
     }
 
     fn write(

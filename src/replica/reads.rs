@@ -67,10 +67,17 @@ impl Reads {
         let lost = self.requested.extract_if(.., |_, (at, _)| *at < sent_before);
         self.unsent.extend(lost.flat_map(|(_, (_, tickets))| tickets));
         self.unsent.retain(|&ticket| callers.contains(ticket));
-        self.revisions.retain(|_, tickets| {
+        let keep = |tickets: &mut Vec<Ticket>| {
             tickets.retain(|&ticket| callers.contains(ticket));
             !tickets.is_empty()
-        });
+        };
+        self.confirmed.retain(|_, tickets| keep(tickets));
+        self.revisions.retain(|_, tickets| keep(tickets));
+    }
+
+    /// Returns the reads that need an entry after `index`.
+    pub(super) fn waiting_beyond(&self, index: Index) -> impl Iterator<Item = Ticket> {
+        self.confirmed.range(index.next()..).flat_map(|(_, tickets)| tickets).copied()
     }
 
     /// Removes and returns the reads that can be answered, given what the view now holds.

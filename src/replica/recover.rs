@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, RwLock};
 
+use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, Rng, Term};
 use crate::raft::{Raft, RestoreError, Restored};
 use crate::replica::admission::Admission;
@@ -68,7 +69,8 @@ pub struct Recovery {
 }
 
 impl Replica {
-    /// Creates a replica from its files. `rng` is used for election timeouts.
+    /// Creates a replica from its files, with all entries applied that they know to be committed.
+    /// `rng` is used for election timeouts.
     pub fn recover(
         recovery: Recovery,
         options: Options,
@@ -77,7 +79,7 @@ impl Replica {
     ) -> Result<Self, RecoverError> {
         let Recovery { mut log, machine } = recovery;
         let genesis = log.genesis.clone().ok_or(RecoverError::NoGenesis)?;
-        let machine = machine.unwrap_or_else(|| StateMachine::new(crate::base::Epoch(1)));
+        let machine = machine.unwrap_or_else(|| StateMachine::founded(genesis.epoch));
         let applied = machine.applied_index();
         if applied < log.cut.index {
             return Err(RecoverError::Gap { state: applied, log: log.cut.index });
@@ -141,6 +143,12 @@ impl Replica {
     }
 
     fn begin(&mut self, now: Instant) {
+        let format = self.view().machine.format();
+        self.follow_format(format);
+        while self.raft.has_ready() && !mutation::active(Mutation::StartServesSavedState) {
+            let ready = self.raft.ready();
+            self.process_ready(now, ready);
+        }
         // The connections of earlier boots are closed, so the leases that were bound to them must
         // end.
         self.requests.submit_own(Operation::NodeBooted, now);

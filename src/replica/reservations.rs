@@ -31,7 +31,7 @@ const REPORTS: [&[u8]; 2] = [b"_ca/nodes/", b"_ca/signers/"];
 
 /// All reservations of the cluster.
 #[derive(Debug, Default)]
-pub(super) struct Reservations {
+pub struct Reservations {
     all: Vec<Reservation>,
 }
 
@@ -47,17 +47,17 @@ struct Reservation {
 
 /// The node that asks a leader to append an entry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Origin<'a> {
+pub struct Origin<'a> {
     /// The node's incarnation.
-    pub(super) node: NodeId,
+    pub node: NodeId,
     /// The node's member name. `None` if it is not a member.
-    pub(super) name: Option<&'a str>,
+    pub name: Option<&'a str>,
     /// True if the node is a voter in the configuration in force.
-    pub(super) votes: bool,
+    pub votes: bool,
     /// True if the node is the leader itself.
-    pub(super) leads: bool,
+    pub leads: bool,
     /// The leader's current term.
-    pub(super) term: Term,
+    pub term: Term,
 }
 
 /// A permission that an operation needs.
@@ -74,7 +74,7 @@ enum Permission {
 
 impl Reservations {
     /// Reads all reservations from the state.
-    pub(super) fn read(machine: &StateMachine) -> Self {
+    pub fn read(machine: &StateMachine) -> Self {
         let mut all = Vec::new();
         let mut query = RangeQuery {
             selection: Selection::Prefix(Bytes::from_static(PREFIX)),
@@ -108,18 +108,13 @@ impl Reservations {
     }
 
     /// Returns true if the node may do this operation.
-    pub(super) fn allow(
-        &self,
-        origin: Origin<'_>,
-        operation: &Operation,
-        machine: &StateMachine,
-    ) -> bool {
+    pub fn allow(&self, origin: Origin<'_>, operation: &Operation, machine: &StateMachine) -> bool {
         needed_permissions(origin, operation, machine).iter().all(|it| self.allows(origin, it))
     }
 
     /// Returns true if the node may administer the cluster. Every voter may, unless
     /// administration is reserved for certain nodes.
-    pub(super) fn allow_administration(&self, origin: Origin<'_>) -> bool {
+    pub fn allow_administration(&self, origin: Origin<'_>) -> bool {
         let mut all = self.all.iter().filter(|reservation| reservation.admin).peekable();
         match all.peek() {
             Some(_) => all.any(|reservation| reservation.names(origin.name)),
@@ -167,10 +162,11 @@ fn needed_permissions(
         Operation::Compact { .. } | Operation::RaiseFormat { .. } if origin.leads => Vec::new(),
         Operation::AbortRestore { .. }
         | Operation::BeginRestore { .. }
+        | Operation::BeginRestoreAt { .. }
         | Operation::Compact { .. }
         | Operation::FinishRestore { .. }
         | Operation::RestoreKeys { .. }
-        | Operation::StartEpoch => vec![Permission::Admin],
+        | Operation::StartEpoch { .. } => vec![Permission::Admin],
         // The request of an earlier leader is outdated, because other nodes may have joined since.
         Operation::RaiseFormat { .. } => vec![Permission::Never],
         Operation::Delete { selection, .. } => vec![delete(selection)],

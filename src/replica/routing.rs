@@ -9,8 +9,9 @@ use crate::raft::{Payload, ProposeError, Raft, Role};
 use crate::replica::admission::Pressure;
 use crate::replica::core::{CAUGHT_UP, Leadership, NEVER};
 use crate::replica::expiry::ExpiryTable;
+use crate::replica::log_clock::stamp;
 use crate::replica::reservations::Origin;
-use crate::replica::{Action, Now, Replica, Ticket, View};
+use crate::replica::{Action, Now, Replica, RequestError, Ticket, UnavailableReason, View};
 use crate::state::{Bind, Operation, Outcome, Refusal, StateMachine};
 use crate::wire::{
     ForwardRefusal, ForwardedCommand, KeepaliveAnswer, PeerMessage, decode_stamp, stamp_command,
@@ -187,12 +188,13 @@ impl Replica {
         if !self.admission.has_accepted() {
             return;
         }
-        let wall = {
+        let log = {
             let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
             self.admission.log_time(newest_stamp(&self.raft, &view.machine), now)
         };
+        let stamp = stamp(log, now.wall, self.format.present);
         let stamped =
-            self.admission.accepted().iter().map(|command| stamp_command(wall, command)).collect();
+            self.admission.accepted().iter().map(|command| stamp_command(stamp, command)).collect();
         match self.raft.propose(now.instant, stamped) {
             Ok(_) => self.admission.appended(),
             Err(error) => {
@@ -313,7 +315,8 @@ impl Replica {
         }
     }
 
-    /// Answers the reads whose index or revision is now in the view.
+    /// Answers the reads whose index or revision is now in the view, and those that a full disk
+    /// keeps from it.
     pub(super) fn serve_reads(&mut self) {
         let (applied, revision) = {
             let view = self.view();
@@ -322,6 +325,12 @@ impl Replica {
         let served: Vec<Ticket> = self.reads.take_served(applied, revision);
         for ticket in served {
             self.answer(ticket, Ok(Outcome::Done { revision }));
+        }
+        if self.falls_behind() {
+            let stuck = self.reads.waiting_beyond(self.raft.durable());
+            for ticket in stuck.filter(|ticket| *ticket != CAUGHT_UP).collect::<Vec<_>>() {
+                self.answer(ticket, Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull)));
+            }
         }
     }
 

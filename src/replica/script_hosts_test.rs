@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
-use crate::base::{Boot, Instant, LeaseId, NodeId, RequestId, Rng, Span, WallMillis};
+use crate::base::{Boot, Instant, LeaseId, NodeId, RequestId, Revision, Rng, Span, WallMillis};
 use crate::raft::{Body, Entry, Payload, Role};
 use crate::replica::cluster_test::blank_log;
 use crate::replica::{Action, Event, Now, Options, Promise, Recovery, Replica, Ticket};
 use crate::state::{Command, EventKind, Operation, Row, RowKey, Selection, StateMachine};
 use crate::storage::{LogBatch, RecoveredLog};
-use crate::watch::{Cursor, Delivery, WatchEnd};
+use crate::watch::{Cursor, Delivery, Unread, WatchEnd};
 use crate::wire::{PeerMessage, decode_command, decode_stamped};
 
 /// The contents of a host's disk. Every write is durable at once.
@@ -456,7 +456,12 @@ impl Hosts {
         let mut ended = Vec::new();
         for (name, cursor) in &mut host.watchers {
             loop {
-                let delivery = cursor.next(&view.history, &view.machine, usize::MAX);
+                let delivery = cursor.next(
+                    Unread::From(Revision(0)),
+                    &view.history,
+                    &view.machine,
+                    usize::MAX,
+                );
                 let over = matches!(delivery, Delivery::Ended(_));
                 if matches!(delivery, Delivery::Idle) {
                     break;

@@ -4,11 +4,13 @@
 //! `snapshots.rs` requests them and handles their results.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 
 use crate::base::limits;
-use crate::state::{Meta, StateMachine};
+use crate::replica::View;
+use crate::state::{Meta, Row, RowKey, StateMachine};
 use crate::storage::{StateSnapshot, StateStore, StorageError};
 use crate::wire::{SnapshotChunk, SnapshotOffer, SnapshotRefusal};
 
@@ -88,6 +90,8 @@ pub enum SnapshotDone {
 #[derive(Debug, Default)]
 pub struct OpenSnapshots {
     open: BTreeMap<u64, StateSnapshot>,
+    /// The state that an incoming snapshot replaces.
+    view: Option<Arc<RwLock<View>>>,
 }
 
 impl SnapshotJob {
@@ -107,6 +111,17 @@ impl SnapshotJob {
 }
 
 impl OpenSnapshots {
+    /// Lets incoming snapshots use the memory of the values that `view` has already.
+    pub fn beside(view: Arc<RwLock<View>>) -> Self {
+        Self { open: BTreeMap::new(), view: Some(view) }
+    }
+
+    fn share_memory(&self, key: &RowKey, row: &mut Row) {
+        if let Some(view) = &self.view {
+            view.read().unwrap_or_else(PoisonError::into_inner).machine.share_memory(key, row);
+        }
+    }
+
     /// Performs one job. After an error the store rejects all further work. If the disk was full,
     /// the owner calls [`close_all`](Self::close_all), opens the store again, and reports
     /// [`SnapshotJob::failed`].
@@ -147,7 +162,10 @@ impl OpenSnapshots {
                 };
                 Ok(Some(SnapshotDone::Read { id: *id, chunk }))
             }
-            SnapshotJob::Receive(chunk) => Ok(Some(received(chunk, store.receive(chunk)?))),
+            SnapshotJob::Receive(chunk) => {
+                let result = store.receive(chunk, |key, row| self.share_memory(key, row))?;
+                Ok(Some(received(chunk, result)))
+            }
         }
     }
 

@@ -10,7 +10,7 @@ use crate::replica::{
     Event, Options, RequestError, SnapshotDone, SnapshotJob, SnapshotPhase, SnapshotStatus,
 };
 use crate::state::{Bind, IdempotencyKey, Operation, Outcome};
-use crate::watch::{Cursor, Delivery, Filter, WatchRequest};
+use crate::watch::{Cursor, Delivery, Filter, Unread, WatchRequest};
 use crate::wire::{PeerMessage, SnapshotChunk, SnapshotMessage, SnapshotRefusal};
 
 const TIMEOUT: Span = Span::from_secs(60);
@@ -147,7 +147,7 @@ fn watchers_continue_from_the_installed_history() {
         let view = view.read().expect("no test panics while it reads");
         let mut seen = Vec::new();
         loop {
-            match cursor.next(&view.history, &view.machine, 1 << 20) {
+            match cursor.next(Unread::From(Revision(0)), &view.history, &view.machine, 1 << 20) {
                 Delivery::Idle => return seen,
                 Delivery::Changes { events, .. } => seen.push(events.revision.get()),
                 Delivery::Synced { .. } => {}

@@ -292,8 +292,7 @@ impl Replica {
                 |sequence| view.machine.is_finished(RequestId { node, boot, sequence });
             let skipped = self.requests.finish_skipped(is_finished);
             let outcome = |command: &bytes::Bytes| {
-                let key = decode_command(command).ok()?.idempotency?;
-                let outcome = view.machine.idempotent_outcome(&key)?;
+                let outcome = view.machine.repeated_outcome(&decode_command(command).ok()?)?;
                 // A granted lease is revoked instead, because its promise was never made.
                 let grants = matches!(outcome, Outcome::Acquired { .. } | Outcome::Granted { .. });
                 (!grants).then_some(outcome)

@@ -39,7 +39,8 @@ pub struct ReplicaStatus {
     pub joint: bool,
     /// The configuration in force. During a change that adds voters it also contains the goal.
     pub membership: Membership,
-    /// The log index of `membership`.
+    /// The number by which orders name `membership`: see
+    /// [`Replica::members_index`](crate::replica::Replica::members_index).
     pub membership_index: Index,
     /// True if `membership` is known to be committed.
     pub membership_committed: bool,
@@ -50,6 +51,8 @@ pub struct ReplicaStatus {
     pub ready: bool,
     /// True if the disk is too full for writes.
     pub disk_full: bool,
+    /// True if the disk takes no more entries from the leader.
+    pub falls_behind: bool,
     /// The format in which the members write.
     pub format: u32,
     /// Number of requests that wait for their outcome.
@@ -156,6 +159,9 @@ pub enum UnavailableReason {
     /// The leader is overloaded.
     #[error("the leader is overloaded: retry later")]
     Overloaded,
+    /// The disk of this node takes no more entries from the leader.
+    #[error("the disk of this host is full: free space on it, or use another host")]
+    OwnDiskFull,
     /// The queue of this lock, election or barrier is full.
     #[error("this name has reached its limit of {QUEUE_LENGTH_MAX} holders and waiters")]
     Queue,

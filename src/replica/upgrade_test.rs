@@ -46,7 +46,7 @@ fn the_format_rises_when_the_last_member_can_read_the_next_one() {
 /// A node that did not stop would misread the entries after this one.
 #[test]
 fn a_node_that_cannot_read_the_format_stops() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::with(3, &Options { format: 1, ..Options::default() });
     let leader = cluster.elect();
     let term = cluster.replicas[&leader].raft().term();
     cluster.submit(leader, Operation::RaiseFormat { term, format: 2 }, TIMEOUT);

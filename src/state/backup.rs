@@ -17,10 +17,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::base::{Revision, WallMillis, limits};
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Epoch, Revision, WallMillis, limits};
 use crate::state::{BackupRecord, Limit, Outcome, Refusal, Selection, StateMachine};
 
 use super::digest::{Digest, restore_hash};
+use super::epoch::revision_after;
 use super::keys::{Content, Keys, RESERVED_START, Version, is_reserved};
 use super::machine::Effects;
 
@@ -84,10 +86,11 @@ impl StateMachine {
         staged.map_or(0, |staged| staged.keys.history_bytes)
     }
 
-    /// Applies `Operation::BeginRestore`.
-    pub(super) fn begin_restore(&mut self, id: u64) -> Outcome {
+    /// Applies `Operation::BeginRestoreAt`.
+    pub(super) fn begin_restore(&mut self, id: u64, least: Revision) -> Outcome {
         self.discard_staged();
-        let revision = Revision(self.revision.get() + limits::RESTORE_REVISIONS);
+        let ignores = mutation::active(Mutation::RestoreIgnoresBackup);
+        let revision = revision_after(if ignores { Revision(0) } else { least }, self.revision);
         self.staged = Some(Staged::new(PendingRestore { id, revision, wall: self.wall }));
         Outcome::Done { revision: self.revision }
     }
@@ -104,7 +107,9 @@ impl StateMachine {
             assert!(!is_reserved(&record.key), "the reserved key {:?} in a backup", record.key);
             // Copied, because they are slices of the whole command.
             let key = Bytes::copy_from_slice(&record.key);
-            let content = Content::restored(Bytes::copy_from_slice(&record.value), revision);
+            let value = self.keys.equal_value(&key, &record.value);
+            let value = value.unwrap_or_else(|| Bytes::copy_from_slice(&record.value));
+            let content = Content::restored(value, revision);
             let version = Version::new(&key, revision, Some(content));
             versions.push((key.clone(), version.clone()));
             staged.keys.replace(key, version);
@@ -123,7 +128,13 @@ impl StateMachine {
     }
 
     /// Applies `Operation::FinishRestore`.
-    pub(super) fn finish_restore(&mut self, id: u64, keys: u64, effects: &mut Effects) -> Outcome {
+    pub(super) fn finish_restore(
+        &mut self,
+        id: u64,
+        keys: u64,
+        epoch: Option<Epoch>,
+        effects: &mut Effects,
+    ) -> Outcome {
         let is_complete =
             |staged: &mut Staged| staged.restore.id == id && staged.keys.len() as u64 == keys;
         let leased: usize = self.leases.all().map(|lease| lease.keys.len()).sum();
@@ -134,11 +145,6 @@ impl StateMachine {
             return Refusal::RestoreEnded.into();
         };
         let revision = staged.restore.revision;
-        assert!(
-            revision > self.revision,
-            "a restore at {revision}, the store is at {}",
-            self.revision
-        );
         let kept = self.kept_versions();
         for (key, version) in &kept {
             // If a key of the backup is attached to a lease now, the present value wins.
@@ -149,11 +155,8 @@ impl StateMachine {
         let former = std::mem::replace(&mut self.keys, staged.keys);
         self.unsaved.discard(former, std::mem::take(&mut self.changed));
         self.unsaved.add_versions(kept);
-        (self.revision, self.compact_revision) = (revision, revision);
-        self.epoch = self.epoch.next();
-        self.revision_times.forget_before(revision);
-        self.revision_times.add_sample(self.wall, revision);
-        effects.compacted = Some(revision);
+        self.jump_to(revision, effects);
+        self.enter_epoch(epoch);
         Outcome::Done { revision }
     }
 
@@ -180,7 +183,7 @@ impl StateMachine {
         }
     }
 
-    fn discard_staged(&mut self) {
+    pub(super) fn discard_staged(&mut self) {
         if let Some(staged) = self.staged.take() {
             self.unsaved.discard(staged.keys, VecDeque::new());
         }

@@ -139,7 +139,7 @@ impl Run {
         let before = (self.machine.revision(), self.machine.epoch(), self.keys());
         let missing = u64::from(self.rng.chance(1, 4));
         let keys = backup.len() as u64 + missing;
-        let applied = self.apply(Operation::FinishRestore { id, keys });
+        let applied = self.apply(Operation::FinishRestore { id, keys, epoch: None });
         let after = (self.machine.revision(), self.machine.epoch(), self.keys());
         if missing > 0 {
             assert!(matches!(applied.outcome, Outcome::Refused(_)), "{applied:?}");

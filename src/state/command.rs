@@ -2,12 +2,31 @@
 
 use bytes::Bytes;
 
-use crate::base::{KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token};
+use crate::base::{
+    Epoch, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
+};
+use crate::state::EpochStart;
 
 use super::digest::name_hash;
 use super::keys::{RESERVED_END, RESERVED_START, is_reserved};
 
-/// One request as stored in the log. The leader's wall-clock stamp is stored next to it.
+/// The time at which a leader appended a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// The clock of the log, which never jumps. It decides how long things are remembered.
+    pub log: WallMillis,
+    /// The leader's wall clock, which people are shown. `None` if the clock of the log agrees with
+    /// it, and in format 1.
+    pub wall: Option<WallMillis>,
+}
+
+impl From<WallMillis> for Stamp {
+    fn from(log: WallMillis) -> Self {
+        Self { log, wall: None }
+    }
+}
+
+/// One request as stored in the log. Its [`Stamp`] is stored next to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
     /// The id of the request. An entry whose request was applied before changes nothing.
@@ -56,11 +75,19 @@ pub enum Operation {
         /// The leases to continue.
         leases: Vec<LeaseId>,
     },
-    /// Begin to restore a backup. Nothing changes before [`FinishRestore`](Self::FinishRestore). A
-    /// restore that has not finished is given up.
+    /// [`BeginRestoreAt`](Self::BeginRestoreAt) in format 1, where the backup has no say in the
+    /// revision.
     BeginRestore {
         /// The id of the restore, a random number.
         id: u64,
+    },
+    /// Begin to restore a backup. Nothing changes before [`FinishRestore`](Self::FinishRestore). A
+    /// restore that has not finished is given up.
+    BeginRestoreAt {
+        /// The id of the restore, a random number.
+        id: u64,
+        /// The least revision that the restored store may have: see [`EpochStart`].
+        revision: Revision,
     },
     /// Bind the lease of a place to its process. The node sends this when the place has changed
     /// from waiting to holding, before it answers the caller. From now on the lease outlives the
@@ -118,6 +145,8 @@ pub enum Operation {
         id: u64,
         /// The number of keys in the backup.
         keys: u64,
+        /// The least epoch that the restored store may have. `None` in format 1.
+        epoch: Option<Epoch>,
     },
     /// Create a lease.
     GrantLease(NewLease),
@@ -180,10 +209,12 @@ pub enum Operation {
         /// ended.
         by: Option<u32>,
     },
-    /// Start the next epoch: from now on a revision may stand for another change than other nodes
-    /// have read under the same number. Written only offline, when a cluster continues without its
-    /// quorum. The restore of a backup starts an epoch too.
-    StartEpoch,
+    /// Start the next epoch, because other nodes may have shown changes that this history lacks.
+    /// Written only offline, when a cluster continues without its quorum.
+    StartEpoch {
+        /// The numbers with which the store continues. `None` in format 1, which keeps them.
+        start: Option<EpochStart>,
+    },
     /// Compare keys, then run one of two lists of operations, in one revision.
     Txn(Txn),
 }

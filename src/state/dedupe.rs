@@ -9,9 +9,12 @@ use std::collections::BTreeSet;
 
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Boot, NodeId, RequestId, Sequence, WallMillis, limits};
-use crate::state::{Command, IdempotencyKey, Outcome, Refusal, Row, RowKey, StateMachine};
+use crate::state::{
+    Command, IdempotencyKey, Outcome, Refusal, Remembered, Row, RowKey, StateMachine,
+};
 
 use super::digest::{Digest, idempotency_hash, requests_hash, sequence_hash};
+use super::fingerprint::fingerprint;
 use super::idempotency::{is_overdue, outcome_bytes};
 
 /// The applied requests of one boot of one node.
@@ -55,8 +58,16 @@ impl StateMachine {
             return Some(outcome);
         }
         let known = !mutation::active(Mutation::IdempotencyKeyIgnored);
-        let key = command.idempotency.as_ref().filter(|_| known)?;
-        self.idempotent_outcome(key)
+        self.repeated_outcome(command).filter(|_| known)
+    }
+
+    /// Returns the answer to a command whose idempotency key is remembered: the outcome of the
+    /// first request, or a refusal if that was another one.
+    pub fn repeated_outcome(&self, command: &Command) -> Option<Outcome> {
+        let first = self.idempotency.find(command.idempotency.as_ref()?)?;
+        let is_retry =
+            first.fingerprint == 0 || first.fingerprint == fingerprint(&command.operation);
+        Some(if is_retry { first.outcome } else { Refusal::IdempotencyKeyReused.into() })
     }
 
     fn record_request(&mut self, request: RequestId, floor: Sequence) -> Result<(), Outcome> {
@@ -122,18 +133,19 @@ impl StateMachine {
             }
             _ => outcome.clone(),
         };
-        self.digest.add(idempotency_hash(key, self.wall, &stored));
-        let row = Row::Idempotency { wall: self.wall, outcome: stored.clone() };
-        self.unsaved.set(RowKey::Idempotency(key.clone()), row);
-        self.idempotency.insert(key.clone(), self.wall, stored);
+        let fingerprint = if self.format >= 2 { fingerprint(&command.operation) } else { 0 };
+        let remembered = Remembered { wall: self.wall, outcome: stored, fingerprint };
+        self.digest.add(idempotency_hash(key, &remembered));
+        self.unsaved.set(RowKey::Idempotency(key.clone()), Row::Idempotency(remembered.clone()));
+        self.idempotency.insert(key.clone(), remembered);
     }
 
     /// Forgets a bounded number of outcomes that need not be kept any more. Each entry adds at most
     /// one outcome, so that the number of overdue ones only falls.
     pub(super) fn drop_old_outcomes(&mut self) {
         for _ in 0..limits::IDEMPOTENCY_FORGOTTEN_MAX {
-            let Some((key, wall, outcome)) = self.idempotency.pop_older(self.wall) else { return };
-            self.digest.subtract(idempotency_hash(&key, wall, &outcome));
+            let Some((key, remembered)) = self.idempotency.pop_older(self.wall) else { return };
+            self.digest.subtract(idempotency_hash(&key, &remembered));
             self.unsaved.remove(RowKey::Idempotency(key));
         }
     }
@@ -151,7 +163,7 @@ impl StateMachine {
     /// Returns the outcome of the request with this idempotency key, while it is remembered. Large
     /// results of a transaction are not stored; their list is then empty.
     pub fn idempotent_outcome(&self, key: &IdempotencyKey) -> Option<Outcome> {
-        self.idempotency.find(key).map(|(_, outcome)| outcome)
+        self.idempotency.find(key).map(|remembered| remembered.outcome)
     }
 
     /// Returns true if a write with this new key may be proposed at `now`: the user has not used up

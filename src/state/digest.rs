@@ -4,11 +4,11 @@
 //! protect against an attacker who constructs collisions. The other files decide when rows are
 //! added and removed.
 
-use crate::base::{Boot, Epoch, LeaseId, NodeId, Revision, Sequence, WallMillis, mix};
+use crate::base::{Boot, Epoch, Index, LeaseId, NodeId, Revision, Sequence, mix};
 use crate::state::TxnResult;
 use crate::state::{
     Bind, EndReason, Hold, IdempotencyKey, Lease, Outcome, PendingRestore, QueueKind, QueueName,
-    Record, Row, RowKey,
+    Record, Remembered, Row, RowKey,
 };
 
 use super::keys::Content;
@@ -39,13 +39,15 @@ impl Digest {
 
     /// Returns the digest of the whole state: the rows and the counters in `Meta`.
     pub(super) fn fold(self, counters: Counters) -> u64 {
-        Hash::new(0)
+        let hash = Hash::new(0)
             .word(self.sum)
             .word(counters.revision.get())
             .word(counters.compact_revision.get())
             .word(counters.leases_created)
             .word(counters.epoch.get())
-            .word(u64::from(counters.format))
+            .word(u64::from(counters.format));
+        hash.optional(1, counters.epoch_revision.get())
+            .optional(2, counters.members_index.get())
             .end()
     }
 }
@@ -58,23 +60,30 @@ pub(super) struct Counters {
     pub(super) leases_created: u64,
     pub(super) epoch: Epoch,
     pub(super) format: u32,
+    pub(super) epoch_revision: Revision,
+    pub(super) members_index: Index,
 }
 
 /// A hash over typed fields, mixed eight bytes at a time. For a given word each step is a bijection
 /// of the hash, so that no earlier field can be lost.
-struct Hash(u64);
+pub(super) struct Hash(u64);
 
 impl Hash {
-    const fn new(kind: u64) -> Self {
+    pub(super) const fn new(kind: u64) -> Self {
         Self(mix(kind.wrapping_add(0x5155_4f52_554d_4431)))
     }
 
-    const fn word(self, word: u64) -> Self {
+    pub(super) const fn word(self, word: u64) -> Self {
         let mixed = (self.0 ^ word).wrapping_mul(0x9fb2_1c65_1e98_df25);
         Self((mixed ^ (mixed >> 32)).rotate_left(23))
     }
 
-    fn bytes(self, bytes: &[u8]) -> Self {
+    /// Adds a field that format 1 lacks. It is zero there, and must leave the hash as it was.
+    const fn optional(self, field: u64, word: u64) -> Self {
+        if word == 0 { self } else { self.word(field).word(word) }
+    }
+
+    pub(super) fn bytes(self, bytes: &[u8]) -> Self {
         // The length comes first. Otherwise zeros at the end would look like padding, and a byte
         // could move to the next field without a change of the hash.
         let mut hash = self.word(bytes.len() as u64);
@@ -92,7 +101,7 @@ impl Hash {
         hash
     }
 
-    const fn lease(self, lease: Option<LeaseId>) -> Self {
+    pub(super) const fn lease(self, lease: Option<LeaseId>) -> Self {
         // Zero is never the id of a lease.
         match lease {
             Some(lease) => self.word(lease.get()),
@@ -100,7 +109,7 @@ impl Hash {
         }
     }
 
-    fn queue(self, queue: &QueueName) -> Self {
+    pub(super) fn queue(self, queue: &QueueName) -> Self {
         let kind = match queue.kind {
             QueueKind::Election => 1,
             QueueKind::Lock => 2,
@@ -109,7 +118,7 @@ impl Hash {
         self.word(kind).bytes(&queue.name)
     }
 
-    const fn end(self) -> u64 {
+    pub(super) const fn end(self) -> u64 {
         mix(self.0)
     }
 }
@@ -119,8 +128,8 @@ impl Hash {
 pub(super) fn row_hash(key: &RowKey, row: &Row) -> Option<u64> {
     match (key, row) {
         (RowKey::Hold(_), Row::Hold(hold)) => Some(hold_hash(hold)),
-        (RowKey::Idempotency(key), Row::Idempotency { wall, outcome }) => {
-            Some(idempotency_hash(key, *wall, outcome))
+        (RowKey::Idempotency(key), Row::Idempotency(remembered)) => {
+            Some(idempotency_hash(key, remembered))
         }
         (RowKey::Lease(_), Row::Lease(lease)) => Some(lease_hash(lease)),
         (RowKey::Queue(queue), Row::Queue { slots }) => Some(queue_hash(queue, *slots)),
@@ -207,7 +216,7 @@ pub(super) fn hold_hash(hold: &Hold) -> u64 {
         .bytes(hold.info.as_bytes())
         .word(hold.since.0);
     let Some(end) = hold.end else { return hash.end() };
-    let hash = hash.word(end.at.0);
+    let hash = hash.word(end.at.0).optional(1, end.log_time.unwrap_or_default().0);
     match end.reason {
         EndReason::Revoked { node, uid } => hash.word(1).word(node.get()).word(u64::from(uid)),
         EndReason::Exited => hash.word(2),
@@ -246,9 +255,10 @@ pub(super) fn name_hash(text: &[u8]) -> [u8; 12] {
 }
 
 /// Returns the hash of a remembered outcome.
-pub(super) fn idempotency_hash(key: &IdempotencyKey, wall: WallMillis, outcome: &Outcome) -> u64 {
+pub(super) fn idempotency_hash(key: &IdempotencyKey, remembered: &Remembered) -> u64 {
+    let Remembered { wall, outcome, fingerprint } = remembered;
     let hash = Hash::new(6).word(u64::from(key.uid)).bytes(&key.name).word(wall.0);
-    outcome_words(hash, outcome).end()
+    outcome_words(hash, outcome).optional(1, (*fingerprint).into()).end()
 }
 
 fn outcome_words(hash: Hash, outcome: &Outcome) -> Hash {

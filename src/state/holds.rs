@@ -40,6 +40,9 @@ pub struct HoldEnd {
     pub at: WallMillis,
     /// The reason.
     pub reason: EndReason,
+    /// The clock of the log at that moment, if it differs from `at`. It orders the past holds,
+    /// because a wall clock can be wrong.
+    pub log_time: Option<WallMillis>,
 }
 
 /// The reason why a place holds no longer.
@@ -122,7 +125,7 @@ pub(super) struct Holds {
 impl Holds {
     pub(super) fn insert(&mut self, hold: Hold) {
         if let Some(end) = hold.end {
-            let place = (end.at, hold.token);
+            let place = (end.log_time.unwrap_or(end.at), hold.token);
             self.past.insert(place);
             self.past_of_queue.entry(hold.queue.clone()).or_default().insert(place);
         }
@@ -183,7 +186,7 @@ impl StateMachine {
             pid: lease.pid,
             uid: lease.uid,
             info: lease.info.clone(),
-            since: self.wall,
+            since: effects.wall.unwrap_or(self.wall),
             end: None,
         };
         effects.holds.insert(token);
@@ -205,7 +208,8 @@ impl StateMachine {
         }
         let lease = self.leases.find(lease);
         let reason = lease.map_or(EndReason::Exited, |lease| effects.cause.reason(lease));
-        hold.end = Some(HoldEnd { at: self.wall, reason });
+        let (at, log_time) = (effects.wall.unwrap_or(self.wall), effects.wall.map(|_| self.wall));
+        hold.end = Some(HoldEnd { at, reason, log_time });
         let queue = hold.queue.clone();
         self.store_hold(hold);
         if let Some(oldest) = self.holds.forget_oldest(&queue) {

@@ -9,6 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::{Revision, WallMillis, limits};
 use crate::state::{IdempotencyKey, Outcome, Record, TxnResult};
 
+/// What is remembered of a request with an idempotency key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Remembered {
+    /// The stamp of the entry that executed the request.
+    pub wall: WallMillis,
+    /// The outcome of that entry.
+    pub outcome: Outcome,
+    /// The fingerprint of the request. Zero in format 1, where every request counts as its retry.
+    pub fingerprint: u32,
+}
+
 /// All remembered outcomes.
 ///
 /// - `by_age` has exactly the keys of `outcomes`, in order of the stamps of their entries.
@@ -16,10 +27,25 @@ use crate::state::{IdempotencyKey, Outcome, Record, TxnResult};
 /// - `bytes` is the sum of [`outcome_bytes`] over the stored outcomes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Idempotency {
-    outcomes: BTreeMap<IdempotencyKey, (WallMillis, StoredOutcome)>,
+    outcomes: BTreeMap<IdempotencyKey, Stored>,
     by_age: BTreeSet<(WallMillis, IdempotencyKey)>,
     users: BTreeMap<u32, usize>,
     pub(super) bytes: u64,
+}
+
+/// A [`Remembered`] as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Stored {
+    wall: WallMillis,
+    outcome: StoredOutcome,
+    fingerprint: u32,
+}
+
+impl Stored {
+    fn remembered(&self) -> Remembered {
+        let &Self { wall, fingerprint, .. } = self;
+        Remembered { wall, outcome: self.outcome.outcome(), fingerprint }
+    }
 }
 
 /// An outcome as it is stored.
@@ -50,9 +76,9 @@ impl StoredOutcome {
 }
 
 impl Idempotency {
-    /// Returns the stored outcome with the stamp of its entry.
-    pub(super) fn find(&self, key: &IdempotencyKey) -> Option<(WallMillis, Outcome)> {
-        self.outcomes.get(key).map(|(wall, kept)| (*wall, kept.outcome()))
+    /// Returns what is stored under this key.
+    pub(super) fn find(&self, key: &IdempotencyKey) -> Option<Remembered> {
+        self.outcomes.get(key).map(Stored::remembered)
     }
 
     /// Returns true if an outcome is stored under this key.
@@ -60,9 +86,9 @@ impl Idempotency {
         self.outcomes.contains_key(key)
     }
 
-    /// Returns all stored outcomes in order of their keys, with the stamps of their entries.
-    pub(super) fn all(&self) -> impl Iterator<Item = (&IdempotencyKey, WallMillis, Outcome)> {
-        self.outcomes.iter().map(|(key, (wall, stored))| (key, *wall, stored.outcome()))
+    /// Returns all stored outcomes in order of their keys.
+    pub(super) fn all(&self) -> impl Iterator<Item = (&IdempotencyKey, Remembered)> {
+        self.outcomes.iter().map(|(key, stored)| (key, stored.remembered()))
     }
 
     /// Returns the number of stored outcomes.
@@ -86,32 +112,31 @@ impl Idempotency {
     }
 
     /// Stores an outcome under a new key.
-    pub(super) fn insert(&mut self, key: IdempotencyKey, wall: WallMillis, outcome: Outcome) {
+    pub(super) fn insert(&mut self, key: IdempotencyKey, remembered: Remembered) {
+        let Remembered { wall, outcome, fingerprint } = remembered;
         self.bytes += outcome_bytes(&outcome);
         self.by_age.insert((wall, key.clone()));
         *self.users.entry(key.uid).or_default() += 1;
-        let other = self.outcomes.insert(key, (wall, StoredOutcome::new(outcome)));
+        let stored = Stored { wall, outcome: StoredOutcome::new(outcome), fingerprint };
+        let other = self.outcomes.insert(key, stored);
         assert!(other.is_none(), "an idempotency key was remembered twice");
     }
 
     /// Removes and returns the oldest outcome if it need not be kept any more.
-    pub(super) fn pop_older(
-        &mut self,
-        now: WallMillis,
-    ) -> Option<(IdempotencyKey, WallMillis, Outcome)> {
+    pub(super) fn pop_older(&mut self, now: WallMillis) -> Option<(IdempotencyKey, Remembered)> {
         if !is_overdue(self.oldest()?, now) {
             return None;
         }
-        let (wall, key) = self.by_age.pop_first()?;
+        let (_, key) = self.by_age.pop_first()?;
         let stored = self.outcomes.remove(&key);
-        let outcome = stored.expect("both collections have the same keys").1.outcome();
-        self.bytes -= outcome_bytes(&outcome);
+        let remembered = stored.expect("both collections have the same keys").remembered();
+        self.bytes -= outcome_bytes(&remembered.outcome);
         let own = self.users.get_mut(&key.uid).expect("the user of each key is counted");
         *own -= 1;
         if *own == 0 {
             self.users.remove(&key.uid);
         }
-        Some((key, wall, outcome))
+        Some((key, remembered))
     }
 }
 
@@ -148,7 +173,7 @@ fn result_bytes(result: &TxnResult) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Idempotency, has_room};
+    use super::{Idempotency, Remembered, has_room};
     use crate::base::{Revision, WallMillis, limits};
     use crate::state::{IdempotencyKey, Outcome};
 
@@ -167,8 +192,9 @@ mod tests {
         let revision = Revision(u64::MAX);
         let put = |version| Outcome::Put { revision, create_revision: Revision(3), version };
         for (uid, outcome) in [(1, put(7)), (2, put(u64::MAX)), (3, Outcome::Done { revision })] {
-            all.insert(key(uid), WallMillis(5), outcome.clone());
-            assert_eq!(all.find(&key(uid)), Some((WallMillis(5), outcome)));
+            let remembered = Remembered { wall: WallMillis(5), outcome, fingerprint: uid };
+            all.insert(key(uid), remembered.clone());
+            assert_eq!(all.find(&key(uid)), Some(remembered));
         }
         assert_eq!(all.find(&key(4)), None, "the same name of another user");
         assert_eq!(all.pop_older(WallMillis(5 + limits::IDEMPOTENCY_MILLIS_MIN)), None);

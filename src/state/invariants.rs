@@ -190,10 +190,10 @@ fn check_requests(state: &StateMachine) {
 
 fn check_outcomes(state: &StateMachine) {
     let stored: Vec<_> = state.idempotency.all().collect();
-    let oldest = stored.iter().map(|(_, wall, _)| *wall).min();
+    let oldest = stored.iter().map(|(_, it)| it.wall).min();
     assert_eq!(state.oldest_idempotency(), oldest, "the oldest idempotency key");
     assert_eq!(state.idempotency_len(), stored.len(), "idempotency keys");
-    let bytes: u64 = stored.iter().map(|(_, _, outcome)| outcome_bytes(outcome)).sum();
+    let bytes: u64 = stored.iter().map(|(_, it)| outcome_bytes(&it.outcome)).sum();
     assert_eq!(state.idempotency.bytes, bytes, "bytes of remembered results");
     assert!(bytes <= limits::IDEMPOTENCY_BYTES_MAX, "{bytes} bytes of outcomes are remembered");
 }

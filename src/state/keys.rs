@@ -149,6 +149,13 @@ impl Keys {
         newest.content.as_ref().map(|content| (newest.revision, content))
     }
 
+    /// Returns the present value of a key if it equals `value`, so that a backup or a snapshot that
+    /// arrives beside these keys needs memory only for the values that differ.
+    pub(super) fn equal_value(&self, key: &[u8], value: &[u8]) -> Option<Bytes> {
+        let (_, content) = self.content(key)?;
+        (content.value == value).then(|| content.value.clone())
+    }
+
     /// Returns the number of keys, including deleted keys that still have a history.
     pub(super) fn len(&self) -> usize {
         self.map.len()

@@ -1,15 +1,16 @@
 //! Applies entries: defines the order of their effects, and keeps the counters of the whole state.
 //!
 //! The operations are in the files of their subjects: `keys.rs`, `txn.rs`, `lease.rs`, `queue.rs`,
-//! `compact.rs` and `backup.rs`. `dedupe.rs` finds requests that were applied before.
+//! `compact.rs`, `backup.rs` and `epoch.rs`. `dedupe.rs` finds requests that were applied before.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use crate::base::mutation::{self, Mutation};
 use crate::base::{Epoch, Index, NodeId, Revision, Term, Token, WallMillis, limits};
 use crate::state::{
     Applied, Command, Event, LeaseChange, Meta, Operation, Outcome, QueueName, Refusal,
-    RevisionEvents, UnsavedRows,
+    RevisionEvents, Stamp, UnsavedRows,
 };
 
 use super::backup::Staged;
@@ -24,7 +25,7 @@ use super::queue::Queue;
 
 /// The replicated state of a cluster at one applied index.
 ///
-/// - `revision` grows by one for each entry that changes a key. The restore of a backup makes it
+/// - `revision` grows by one for each entry that changes a key. A new epoch makes it
 ///   grow by more. It is stored and never derived from the keys, which a compaction may remove
 ///   (etcd#17780).
 /// - `changed` has exactly the revisions in `(compact_revision, revision]`. All versions of these
@@ -39,7 +40,9 @@ pub struct StateMachine {
     pub(super) revision: Revision,
     pub(super) compact_revision: Revision,
     pub(super) epoch: Epoch,
+    pub(super) epoch_revision: Revision,
     pub(super) format: u32,
+    pub(super) members_index: Index,
     pub(super) leases_created: u64,
     pub(super) wall: WallMillis,
     pub(super) keys: Keys,
@@ -69,6 +72,8 @@ pub(super) struct Effects {
     pub(super) events: Vec<Event>,
     pub(super) leases: Vec<LeaseChange>,
     pub(super) queues: BTreeSet<QueueName>,
+    /// The time of the entry, if it is not that of the log's clock.
+    pub(super) wall: Option<WallMillis>,
     /// What ends the holds that end in this entry.
     pub(super) cause: EndCause,
     /// The holds that began in this entry.
@@ -95,7 +100,9 @@ impl StateMachine {
             revision: Revision(1),
             compact_revision: Revision(0),
             epoch,
+            epoch_revision: Revision(0),
             format: 1,
+            members_index: Index(0),
             leases_created: 0,
             wall: WallMillis(0),
             keys: Keys::default(),
@@ -115,20 +122,22 @@ impl StateMachine {
 
     /// Applies one entry. This is the only way to change the state. It cannot fail: a request that
     /// cannot be executed is refused, the same on every replica. `index` must follow the last
-    /// applied index. `wall` is the leader's stamp; an older stamp than the last one has no effect.
+    /// applied index. The clock of the log ignores a stamp that is older than the last one.
     /// A put of a small value takes a few microseconds.
     pub fn apply(
         &mut self,
         index: Index,
         term: Term,
-        wall: WallMillis,
+        stamp: impl Into<Stamp>,
         command: &Command,
     ) -> Applied {
         self.skip(index, term);
-        self.wall = self.wall.max(wall);
+        let Stamp { log, wall } = stamp.into();
+        let wall = wall.filter(|_| !mutation::active(Mutation::HoldTimedByLogClock));
+        self.wall = self.wall.max(log);
         self.drop_old_outcomes();
         self.drop_abandoned_restore();
-        let mut effects = Effects { cause: EndCause::of(command), ..Effects::default() };
+        let mut effects = Effects { wall, cause: EndCause::of(command), ..Effects::default() };
         let outcome = match self.check_duplicate(command) {
             Some(outcome) => {
                 assert!(effects.events.is_empty(), "a request that was not executed changed a key");
@@ -159,7 +168,15 @@ impl StateMachine {
         }
     }
 
-    /// Marks an entry without a command as applied: an empty entry or a change of membership.
+    /// Marks an entry that changes the members as applied.
+    pub fn change_members(&mut self, index: Index, term: Term) {
+        self.skip(index, term);
+        if self.format >= 2 {
+            self.members_index = index;
+        }
+    }
+
+    /// Marks an empty entry as applied.
     pub fn skip(&mut self, index: Index, term: Term) {
         assert!(
             index == self.applied_index.next(),
@@ -181,7 +198,8 @@ impl StateMachine {
             Operation::AbortRestore { id } => self.abort_restore(*id),
             Operation::Acquire(acquire) => self.acquire(request, acquire, effects),
             Operation::AdoptLeases { leases } => self.adopt(request, leases, effects),
-            Operation::BeginRestore { id } => self.begin_restore(*id),
+            Operation::BeginRestore { id } => self.begin_restore(*id, Revision(0)),
+            Operation::BeginRestoreAt { id, revision } => self.begin_restore(*id, *revision),
             Operation::BindLease { lease, process } => self.bind(request, *lease, process),
             Operation::CancelWait { queue, token } => self.cancel_wait(queue, *token, effects),
             Operation::Compact { revision } => self.compact(*revision, effects),
@@ -192,7 +210,9 @@ impl StateMachine {
                 self.delete_several(selection, Some(after), *deleted, effects)
             }
             Operation::ExpireLeases { term, leases } => self.expire(*term, leases, effects),
-            Operation::FinishRestore { id, keys } => self.finish_restore(*id, *keys, effects),
+            Operation::FinishRestore { id, keys, epoch } => {
+                self.finish_restore(*id, *keys, *epoch, effects)
+            }
             Operation::GrantLease(lease) => self.grant(request, lease, effects),
             Operation::NodeBooted => self.node_booted(request, effects),
             Operation::Proclaim { name, token, value } => {
@@ -202,18 +222,16 @@ impl StateMachine {
                 self.put(key, value, *lease, *condition, effects)
             }
             Operation::RaiseFormat { term, format } => {
-                if *term == self.applied_term {
-                    self.format = self.format.max(*format);
+                if *term == self.applied_term && *format > self.format {
+                    // The last change of the members may no longer be in any log.
+                    (self.format, self.members_index) = (*format, self.applied_index);
                 }
                 Outcome::Done { revision: self.revision }
             }
             Operation::Release { queue, token, .. } => self.release(queue, *token, effects),
             Operation::RestoreKeys { id, records } => self.restore_keys(*id, records),
             Operation::RevokeLeases { leases, by } => self.revoke(leases, *by, effects),
-            Operation::StartEpoch => {
-                self.epoch = self.epoch.next();
-                Outcome::Done { revision: self.revision }
-            }
+            Operation::StartEpoch { start } => self.start_epoch(*start, effects),
             Operation::Txn(txn) => self.txn(txn, effects),
         }
     }
@@ -279,7 +297,13 @@ impl StateMachine {
         self.format
     }
 
-    /// Returns the greatest wall-clock stamp of an applied entry.
+    /// Returns the index of the last applied entry that changed the members or the format. `None`
+    /// in format 1, which does not store it.
+    pub fn members_index(&self) -> Option<Index> {
+        (self.format >= 2).then_some(self.members_index)
+    }
+
+    /// Returns the clock of the log: the greatest stamp of an applied entry.
     pub fn wall(&self) -> WallMillis {
         self.wall
     }
@@ -304,6 +328,8 @@ impl StateMachine {
             leases_created: self.leases_created,
             epoch: self.epoch,
             format: self.format,
+            epoch_revision: self.epoch_revision,
+            members_index: self.members_index,
         })
     }
 
@@ -318,6 +344,8 @@ impl StateMachine {
             format: self.format,
             leases_created: self.leases_created,
             wall: self.wall,
+            epoch_revision: self.epoch_revision,
+            members_index: self.members_index,
             digest: self.digest(),
             restore: self.staged.as_ref().map(|staged| staged.restore),
         }

@@ -41,6 +41,7 @@
 //!
 //! The keys of a backup arrive in many entries, and are collected beside the present keys. The last
 //! entry replaces the present keys with them in one step, and begins a new epoch (`backup.rs`).
+//! `epoch.rs` chooses its numbers.
 //!
 //! # Rows
 //!
@@ -59,6 +60,10 @@ mod command;
 mod compact;
 mod dedupe;
 mod digest;
+mod epoch;
+mod fingerprint;
+#[cfg(test)]
+mod format_test;
 mod holds;
 mod idempotency;
 mod invariants;
@@ -86,10 +91,12 @@ pub use backup::PendingRestore;
 pub use changes::{Applied, Event, EventKind, LeaseChange, RevisionEvents};
 pub use command::{
     Acquire, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition, Holder,
-    IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection, Txn, TxnOperation,
-    WaitPolicy,
+    IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection, Stamp, Txn,
+    TxnOperation, WaitPolicy,
 };
+pub use epoch::EpochStart;
 pub use holds::{EndReason, Hold, HoldEnd};
+pub use idempotency::Remembered;
 pub use invariants::check;
 pub use machine::StateMachine;
 pub use outcome::{Limit, Outcome, Refusal, TxnResult};

@@ -179,10 +179,11 @@ impl Model {
                 found.process = Some(process.clone());
                 Outcome::Done { revision: self.revision() }
             }
-            Operation::StartEpoch => Outcome::Done { revision: self.revision() },
+            Operation::StartEpoch { .. } => Outcome::Done { revision: self.revision() },
             // `backup_test.rs` has a model of its own.
             Operation::AbortRestore { .. }
             | Operation::BeginRestore { .. }
+            | Operation::BeginRestoreAt { .. }
             | Operation::FinishRestore { .. }
             | Operation::RaiseFormat { .. }
             | Operation::RestoreKeys { .. } => panic!("the generator has no such operations"),
@@ -958,6 +959,7 @@ fn name_of(outcome: &Outcome) -> &'static str {
             Refusal::NotHeld => "refused: not held",
             Refusal::OtherMode { .. } => "refused: other mode",
             Refusal::PreconditionFailed { .. } => "refused: precondition failed",
+            Refusal::IdempotencyKeyReused => "refused: idempotency key reused",
             Refusal::RestoreEnded => "refused: restore ended",
             Refusal::SlotsDiffer { .. } => "refused: slots differ",
             Refusal::Stale => "refused: stale",

@@ -143,6 +143,8 @@ pub enum Refusal {
         /// The revision of the key's last change; zero if the key does not exist.
         mod_revision: Revision,
     },
+    /// The idempotency key belongs to another request.
+    IdempotencyKeyReused,
     /// The restore of a backup has ended, or a part of the backup is missing.
     RestoreEnded,
     /// The queue has another number of slots.

@@ -188,6 +188,7 @@ impl StateMachine {
         (self.epoch, self.format) = (meta.epoch, meta.format);
         self.leases_created = meta.leases_created;
         self.wall = meta.wall;
+        (self.epoch_revision, self.members_index) = (meta.epoch_revision, meta.members_index);
         self.staged = meta.restore.map(Staged::new);
         Ok(())
     }
@@ -203,10 +204,10 @@ impl StateMachine {
             self.digest.add(hash);
         }
         match (name, row) {
-            (RowKey::Idempotency(key), Row::Idempotency { wall, outcome })
-                if !matches!(outcome, Outcome::Duplicate | Outcome::Refused(_)) =>
+            (RowKey::Idempotency(key), Row::Idempotency(remembered))
+                if !matches!(remembered.outcome, Outcome::Duplicate | Outcome::Refused(_)) =>
             {
-                self.idempotency.insert(key, wall, outcome);
+                self.idempotency.insert(key, remembered);
             }
             (RowKey::Hold(token), Row::Hold(hold)) if hold.token == token => {
                 self.holds.insert(hold);

@@ -10,8 +10,8 @@ use crate::base::{
 };
 use crate::state::{
     Acquire, Bind, Command, Condition, EndReason, HoldEnd, Holder, IdempotencyKey, Mode, NewLease,
-    Operation, Outcome, QueueKind, QueueName, RestoreError, Row, RowKey, Selection, StateMachine,
-    WaitPolicy, check, parse_queue_key, queue_key, queue_prefix,
+    Operation, Outcome, QueueKind, QueueName, Remembered, RestoreError, Row, RowKey, Selection,
+    StateMachine, WaitPolicy, check, parse_queue_key, queue_key, queue_prefix,
 };
 
 /// Returns a state with at least one row of every kind, including history and tombstones.
@@ -125,16 +125,17 @@ fn changed(row: &Row) -> Vec<Row> {
             holds[4].uid = 9;
             holds[5].info = "other".to_owned();
             holds[6].since = WallMillis(99);
-            let end = HoldEnd { at: WallMillis(99), reason: EndReason::Exited };
+            let end = HoldEnd { at: WallMillis(99), reason: EndReason::Exited, log_time: None };
             holds[7].end = Some(end);
             holds[8].end = Some(HoldEnd { reason: EndReason::Expired, ..end });
             holds.into_iter().map(Row::Hold).collect()
         }
-        Row::Idempotency { wall, outcome } => vec![
-            Row::Idempotency { wall: WallMillis(wall.0 + 1), outcome: outcome.clone() },
-            Row::Idempotency { wall: WallMillis(u64::MAX), outcome },
-            Row::Idempotency { wall, outcome: Outcome::Duplicate },
-            Row::Idempotency { wall, outcome: Outcome::Done { revision: Revision(9) } },
+        Row::Idempotency(it) => vec![
+            Row::Idempotency(Remembered { wall: WallMillis(it.wall.0 + 1), ..it.clone() }),
+            Row::Idempotency(Remembered { wall: WallMillis(u64::MAX), ..it.clone() }),
+            Row::Idempotency(Remembered { fingerprint: it.fingerprint + 1, ..it.clone() }),
+            Row::Idempotency(Remembered { outcome: Outcome::Duplicate, ..it }),
+            Row::Idempotency(Remembered { outcome: Outcome::Done { revision: Revision(9) }, ..it }),
         ],
         Row::Lease(lease) => {
             let mut leases = vec![lease; 11];

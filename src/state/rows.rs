@@ -12,7 +12,7 @@ use crate::base::{
     Boot, Epoch, Index, LeaseId, NodeId, Revision, Sequence, Term, Token, WallMillis,
 };
 use crate::state::{
-    Event, EventKind, Hold, IdempotencyKey, Lease, Outcome, PendingRestore, QueueName,
+    Event, EventKind, Hold, IdempotencyKey, Lease, PendingRestore, QueueName, Remembered,
     RevisionEvents, StateMachine,
 };
 
@@ -44,12 +44,7 @@ pub enum Row {
     /// The time in which a place held a lock or led an election.
     Hold(Hold),
     /// The outcome of a request with an idempotency key.
-    Idempotency {
-        /// The stamp of the entry that executed the request.
-        wall: WallMillis,
-        /// The outcome of that entry.
-        outcome: Outcome,
-    },
+    Idempotency(Remembered),
     /// A lease. Its `keys` are not stored: they follow from the key versions.
     Lease(Lease),
     /// The counters of the whole state.
@@ -99,7 +94,11 @@ pub struct Meta {
     pub epoch: Epoch,
     /// The format in which the members write.
     pub format: u32,
-    /// The number of leases that were ever created. The id of the next lease is computed from it.
+    /// The revision at which the epoch began; zero if it began in format 1.
+    pub epoch_revision: Revision,
+    /// The last entry that changed the members or the format; zero in format 1.
+    pub members_index: Index,
+    /// The number of the last lease. The id of the next one is computed from it.
     pub leases_created: u64,
     /// The greatest wall-clock stamp of an applied entry.
     pub wall: WallMillis,
@@ -242,10 +241,19 @@ impl StateMachine {
         unsaved
     }
 
+    /// Makes a row of another state use the memory of this one, if both have the same value.
+    pub fn share_memory(&self, key: &RowKey, row: &mut Row) {
+        if let (RowKey::Version(key, _), Row::Version { value, .. }) = (key, row)
+            && let Some(equal) = self.keys.equal_value(key, value)
+        {
+            *value = equal;
+        }
+    }
+
     /// Returns all rows of the state in key order.
     pub(super) fn all_rows(&self) -> Vec<(RowKey, Row)> {
-        let outcomes = self.idempotency.all().map(|(key, wall, outcome)| {
-            (RowKey::Idempotency(key.clone()), Row::Idempotency { wall, outcome })
+        let outcomes = self.idempotency.all().map(|(key, remembered)| {
+            (RowKey::Idempotency(key.clone()), Row::Idempotency(remembered))
         });
         let leases = self.leases.all().map(|lease| (RowKey::Lease(lease.id), lease_row(lease)));
         let meta = (RowKey::Meta, Row::Meta(self.meta()));

@@ -158,7 +158,7 @@ impl Runner {
                 lease: lease_id(&next::<String>(args)?)?,
                 process: next(args)?,
             },
-            "epoch" => Operation::StartEpoch,
+            "epoch" => Operation::StartEpoch { start: None },
             "restore" => self.restore(args)?,
             "compact" => Operation::Compact { revision: Revision(next(args)?) },
             "lock" | "elect" | "meet" => self.acquire(name, args)?,
@@ -189,7 +189,7 @@ impl Runner {
         Ok(match step.as_str() {
             "abort" => Operation::AbortRestore { id },
             "begin" => Operation::BeginRestore { id },
-            "finish" => Operation::FinishRestore { id, keys: next(args)? },
+            "finish" => Operation::FinishRestore { id, keys: next(args)?, epoch: None },
             "keys" => {
                 let mut records = Vec::new();
                 while let Some((key, text)) = args.next_key() {
@@ -371,7 +371,7 @@ impl Runner {
                     let Hold { token, node, uid, since, .. } = hold;
                     write!(text, "token {token} of user {uid} on node {node} since {}", since.0)?;
                     match hold.end {
-                        Some(HoldEnd { at, reason }) => {
+                        Some(HoldEnd { at, reason, .. }) => {
                             writeln!(text, " until {}: {reason:?}", at.0)?
                         }
                         None => writeln!(text)?,

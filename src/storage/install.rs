@@ -13,7 +13,7 @@ use redb::WriteTransaction;
 
 use super::format::{FACTS, KEY_INSTALLED, encode_cut};
 use super::state_rows::{ROWS, begin};
-use crate::state::{RestoreError, Restorer, StateMachine};
+use crate::state::{RestoreError, Restorer, Row, RowKey, StateMachine};
 use crate::storage::{Cut, StateStore, StorageError};
 use crate::wire::{SnapshotChunk, SnapshotOffer, SnapshotRefusal, StoredRow, decode_row};
 
@@ -31,17 +31,19 @@ pub(super) struct Incoming {
 
 impl StateStore {
     /// Writes and checks the rows of the next chunk. The first chunk begins a new snapshot. Nothing
-    /// is durable before [`install`](Self::install).
+    /// is durable before [`install`](Self::install). `share` sees each row before the new state
+    /// keeps it: see [`StateMachine::share_memory`].
     ///
     /// If the chunk is refused, the rows before it are discarded. After an error the store refuses
     /// all operations until it is opened again.
     pub fn receive(
         &mut self,
         chunk: &SnapshotChunk,
+        share: impl Fn(&RowKey, &mut Row),
     ) -> Result<Result<(), SnapshotRefusal>, StorageError> {
         self.check_usable()?;
         let incoming = self.incoming.take();
-        let received = self.add_chunk(incoming, chunk);
+        let received = self.add_chunk(incoming, chunk, share);
         self.is_failed = received.is_err();
         Ok(received?.map(|incoming| self.incoming = Some(incoming)))
     }
@@ -55,6 +57,7 @@ impl StateStore {
         &self,
         incoming: Option<Incoming>,
         chunk: &SnapshotChunk,
+        share: impl Fn(&RowKey, &mut Row),
     ) -> Result<Result<Incoming, SnapshotRefusal>, StorageError> {
         let mut incoming = match incoming {
             Some(incoming) if incoming.next == chunk.number => incoming,
@@ -69,9 +72,10 @@ impl StateStore {
             let table = incoming.transaction.open_table(ROWS);
             let mut rows = table.map_err(|e| self.monitor.error(e))?;
             for StoredRow { key, value } in &chunk.rows {
-                let Ok((name, row)) = decode_row(key, value) else {
+                let Ok((name, mut row)) = decode_row(key, value) else {
                     return Ok(Err(SnapshotRefusal::Rows));
                 };
+                share(&name, &mut row);
                 if incoming.state.add(name, row).is_err() {
                     return Ok(Err(SnapshotRefusal::Rows));
                 }

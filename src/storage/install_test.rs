@@ -79,7 +79,7 @@ fn point(index: u64) -> Cut {
 /// Receives the state after `index` entries in several chunks, and installs it.
 fn receive(store: &mut StateStore, index: u64) -> Result<(), StorageError> {
     for chunk in chunks(index) {
-        store.receive(&chunk)?.expect("the rows are valid");
+        store.receive(&chunk, |_, _| ())?.expect("the rows are valid");
     }
     let installed = store.install(&offer(index))?.expect("this state was offered");
     assert_eq!(installed.digest(), machine(index).digest());
@@ -287,7 +287,7 @@ fn an_incomplete_snapshot_changes_nothing() {
     let mut started = host.start().expect("the disks are sound");
     let chunks = chunks(90);
     let mut receive = |number: usize| {
-        let received = started.state.receive(&chunks[number]);
+        let received = started.state.receive(&chunks[number], |_, _| ());
         received.expect("the disks are sound")
     };
     assert_eq!(receive(1), Err(SnapshotRefusal::Unknown), "the first chunk is missing");
@@ -296,12 +296,20 @@ fn an_incomplete_snapshot_changes_nothing() {
     assert_eq!(receive(2), Err(SnapshotRefusal::Unknown), "a chunk is missing");
     assert_eq!(receive(0), Ok(()));
     started.state.save(&[]).expect("the transfer does not block the save");
-    let next = started.state.receive(&chunks[1]).expect("the disks are sound");
+    let next = started.state.receive(&chunks[1], |_, _| ()).expect("the disks are sound");
     assert_eq!(next, Err(SnapshotRefusal::Unknown), "the save has discarded the transfer");
-    started.state.receive(&chunks[0]).expect("the disks are sound").expect("the rows are valid");
+    started
+        .state
+        .receive(&chunks[0], |_, _| ())
+        .expect("the disks are sound")
+        .expect("the rows are valid");
     let early = started.state.install(&offer(90)).expect("the disks are sound");
     assert!(early.is_err(), "most rows are missing");
-    started.state.receive(&chunks[0]).expect("the disks are sound").expect("the rows are valid");
+    started
+        .state
+        .receive(&chunks[0], |_, _| ())
+        .expect("the disks are sound")
+        .expect("the rows are valid");
     drop(started);
     let started = host.start().expect("the disks are sound");
     let restored = StateMachine::restore(started.rows).expect("the content is valid");

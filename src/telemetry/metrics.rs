@@ -268,6 +268,7 @@ mod tests {
                 change: Default::default(),
                 ready: true,
                 disk_full: false,
+                falls_behind: false,
                 format: 1,
                 pending: 4,
                 snapshots: Vec::new(),

@@ -14,6 +14,7 @@ use crate::state::{QueryError, Record, RevisionEvents, Selection, StateMachine};
 
 use super::filter::{Filter, Selected};
 use super::history::History;
+use super::unread::Unread;
 
 /// The request for a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,9 +189,11 @@ impl Cursor {
     /// Returns what to send next. The owner calls this under the lock of [`Cursor::open`], when the
     /// reader has received the message before. After `Idle` the owner waits until the registry
     /// wakes this watcher. Copies no value. `budget_bytes` limits the size of a part of a snapshot;
-    /// a revision is never split.
+    /// a revision is never split. `unread` comes from the registry, which the owner then tells
+    /// how far the cursor has come.
     pub fn next(
         &mut self,
+        unread: Unread,
         history: &History,
         machine: &StateMachine,
         budget_bytes: usize,
@@ -218,7 +221,7 @@ impl Cursor {
                 self.next_part(history, machine, budget_bytes)
             }
             Phase::Snapshot { .. } => self.next_part(history, machine, budget_bytes),
-            _ if self.position < history.floor() => {
+            _ if self.has_missed(&unread, history) => {
                 if mutation::active(Mutation::WatchLosesAtCompaction) {
                     self.position = history.floor();
                     return Delivery::Idle;
@@ -230,8 +233,15 @@ impl Cursor {
                 self.synced = true;
                 Delivery::Synced { revision: self.position }
             }
-            _ => self.next_changes(history),
+            _ => self.next_changes(unread, history),
         }
+    }
+
+    /// Returns true if the history has dropped a revision that this watcher may need next.
+    fn has_missed(&self, unread: &Unread, history: &History) -> bool {
+        let is_dropped = matches!(unread, Unread::From(first) if *first <= history.floor());
+        let is_dropped = is_dropped || mutation::active(Mutation::QuietWatcherLags);
+        is_dropped && self.position < history.floor()
     }
 
     /// Returns the next part of the snapshot. The revision of the snapshot must still be readable,
@@ -264,7 +274,22 @@ impl Cursor {
         Delivery::Snapshot { revision: at, records, more }
     }
 
-    fn next_changes(&mut self, history: &History) -> Delivery {
+    fn next_changes(&mut self, unread: Unread, history: &History) -> Delivery {
+        let quiet_up_to = match unread {
+            Unread::From(first) => first.previous(),
+            Unread::NothingUpTo(revision) => revision,
+            Unread::Revision(events) => {
+                assert!(events.revision > self.position, "{} was read already", events.revision);
+                self.position = events.revision;
+                let selection = self.filter.select(&events).expect("it has woken this watcher");
+                return Delivery::Changes { events, selection };
+            }
+        };
+        self.position = self.position.max(quiet_up_to);
+        if self.position < history.floor() {
+            // The registry is about to see these revisions.
+            return Delivery::Idle;
+        }
         for events in history.since(self.position.next()) {
             assert!(
                 events.revision == self.position.next(),
@@ -299,8 +324,7 @@ impl Cursor {
     }
 
     /// Returns the revision up to which a progress message may claim that everything was sent.
-    /// `None` before the stream is live, and during a resync. Directly after `next` has returned
-    /// `Idle`, this is the store's revision.
+    /// `None` before the stream is live, and during a resync.
     pub fn progress(&self) -> Option<Revision> {
         match self.phase {
             Phase::Live if self.synced && mutation::active(Mutation::ProgressTooEarly) => {
@@ -317,10 +341,9 @@ impl Cursor {
         self.synced.then_some(self.position)
     }
 
-    /// Returns the future revision at which this watcher must be woken, whichever key changes. See
-    /// [`Registry::add`](crate::watch::Registry::add).
-    pub fn wake_at(&self, history: &History) -> Option<Revision> {
-        (self.position > history.newest()).then_some(self.position)
+    /// Returns the revision after which the next events lie.
+    pub(super) fn position(&self) -> Revision {
+        self.position
     }
 
     /// Returns the filter of the watch.

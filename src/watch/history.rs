@@ -34,8 +34,8 @@ impl Default for HistoryOptions {
     }
 }
 
-/// The changes of the revisions in `(floor, newest]`. All watchers share them. Nothing is copied to
-/// a queue for each watcher, so that a stuck reader costs only its position.
+/// The changes of the revisions in `(floor, newest]`. All watchers share them. No queue grows for
+/// a stuck reader.
 ///
 /// - Every revision in `(floor, newest]` is there exactly once and in order. There are no holes,
 ///   because a revision exists only if a key changed.
@@ -162,7 +162,7 @@ impl History {
 
 /// Returns the memory of a revision in bytes: keys and values, and roughly the structures around
 /// them.
-fn weight(revision: &RevisionEvents) -> u64 {
+pub(super) fn weight(revision: &RevisionEvents) -> u64 {
     const EVENT_BYTES: usize = 256;
     let bytes: usize = revision
         .events

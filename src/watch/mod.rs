@@ -5,9 +5,10 @@
 //!
 //! A watcher is a [`Cursor`] into one [`History`]. A write only wakes the watcher; nothing is
 //! copied to it. When its reader is ready for more, the cursor reads the next message from the
-//! history. So a slow or stuck reader costs the daemon one position, and nobody waits for it.
+//! history. Nobody waits for a slow or stuck reader, which costs its position and the few
+//! revisions that are set aside for it ([`Unread`]).
 //!
-//! If the history no longer reaches back to the position of a cursor, the stream starts over with a
+//! If the history has dropped a change that a watcher has not read, the stream starts over with a
 //! resync, provided that the watcher asked for the present state. Otherwise the stream ends.
 //!
 //! ```text
@@ -30,7 +31,8 @@
 //! - A progress message claims only what was sent.
 //! - Before the revision that a watcher asked for, nothing is sent and no progress is claimed, also
 //!   if a snapshot from the leader is installed.
-//! - The limits of the history bound the memory, whatever readers do.
+//! - A watcher that has read everything is not too slow, whatever is written to other keys.
+//! - The memory is bounded, whatever readers do.
 //!
 //! The owner changes the [`History`] in the same critical section as the state machine. Cursors
 //! read both under the read lock of the owner. [`Registry`] finds the watchers to wake.
@@ -46,9 +48,11 @@ mod registry;
 mod render;
 #[cfg(test)]
 mod script_test;
+mod unread;
 
 pub use cursor::{Cursor, Delivery, WatchEnd, WatchError, WatchRequest};
 pub use filter::{Filter, Selected};
 pub use history::{History, HistoryOptions};
 pub use registry::{Registry, WatcherId};
 pub use render::{Format, MessageCache};
+pub use unread::Unread;

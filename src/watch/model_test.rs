@@ -105,6 +105,7 @@ impl Model {
 
 /// A stream as its reader sees it, from the received messages alone.
 struct Reader {
+    id: WatcherId,
     filter: Filter,
     cursor: Cursor,
     /// Nothing at or before this revision may be sent or claimed. `None` if the reader named no
@@ -115,10 +116,21 @@ struct Reader {
     /// The last revision that the stream sent or claimed. `None` before the first `Synced`.
     received: Option<Revision>,
     idle: bool,
+    had_read_all: bool,
     ended: bool,
 }
 
 impl Reader {
+    fn read(&mut self, registry: &mut Registry, node: &Node, model: &Model, budget: usize) {
+        let delivery =
+            self.cursor.next(registry.unread(self.id), &node.history, &node.machine, budget);
+        registry.has_read(self.id, &self.cursor);
+        let is_cut_off = matches!(delivery, Delivery::Ended(_) | Delivery::Resync { .. });
+        assert!(!(is_cut_off && self.had_read_all), "{delivery:?} after everything was read");
+        self.had_read_all = delivery == Delivery::Idle && self.received.is_some();
+        self.take(delivery, node, model);
+    }
+
     fn take(&mut self, delivery: Delivery, node: &Node, model: &Model) {
         let newest = node.machine.revision();
         self.idle = false;
@@ -213,9 +225,7 @@ impl World {
                 let count_readers = self.readers.len().max(1);
                 if let Some(reader) = self.readers.get_mut(reader % count_readers) {
                     for _ in 0..*count {
-                        let delivery =
-                            reader.cursor.next(&self.node.history, &self.node.machine, *budget);
-                        reader.take(delivery, &self.node, &self.model);
+                        reader.read(&mut self.registry, &self.node, &self.model, *budget);
                     }
                 }
             }
@@ -265,7 +275,8 @@ impl World {
 
     fn has_work(&self, reader: usize) -> bool {
         let mut cursor = self.readers[reader].cursor.clone();
-        cursor.next(&self.node.history, &self.node.machine, 1) != Delivery::Idle
+        let unread = self.registry.unread(self.readers[reader].id);
+        cursor.next(unread, &self.node.history, &self.node.machine, 1) != Delivery::Idle
     }
 
     fn watch(&mut self, filter: usize, from: Option<i8>, resume: Option<i8>, initial: bool) {
@@ -290,7 +301,7 @@ impl World {
                 let is_there = start.is_none_or(|start| start >= compacted);
                 assert!(is_there || initial, "{start:?} is accepted, compacted {compacted}");
                 let id = WatcherId(self.readers.len() as u64);
-                self.registry.add(id, &filter, cursor.wake_at(&self.node.history));
+                self.registry.add(id, &cursor, &self.node.history);
                 self.readers.push(Reader {
                     filter,
                     cursor,
@@ -299,6 +310,8 @@ impl World {
                     snapshot: None,
                     received: None,
                     idle: false,
+                    had_read_all: false,
+                    id,
                     ended: false,
                 });
             }
@@ -316,8 +329,7 @@ impl World {
     fn finish(&mut self) {
         for reader in &mut self.readers {
             while !reader.idle && !reader.ended {
-                let delivery = reader.cursor.next(&self.node.history, &self.node.machine, 64);
-                reader.take(delivery, &self.node, &self.model);
+                reader.read(&mut self.registry, &self.node, &self.model, 64);
             }
         }
     }
@@ -337,7 +349,7 @@ proptest::proptest! {
             node: Node::new(options, Epoch(1)),
             model: Model::default(),
             readers: Vec::new(),
-            registry: Registry::default(),
+            registry: Registry::new(400),
             written: 0,
         };
         for step in &steps {

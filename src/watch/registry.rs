@@ -1,15 +1,20 @@
-//! Finds the watchers to wake for a revision: those of the changed keys, and no others.
+//! Finds the watchers to wake for a revision: those of the changed keys, and no others. Notes
+//! for each of them what it has not read yet.
 //!
 //! The cursor of a watcher decides what the watcher receives; `node/` wakes it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::base::Revision;
 use crate::state::RevisionEvents;
 
+use super::cursor::Cursor;
 use super::filter::{Filter, is_reserved};
+use super::history::{History, weight};
+use super::unread::{Backlog, Unread};
 
 /// The id of a registered watcher. The owner chooses the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -28,20 +33,33 @@ pub struct Registry {
     prefixes: BTreeMap<Bytes, BTreeSet<WatcherId>>,
     lengths: BTreeMap<usize, usize>,
     awaited: BTreeSet<(Revision, WatcherId)>,
+    /// The backlogs are complete up to this revision. The store may be ahead for a moment.
+    seen: Revision,
+    /// Bytes of unread revisions that are set aside for each watcher; none by default.
+    room: u64,
 }
 
 #[derive(Debug)]
 struct Watcher {
     filter: Filter,
     wake_at: Option<Revision>,
+    backlog: Backlog,
 }
 
 impl Registry {
-    /// Registers a watcher under an unused number. `wake_at` is the result of
-    /// [`Cursor::wake_at`](crate::watch::Cursor::wake_at): when the store reaches that
-    /// revision, the watcher is also woken, once and whichever key changed.
-    pub fn add(&mut self, id: WatcherId, filter: &Filter, wake_at: Option<Revision>) {
-        let watcher = Watcher { filter: filter.clone(), wake_at };
+    /// Returns a registry that sets aside about `room` bytes of unread revisions for each watcher.
+    pub fn new(room: u64) -> Self {
+        Self { room, ..Self::default() }
+    }
+
+    /// Registers a new cursor under an unused number. If it begins in the future, it is also woken
+    /// when the store reaches its position, whichever key changed.
+    pub fn add(&mut self, id: WatcherId, cursor: &Cursor, history: &History) {
+        let (filter, position) = (cursor.filter(), cursor.position());
+        let wake_at = (position > history.newest()).then_some(position);
+        let mut backlog = Backlog::after(position);
+        backlog.add_range(Revision(0)..=history.newest());
+        let watcher = Watcher { filter: filter.clone(), wake_at, backlog };
         let before = self.watchers.insert(id, watcher);
         assert!(before.is_none(), "watcher {id:?} is registered twice");
         match filter {
@@ -83,6 +101,30 @@ impl Registry {
         }
     }
 
+    /// Returns the oldest thing that a registered watcher has not read.
+    pub fn unread(&self, id: WatcherId) -> Unread {
+        self.watchers[&id].backlog.oldest().unwrap_or(Unread::NothingUpTo(self.seen))
+    }
+
+    /// Notes how far the cursor of a registered watcher has come.
+    pub fn has_read(&mut self, id: WatcherId, cursor: &Cursor) {
+        self.backlog(id).read_up_to(cursor.position());
+    }
+
+    fn backlog(&mut self, id: WatcherId) -> &mut Backlog {
+        &mut self.watchers.get_mut(&id).expect("the watcher is registered").backlog
+    }
+
+    /// Notes that the store has reached `revision` by changes that this registry has not seen.
+    fn skip_to(&mut self, revision: Revision) {
+        if revision > self.seen {
+            for watcher in self.watchers.values_mut() {
+                watcher.backlog.add_range(self.seen.next()..=revision);
+            }
+            self.seen = revision;
+        }
+    }
+
     /// Returns the number of registered watchers.
     pub fn len(&self) -> usize {
         self.watchers.len()
@@ -95,7 +137,9 @@ impl Registry {
 
     /// Sets `woken` to the watchers that must be woken for this revision, each once and in the
     /// order of their numbers.
-    pub fn find_watchers(&mut self, revision: &RevisionEvents, woken: &mut Vec<WatcherId>) {
+    pub fn find_watchers(&mut self, revision: &Arc<RevisionEvents>, woken: &mut Vec<WatcherId>) {
+        self.skip_to(revision.revision.previous());
+        self.seen = revision.revision;
         woken.clear();
         let filters = self.keys.len() + self.prefixes.len();
         let lookups = revision.events.len() * (1 + self.lengths.len());
@@ -108,12 +152,16 @@ impl Registry {
         self.collect_awaiting(revision.revision, woken);
         woken.sort_unstable();
         woken.dedup();
+        if !woken.is_empty() {
+            let (weight, room) = (weight(revision), self.room);
+            woken.iter().for_each(|&id| self.backlog(id).add(revision, weight, room));
+        }
     }
 
     /// Sets `woken` to all watchers. Needed after a snapshot was installed, because this node never
     /// received the events of the revisions that the snapshot skipped.
     pub fn find_all_watchers(&mut self, revision: Revision, woken: &mut Vec<WatcherId>) {
-        woken.clear();
+        self.skip_to(revision);
         self.collect_awaiting(revision, woken);
         woken.clear();
         woken.extend(self.watchers.keys());
@@ -176,7 +224,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::{Filter, Registry, WatcherId};
-    use crate::base::{Revision, Rng};
+    use crate::base::{Epoch, Revision, Rng};
+    use crate::state::StateMachine;
+    use crate::watch::{Cursor, History, HistoryOptions, WatchRequest};
 
     /// If a length stayed counted after its last prefix was removed, every write would cost one
     /// more lookup for ever.
@@ -184,11 +234,16 @@ mod tests {
     fn removing_all_watchers_empties_the_indexes() {
         let mut rng = Rng::new(11);
         let mut registry = Registry::default();
+        let machine = StateMachine::new(Epoch(1));
+        let history = History::of(HistoryOptions::default(), &machine);
         for id in 0..500 {
             let word = Bytes::from("abcdefgh"[..rng.below(9) as usize].to_owned());
             let filter = if rng.chance(1, 2) { Filter::Key(word) } else { Filter::Prefix(word) };
-            let wake_at = rng.chance(1, 3).then(|| Revision(rng.between(2, 9)));
-            registry.add(WatcherId(id), &filter, wake_at);
+            let from = rng.chance(1, 3).then(|| Revision(rng.between(3, 9)));
+            let (initial, previous, resume_after, epoch) = Default::default();
+            let request = WatchRequest { filter, from, initial, previous, resume_after, epoch };
+            let cursor = Cursor::open(request, &history, &machine).unwrap();
+            registry.add(WatcherId(id), &cursor, &history);
             let counted: usize = registry.lengths.values().sum();
             assert_eq!(counted, registry.prefixes.len(), "a length is counted wrongly");
         }

@@ -217,7 +217,6 @@ impl Runner {
     }
 
     fn watch(&mut self, name: &str, request: WatchRequest) -> String {
-        let filter = request.filter.clone();
         match Cursor::open(request, &self.node.history, &self.node.machine) {
             Err(WatchError::Compacted { compact_revision, revision }) => {
                 format!("{name} refused: compacted at {compact_revision}, revision {revision}\n")
@@ -225,7 +224,7 @@ impl Runner {
             Ok(cursor) => {
                 self.numbers += 1;
                 let id = WatcherId(self.numbers);
-                self.registry.add(id, &filter, cursor.wake_at(&self.node.history));
+                self.registry.add(id, &cursor, &self.node.history);
                 let prev = if cursor.previous() { ", with previous values" } else { "" };
                 self.cursors.insert(name.to_owned(), (id, cursor));
                 format!("{name} opened{prev}\n")
@@ -234,10 +233,12 @@ impl Runner {
     }
 
     fn next(&mut self, name: &str, count: usize, budget: usize) -> Result<String, Box<dyn Error>> {
-        let (_, cursor) = self.cursors.get_mut(name).ok_or("no such watch")?;
+        let (id, cursor) = self.cursors.get_mut(name).ok_or("no such watch")?;
         let mut output = String::new();
         for _ in 0..count {
-            let delivery = cursor.next(&self.node.history, &self.node.machine, budget);
+            let unread = self.registry.unread(*id);
+            let delivery = cursor.next(unread, &self.node.history, &self.node.machine, budget);
+            self.registry.has_read(*id, cursor);
             writeln!(output, "{name} {}", describe(&delivery, cursor.previous()))?;
             if matches!(delivery, Delivery::Idle | Delivery::Ended(_)) {
                 break;

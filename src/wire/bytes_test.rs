@@ -13,8 +13,8 @@ use super::seal::checksum;
 use crate::base::{Index, LeaseId, NodeId, Revision, Rng, Span, Term, WallMillis, limits};
 use crate::raft::{Body, Entry, Message, Payload};
 use crate::state::{
-    Command, IdempotencyKey, Operation, Outcome, Record, Row, RowKey, Selection, Txn, TxnOperation,
-    TxnResult,
+    Command, IdempotencyKey, Operation, Outcome, Record, Remembered, Row, RowKey, Selection, Stamp,
+    Txn, TxnOperation, TxnResult,
 };
 use crate::wire::{
     FrameDecoder, KeepaliveRequest, PeerMessage, SnapshotChunk, SnapshotMessage, StoredRow,
@@ -37,8 +37,9 @@ fn round_trip(seed: u64) -> Vec<Vec<u8>> {
     let command = samples::command(rng);
     let encoded = encode_command(&command);
     check(&command, decode_command(&encoded));
-    let stamped = stamp_command(WallMillis(seed), &encoded);
-    check(&(WallMillis(seed), command), decode_stamped(&stamped));
+    let stamp = Stamp { log: WallMillis(seed), wall: (seed % 2 == 1).then_some(WallMillis(!seed)) };
+    let stamped = stamp_command(stamp, &encoded);
+    check(&(stamp, command), decode_stamped(&stamped));
     all.extend([encoded.to_vec(), stamped.to_vec()]);
 
     let count = rng.between(1, 20);
@@ -440,7 +441,7 @@ fn the_outcome_of_the_deepest_transaction_can_be_read() {
     let results = (1..limits::TXN_DEPTH_MAX)
         .fold(vec![got], |results, _| vec![TxnResult::Txn { succeeded: true, results }]);
     let outcome = Outcome::Txn { succeeded: true, revision: Revision(2), results };
-    let row = Row::Idempotency { wall: WallMillis(1), outcome };
+    let row = Row::Idempotency(Remembered { wall: WallMillis(1), outcome, fingerprint: 1 });
     let key = RowKey::Idempotency(IdempotencyKey::new(1, "a"));
     let encoded_key = encode_row_key(&key);
     let encoded = encode_row(&encoded_key, &row);

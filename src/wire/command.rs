@@ -6,16 +6,19 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::codec::{Reader, Value, Writer, codes, message, one_of};
-use crate::base::{RequestId, WallMillis, limits};
+use crate::base::{Epoch, RequestId, WallMillis, limits};
 use crate::state::{
-    Acquire, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition, Holder,
-    IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection, Txn, TxnOperation,
-    WaitPolicy,
+    Acquire, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition, EpochStart,
+    Holder, IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection, Stamp, Txn,
+    TxnOperation, WaitPolicy,
 };
 use crate::wire::WireError;
 
 const COMMAND_VERSION: u8 = 1;
-const STAMP_BYTES: usize = 8;
+/// Stands in the place of the version if the leader's wall clock precedes the command.
+const WALL_FOLLOWS: u8 = 2;
+/// Maximum length of a stamp: both clocks, and the byte between them.
+const STAMP_BYTES_MAX: usize = 17;
 
 /// Encodes a command: a version byte, then its fields. Nodes forward commands in this form.
 pub fn encode_command(command: &Command) -> Bytes {
@@ -41,32 +44,46 @@ pub fn decode_command(bytes: &Bytes) -> Result<Command, WireError> {
     }
 }
 
-/// Returns the payload of a log entry: the time of the log's clock (`replica/log_clock.rs`), eight
-/// bytes little-endian, then the command as encoded by [`encode_command`].
-pub fn stamp_command(wall: WallMillis, command: &Bytes) -> Bytes {
-    let mut buffer = BytesMut::with_capacity(STAMP_BYTES + command.len());
-    buffer.put_u64_le(wall.0);
+/// Returns the payload of a log entry: the stamp (`replica/log_clock.rs`), then the command as
+/// encoded by [`encode_command`].
+pub fn stamp_command(stamp: impl Into<Stamp>, command: &Bytes) -> Bytes {
+    let Stamp { log, wall } = stamp.into();
+    let mut buffer = BytesMut::with_capacity(STAMP_BYTES_MAX + command.len());
+    buffer.put_u64_le(log.0);
+    if let Some(wall) = wall {
+        buffer.put_u8(WALL_FOLLOWS);
+        buffer.put_u64_le(wall.0);
+    }
     buffer.extend_from_slice(command);
     buffer.freeze()
 }
 
-/// Returns the time and the command in the payload of a log entry. Errors as [`decode_command`]
+/// Returns the stamp and the command in the payload of a log entry. Errors as [`decode_command`]
 /// does.
-pub fn decode_stamped(payload: &Bytes) -> Result<(WallMillis, Command), WireError> {
-    let wall = decode_stamp(payload)?;
-    Ok((wall, decode_command(&payload.slice(STAMP_BYTES..))?))
+pub fn decode_stamped(payload: &Bytes) -> Result<(Stamp, Command), WireError> {
+    let mut rest = &payload[..];
+    let mut stamp = Stamp::from(read_time(&mut rest)?);
+    if let [WALL_FOLLOWS, after @ ..] = rest {
+        rest = after;
+        stamp.wall = Some(read_time(&mut rest)?);
+    }
+    Ok((stamp, decode_command(&payload.slice_ref(rest))?))
 }
 
-/// Returns only the time in the payload of a log entry.
+/// Returns only the clock of the log in the payload of a log entry.
 pub fn decode_stamp(payload: &Bytes) -> Result<WallMillis, WireError> {
-    let mut payload = &payload[..];
-    payload.try_get_u64_le().map(WallMillis).map_err(|_| WireError::Truncated)
+    read_time(&mut &payload[..])
+}
+
+fn read_time(bytes: &mut &[u8]) -> Result<WallMillis, WireError> {
+    bytes.try_get_u64_le().map(WallMillis).map_err(|_| WireError::Truncated)
 }
 
 message! {
     Command { .. request, 4 floor, 5 idempotency, .. operation }
     RequestId { 1 node, 2 boot, 3 sequence }
     IdempotencyKey { 1 uid, 2 name }
+    EpochStart { 1 epoch, 2 revision }
 }
 
 one_of! {
@@ -91,7 +108,7 @@ one_of! {
         18 Release { 1 queue, 2 token, 3 by },
         19 RevokeLeases { 1 leases: 0..=limits::LEASES_MAX, 2 by },
         20 Txn(0),
-        21 StartEpoch {},
+        21 StartEpoch { 1 start },
         22 AdoptLeases { 1 leases: 0..=limits::LEASES_MAX },
         23 BindLease { 1 lease, 2 process: 1..=limits::PROCESS_IDENTITY_BYTES_MAX },
         24 DeleteRest {
@@ -102,9 +119,10 @@ one_of! {
         25 CancelWait { 1 queue, 2 token },
         26 BeginRestore(id),
         27 RestoreKeys { 1 id, 2 records: 0..=limits::BACKUP_BLOCK_KEYS_MAX },
-        28 FinishRestore { 1 id, 2 keys },
+        28 FinishRestore { 1 id, 2 keys, 3 epoch },
         29 AbortRestore(id),
         30 RaiseFormat { 1 term, 2 format },
+        31 BeginRestoreAt { 1 id, 2 revision },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {
@@ -134,8 +152,20 @@ fn check_operation(operation: Operation) -> Result<Operation, WireError> {
         Operation::Delete { condition, .. } if condition != Condition::None => {
             Err(WireError::Malformed("a condition on several keys"))
         }
+        Operation::BeginRestoreAt { revision, .. } if revision.get() > limits::EXACT_NUMBER_MAX => {
+            Err(INEXACT)
+        }
+        Operation::FinishRestore { epoch, .. } => check_epoch(epoch).map(|()| operation),
+        Operation::StartEpoch { start: Some(start) } if !start.is_exact() => Err(INEXACT),
         _ => Ok(operation),
     }
+}
+
+const INEXACT: WireError = WireError::Malformed("an epoch or a revision of more than 53 bits");
+
+/// Errors if no history can have drawn this epoch.
+pub(super) fn check_epoch(epoch: Option<Epoch>) -> Result<(), WireError> {
+    if epoch > Some(Epoch(limits::EXACT_NUMBER_MAX)) { Err(INEXACT) } else { Ok(()) }
 }
 
 message! {

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::codec::{Field, Reader, Value, Writer, message, one_of};
+use super::command::check_epoch;
 use super::seal::{open, seal};
 use super::values::Size;
 use crate::base::{Index, NodeId, Term, limits};
@@ -74,7 +75,7 @@ message! {
     Batch, checked by check_batch { 1 first_index, 2 entries: 1..=limits::APPEND_ENTRIES_MAX }
     Entry { _ index, 1 term, .. payload }
     HardState { 1 term, 2 vote, 3 commit }
-    Genesis, checked by check_genesis { 1 cluster, 2 membership, 3 index }
+    Genesis, checked by check_genesis { 1 cluster, 2 membership, 3 index, 4 epoch }
 }
 
 one_of! {
@@ -90,7 +91,7 @@ fn check_genesis(genesis: Genesis) -> Result<Genesis, WireError> {
     if genesis.cluster.0 == 0 {
         return Err(WireError::Malformed("a cluster identity of zero"));
     }
-    Ok(genesis)
+    check_epoch(genesis.epoch).map(|()| genesis)
 }
 
 /// Panics if entries cannot be written without their indexes, or are too many for one message.

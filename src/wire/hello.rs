@@ -4,13 +4,13 @@
 
 use super::codec::{codes, message, one_of};
 use super::values::Fixed;
-use crate::base::{Boot, ClusterId, Index, NodeId, Term, limits};
+use crate::base::{Boot, ClusterId, Epoch, Index, NodeId, Term, limits};
 use crate::raft::Membership;
 use crate::wire::WireError;
 
 /// The newest format that this program can read and write. It is the number of all formats in
 /// `docs/formats.md` together. `replica/upgrade.rs` explains when members write in it.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 2;
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,6 +94,8 @@ pub struct Genesis {
     /// started. A node that was added later also receives older configurations, which do not
     /// contain it yet. They do not mean that the node was removed.
     pub index: Index,
+    /// The epoch before the first entry of the log. `None` if the cluster was founded in format 1.
+    pub epoch: Option<Epoch>,
 }
 
 /// The answer to a hello.

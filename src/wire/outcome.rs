@@ -41,6 +41,7 @@ one_of! {
         10 OtherMode(token),
         11 TooLarge(0),
         12 RestoreEnded {},
+        13 IdempotencyKeyReused {},
     }
 }
 

@@ -12,7 +12,7 @@ use super::values::{Fixed, Number, check_length};
 use crate::base::{LeaseId, NodeId, Revision, Token, limits};
 use crate::state::{
     EndReason, Hold, HoldEnd, IdempotencyKey, Lease, Meta, PendingRestore, QueueKind, QueueName,
-    Row, RowKey,
+    Remembered, Row, RowKey,
 };
 use crate::wire::WireError;
 
@@ -131,7 +131,7 @@ pub fn decode_row(key: &[u8], value: &[u8]) -> Result<(RowKey, Row), WireError> 
 fn key_kind(row: &Row) -> u8 {
     match row {
         Row::Hold(_) => KEY_HOLD,
-        Row::Idempotency { .. } => KEY_IDEMPOTENCY,
+        Row::Idempotency(_) => KEY_IDEMPOTENCY,
         Row::Lease(_) => KEY_LEASE,
         Row::Meta(_) => KEY_META,
         Row::Queue { .. } => KEY_QUEUE,
@@ -142,7 +142,7 @@ fn key_kind(row: &Row) -> u8 {
 
 one_of! {
     Row, checked by check_row {
-        1 Idempotency { 1 wall, 2 outcome },
+        1 Idempotency(0),
         2 Lease(0),
         3 Meta(0),
         4 Queue(slots: 1..=limits::SLOTS_MAX),
@@ -172,7 +172,7 @@ message! {
         6 since,
         7 end,
     }
-    HoldEnd { 1 at, 2 reason }
+    HoldEnd { 1 at, 2 reason, 3 log_time }
     Lease {
         _ id,
         1 ttl: limits::TTL_MIN..=limits::TTL_MAX,
@@ -199,8 +199,11 @@ message! {
         8 digest: Fixed::<64>,
         9 restore,
         10 format,
+        11 epoch_revision,
+        12 members_index,
     }
     PendingRestore { 1 id, 2 revision, 3 wall }
+    Remembered { 1 wall, 2 outcome, 3 fingerprint }
 }
 
 fn check_row(row: Row) -> Result<Row, WireError> {

@@ -15,8 +15,8 @@ use crate::raft::{
 use crate::state::{
     Acquire, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition, EndReason,
     Hold, HoldEnd, Holder, IdempotencyKey, Lease, Limit, Meta, Mode, NewLease, Operation, Outcome,
-    QueueEntry, QueueKind, QueueName, Record, Refusal, Row, RowKey, Selection, Txn, TxnOperation,
-    TxnResult, WaitPolicy,
+    QueueEntry, QueueKind, QueueName, Record, Refusal, Remembered, Row, RowKey, Selection, Txn,
+    TxnOperation, TxnResult, WaitPolicy,
 };
 use crate::wire::{
     ChangeReport, Claim, ClaimedState, DigestReport, ForwardRefusal, ForwardedCommand, Genesis,
@@ -121,7 +121,7 @@ pub(crate) fn hard_state(rng: &mut Rng) -> HardState {
 
 pub(crate) fn genesis(rng: &mut Rng) -> Genesis {
     let cluster = ClusterId(rng.next_u64().max(1));
-    Genesis { cluster, membership: membership(rng), index: Index(number(rng)) }
+    Genesis { cluster, membership: membership(rng), index: Index(number(rng)), epoch: None }
 }
 
 fn queue(rng: &mut Rng) -> QueueName {
@@ -261,7 +261,7 @@ pub(crate) fn operation(rng: &mut Rng, kind: u64) -> Operation {
             by: maybe(rng, |rng| rng.next_u64() as u32),
         },
         9 => Operation::RevokeLeases { leases: several(rng, 5, lease_id), by: None },
-        11 => Operation::StartEpoch,
+        11 => Operation::StartEpoch { start: None },
         12 => Operation::AdoptLeases { leases: several(rng, 5, lease_id) },
         13 => Operation::BindLease { lease: lease_id(rng), process: text(rng, 1, 128) },
         14 => Operation::GrantLease(process_lease(rng)),
@@ -279,7 +279,7 @@ pub(crate) fn operation(rng: &mut Rng, kind: u64) -> Operation {
                 value: bytes(rng, 0, 30),
             }),
         },
-        19 => Operation::FinishRestore { id: number(rng), keys: number(rng) },
+        19 => Operation::FinishRestore { id: number(rng), keys: number(rng), epoch: None },
         20 => Operation::AbortRestore { id: number(rng) },
         21 => Operation::RaiseFormat { term: Term(number(rng)), format: rng.next_u64() as u32 },
         _ => Operation::Txn(txn(rng)),
@@ -396,8 +396,11 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
         }
         0 => {
             let kind = rng.below(11);
-            let row =
-                Row::Idempotency { wall: WallMillis(number(rng)), outcome: outcome(rng, kind) };
+            let row = Row::Idempotency(Remembered {
+                wall: WallMillis(number(rng)),
+                outcome: outcome(rng, kind),
+                fingerprint: 0,
+            });
             (RowKey::Idempotency(idempotency_key(rng)), row)
         }
         1 => {
@@ -444,7 +447,7 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
     }
 }
 
-fn hold(rng: &mut Rng) -> Hold {
+pub(crate) fn hold(rng: &mut Rng) -> Hold {
     let reason = match rng.below(6) {
         0 => EndReason::Exited,
         1 => EndReason::Expired,
@@ -461,7 +464,11 @@ fn hold(rng: &mut Rng) -> Hold {
         uid: rng.next_u64() as u32,
         info: text(rng, 0, 20),
         since: WallMillis(number(rng)),
-        end: rng.chance(1, 2).then(|| HoldEnd { at: WallMillis(number(rng)), reason }),
+        end: rng.chance(1, 2).then(|| HoldEnd {
+            at: WallMillis(number(rng)),
+            reason,
+            log_time: None,
+        }),
     }
 }
 
@@ -473,6 +480,8 @@ pub(crate) fn meta(rng: &mut Rng) -> Meta {
         compact_revision: Revision(number(rng)),
         epoch: Epoch(number(rng)),
         leases_created: number(rng),
+        epoch_revision: Revision(0),
+        members_index: Index(0),
         wall: WallMillis(number(rng)),
         digest: number(rng),
         restore: None,

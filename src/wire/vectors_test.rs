@@ -8,10 +8,13 @@ use bytes::BytesMut;
 
 use super::backup_test::blocks as backup_blocks;
 use super::samples_test as samples;
-use crate::base::{Revision, Rng, WallMillis};
-use crate::state::{Meta, Operation, PendingRestore, QueueKind, QueueName, Row, RowKey};
+use crate::base::{Epoch, Index, Revision, Rng, Token, WallMillis};
+use crate::state::{
+    Command, EndReason, EpochStart, Hold, HoldEnd, Meta, Operation, PendingRestore, QueueKind,
+    QueueName, Remembered, Row, RowKey, Stamp,
+};
 use crate::wire::{
-    BackupBlock, BackupReader, BackupWriter, FrameDecoder, PeerMessage, decode_command,
+    BackupBlock, BackupReader, BackupWriter, FrameDecoder, Genesis, PeerMessage, decode_command,
     decode_entry_batch, decode_genesis, decode_hard_state, decode_hello, decode_hello_answer,
     decode_membership, decode_row, decode_stamped, encode_command, encode_entry_batch,
     encode_frame, encode_genesis, encode_hard_state, encode_hello, encode_hello_answer,
@@ -107,7 +110,44 @@ fn generated() -> String {
     let key = encode_row_key(&RowKey::Meta);
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &meta));
     line("backup-v1", &backup_blocks().concat());
+    format_2(&mut line);
     lines
+}
+
+/// Adds a vector for each field and operation that is new in format 2.
+fn format_2(line: &mut impl FnMut(&str, &[u8])) {
+    let (wall, rng) = (WallMillis(1_800_000_000_000), &mut Rng::new(2));
+    let start = EpochStart::draw(wall, 77);
+    for operation in [
+        Operation::StartEpoch { start: Some(start) },
+        Operation::BeginRestoreAt { id: 7, revision: start.revision },
+        Operation::FinishRestore { id: 7, keys: 3, epoch: Some(start.epoch) },
+    ] {
+        let command = encode_command(&Command { operation, ..samples::command(rng) });
+        line(
+            "stamped-v1",
+            &stamp_command(Stamp { log: WallMillis(9), wall: Some(wall) }, &command),
+        );
+    }
+    line(
+        "genesis-v1",
+        &encode_genesis(&Genesis { epoch: Some(Epoch(5)), ..samples::genesis(rng) }),
+    );
+    let meta =
+        Meta { epoch_revision: start.revision, members_index: Index(8), ..samples::meta(rng) };
+    let end = Some(HoldEnd { at: wall, reason: EndReason::Exited, log_time: Some(WallMillis(9)) });
+    let hold = Hold { token: Token(4), end, ..samples::hold(rng) };
+    let (key, Row::Idempotency(first)) = samples::row(rng, 0) else {
+        panic!("kind 0 is an outcome")
+    };
+    for (key, row) in [
+        (RowKey::Meta, Row::Meta(meta)),
+        (RowKey::Hold(hold.token), Row::Hold(hold)),
+        (key, Row::Idempotency(Remembered { fingerprint: 300, ..first })),
+    ] {
+        let key = encode_row_key(&key);
+        line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
+    }
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

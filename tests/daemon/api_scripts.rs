@@ -31,7 +31,7 @@ const REVISIONS: &[&str] =
 /// Fields whose value differs from run to run, unless it is zero.
 const TIMES: &[&str] = &["valid_for_ms", "remaining_ms"];
 /// Fields whose value differs from run to run.
-const VOLATILE: &[&str] = &["pid", "since_ms", "uid", "until_ms"];
+const VOLATILE: &[&str] = &["epoch", "pid", "since_ms", "uid", "until_ms"];
 /// Headers that are shown. The second value is true if the header contains a revision.
 const HEADERS: &[(&str, bool)] = &[
     ("allow", false),

@@ -65,7 +65,7 @@ fn restore_replaces_all_keys_and_disturbs_no_lock() {
     let file = cluster.directory.path().join("a.backup");
     let file = file.to_str().unwrap();
     put(one, "/v1/kv/app/color", "blue").expect(201);
-    put(one, "/v1/kv/limit", "10").expect(201);
+    let epoch = put(one, "/v1/kv/limit", "10").expect(201).number("quorumd-epoch");
     let holder = Stream::open(one, "POST /v1/locks/deploy", &[], b"{}");
     let held = holder.until("state", "held").1;
     let lease = held["lease"].as_str().unwrap();
@@ -88,7 +88,7 @@ fn restore_replaces_all_keys_and_disturbs_no_lock() {
     assert_eq!(code, Some(2), "not confirmed: {error}");
     let answer = expect_success(three, &["restore", "--yes", "--output", "json", file]);
     let answer: Value = serde_json::from_str(&answer).unwrap();
-    assert_eq!((&answer["keys"], &answer["epoch"]), (&2.into(), &2.into()), "{answer}");
+    assert!(answer["keys"] == 2 && answer["epoch"].as_u64() > Some(epoch), "{answer}");
     cluster.until_states_agree();
     for socket in [one, two, three] {
         let expected = pairs(&[("app/color", "blue"), ("host", "n1"), ("limit", "10")]);
@@ -138,7 +138,7 @@ fn restore_goes_on_when_the_leader_is_killed() {
 fn wrong_and_interrupted_backups_change_nothing() {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let socket = cluster.socket(0);
-    put(socket, "/v1/kv/a", "1").expect(201);
+    let epoch = put(socket, "/v1/kv/a", "1").expect(201).number("quorumd-epoch");
     let whole = large_backup(5_000);
     let mut damaged = whole.clone();
     damaged[whole.len() / 2] ^= 1;
@@ -167,7 +167,7 @@ fn wrong_and_interrupted_backups_change_nothing() {
     connection.write_all(&whole[..whole.len() / 2]).unwrap();
     drop(connection);
     assert_eq!(keys(socket), pairs(&[("a", "1")]));
-    assert_eq!(get(socket, "/v1/status").json()["epoch"], 1);
+    assert_eq!(get(socket, "/v1/status").json()["epoch"], epoch);
 
     // The same backup is restored when it is whole, and its keys can be saved again.
     ask(socket, "PUT /v1/backup", &[], &whole).expect(200);
@@ -184,4 +184,18 @@ fn wrong_and_interrupted_backups_change_nothing() {
     assert_eq!((&names[0][..], &names[1][..]), ("other", "quorumd-2020-01-02.backup"));
     let saved = expect_success(socket, &["inspect", directory.join(&names[2]).to_str().unwrap()]);
     assert!(saved.contains("keys: 5000,"), "{saved}");
+}
+
+#[test]
+fn nearly_full_store_restores_its_own_backup() {
+    let more = "quota: {store_bytes: 4MiB}\n".to_owned();
+    let cluster = Cluster::with(&Options { size: Some(1), more, ..Options::default() });
+    let node = &cluster.nodes[0];
+    for number in 0..30 {
+        node.put(&format!("k{number}"), &"x".repeat(128 * 1024)).expect(201);
+    }
+    let file = node.get("/v1/backup").expect(200).body;
+    assert_eq!(ask(&node.socket, "PUT /v1/backup", &[], &file).expect(200).json()["keys"], 30);
+    let too_large = ask(&node.socket, "PUT /v1/backup", &[], &large_backup(10_000));
+    assert_eq!(too_large.code(), "quota_exceeded");
 }

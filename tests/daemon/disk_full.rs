@@ -2,6 +2,7 @@
 //! clear error, and reads continue. When space is free again, writes work without a restart.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -162,4 +163,40 @@ fn completely_full_disk_recovers_without_a_restart() {
             node.get(&format!("/v1/kv/{key}")).expect(404);
         }
     }
+}
+
+/// A follower goes on with the space that its log has taken ahead. When that is used up, it says so
+/// instead of letting requests time out.
+#[test]
+fn follower_with_a_full_disk_serves_or_refuses_at_once() {
+    if !in_namespaces(&[]) {
+        return;
+    }
+    let more = "disk: {reserve_bytes: 16MiB}\n".to_owned();
+    let mut cluster = Cluster::prepare(&Options { more, ..Options::default() });
+    let disk = SmallDisk::mount(cluster.nodes[0].data.clone(), "40m");
+    (0..3).for_each(|node| cluster.run(node));
+    cluster.nodes.iter_mut().for_each(Node::until_ready);
+    let (full, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    wait_until("the log has its spare space", || {
+        (fs::metadata(full.data.join("raft.log")).unwrap().blocks() * 512 > 4 << 20).then_some(())
+    });
+    disk.fill(0);
+    wait_until("the node knows it, and another one leads", || {
+        full.status().filter(|status| has_note(status, "disk_full") && cluster.leader() != 0)
+    });
+    full.put("small", "x").expect(201);
+    check_reads(&cluster, "small");
+
+    for number in 0..6 {
+        other.put(&format!("big{number}"), &"x".repeat(1_000_000)).expect(201);
+    }
+    wait_until("the node is not ready", || (full.get("/readyz").status == 503).then_some(()));
+    other.put("small", "y").expect(200);
+    for answer in [full.get("/readyz"), full.get("/v1/kv/small"), full.put("small", "z")] {
+        assert!(answer.expect(503).text().contains("the disk of this host is full"));
+    }
+    full.get("/v1/kv/small?consistency=local").expect(200);
+    disk.free();
+    until_writes_succeed(&cluster, "again");
 }

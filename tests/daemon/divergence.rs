@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use quorumd::base::Epoch;
 use quorumd::raft::Payload;
 use quorumd::state::{RestoreError, Row, RowChange, RowKey, StateMachine};
 use quorumd::storage::{Identity, RaftStore, StateStore};
@@ -26,7 +25,7 @@ fn corrupt_saved_state(data: &Path, victim: &[u8]) {
     drop(store);
     let (mut store, rows) = StateStore::open_path(&data.join("state.redb"), &log.identity).unwrap();
     let mut machine = match rows.is_empty() {
-        true => StateMachine::new(Epoch(1)),
+        true => StateMachine::founded(log.genesis.as_ref().unwrap().epoch),
         false => StateMachine::restore(rows.clone()).unwrap(),
     };
     let applied = machine.applied_index();

@@ -258,7 +258,16 @@ impl Cluster {
         );
         fs::write(home.join("quorumd.yaml"), text).unwrap();
         let (socket, config) = (home.join("s"), home.join("quorumd.yaml"));
-        self.nodes.push(Node { name, home, data, socket, config, port, format: 1, child: None });
+        self.nodes.push(Node {
+            name,
+            home,
+            data,
+            socket,
+            config,
+            port,
+            format: quorumd::wire::FORMAT,
+            child: None,
+        });
     }
 
     /// Starts one more node, which waits to be added to the cluster. Returns its index.
@@ -428,7 +437,7 @@ impl Node {
         let at = |name: &str| home.join(name);
         let (data, socket, config) = (at("data"), at("s"), at("etc/quorumd.yaml"));
         let (name, home, port) = (name.to_owned(), home.to_owned(), Port::reserve());
-        Self { name, home, data, socket, config, port, format: 1, child: None }
+        Self { name, home, data, socket, config, port, format: quorumd::wire::FORMAT, child: None }
     }
 
     /// Starts the process. The kernel kills it when the calling thread ends, which is the thread of

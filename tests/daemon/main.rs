@@ -14,6 +14,7 @@
 mod harness;
 mod http;
 mod network;
+mod never_back;
 mod started;
 mod workload;
 

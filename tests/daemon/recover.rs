@@ -97,13 +97,13 @@ fn survivor_continues_as_a_new_cluster_that_refuses_old_nodes() {
     for number in 0..10 {
         node.get(&format!("/v1/kv/k{number}")).expect(200);
     }
-    node.put("after", "v").expect(201);
-    assert_eq!(epoch(node), old_epoch + 1);
+    let after = node.put("after", "v").expect(201).number("quorumd-revision");
+    assert!(epoch(node) > old_epoch);
     let members = node.status().unwrap()["members"].as_array().unwrap().len();
     assert_eq!(members, 1);
     let target = format!("/v1/watch?prefix=k&from=3&epoch={old_epoch}");
     assert_eq!(node.get(&target).expect(410).code(), "compacted");
-    let target = format!("/v1/watch?prefix=k&from=3&epoch={}", old_epoch + 1);
+    let target = format!("/v1/watch?prefix=k&from={after}&epoch={}", epoch(node));
     let watch = Stream::open(&node.socket, &format!("GET {target}"), &[], b"");
     watch.until("type", "synced");
 

@@ -3,10 +3,13 @@
 //! A debug build reads from `QUORUMD_FORMAT` which formats it can read. So one program plays both
 //! versions.
 
+use std::fs;
+use std::process::Command;
+
 use serde_json::Value;
 
-use crate::harness::{Cluster, Process, quorumctl, wait_until};
-use crate::http::get;
+use crate::harness::{Cluster, Node, Options, Process, quorumctl, wait_until};
+use crate::http::{ask, get};
 use crate::workload::Load;
 
 /// Restarts a node with a version that can read this format, while clients write through the other
@@ -30,7 +33,12 @@ fn formats(cluster: &Cluster) -> Vec<Value> {
 
 #[test]
 fn rolling_upgrade_fails_no_write_and_loses_no_lease() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::prepare(&Options::default());
+    for node in 0..3 {
+        cluster.nodes[node].format = 1;
+        cluster.run(node);
+    }
+    cluster.nodes.iter_mut().for_each(Node::until_ready);
     let mut command = quorumctl(cluster.socket(0));
     let _holder = Process::spawn(command.args(["lock", "nightly", "--", "sleep", "600"]));
     let token = |cluster: &Cluster| {
@@ -57,4 +65,33 @@ fn rolling_upgrade_fails_no_write_and_loses_no_lease() {
     cluster.nodes[1].format = 2;
     cluster.restart_node(1);
     cluster.until_states_agree();
+}
+
+/// The archive has the data directory and a backup of a single node, written in format 1. Its saved
+/// state has a row of each kind, and its log a restore and a write after that.
+#[test]
+fn files_of_format_1_open_whole() {
+    let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
+    let data = cluster.nodes[0].data.clone();
+    fs::create_dir_all(&data).unwrap();
+    fs::write(data.join("archive"), include_bytes!("format_1.tar.gz")).unwrap();
+    assert!(
+        Command::new("tar").args(["xzf", "archive"]).current_dir(&data).status().unwrap().success()
+    );
+    cluster.restart_node(0);
+    wait_until("the format rises", || (formats(&cluster) == [2]).then_some(()));
+    let node = &cluster.nodes[0];
+    for (target, file) in [("/v1/kv?prefix=", "keys.json"), ("/v1/locks/stock", "lock.json")] {
+        let mut before: Value =
+            serde_json::from_slice(&fs::read(data.join(file)).unwrap()).unwrap();
+        let answer = node.get(target).expect(200);
+        // The node has a new certificate, which it records in a reserved key.
+        assert!(answer.json()["revision"].as_u64() >= before["revision"].as_u64());
+        before["revision"] = answer.json()["revision"].clone();
+        assert_eq!((answer.json(), answer.number("quorumd-epoch")), (before, 2));
+    }
+    let retry = ask(&node.socket, "PUT /v1/kv/color", &[("Idempotency-Key", "first")], b"blue");
+    assert_eq!(retry.expect(201).number("quorumd-revision"), 4, "the stored answer");
+    ask(&node.socket, "PUT /v1/backup", &[], &fs::read(data.join("backup")).unwrap()).expect(200);
+    assert_eq!(node.get("/v1/kv/color").expect(200).text(), "blue");
 }

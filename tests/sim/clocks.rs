@@ -16,13 +16,15 @@ pub struct Clock {
     offset: i128,
     rate_ppm: i128,
     wall_skew_ms: i64,
+    /// The time during which all hosts were off. It does not count as true time.
+    nights_ms: u64,
 }
 
 impl Clock {
     /// Creates clocks that run at a random rate.
     pub fn new(drift_ppm_max: u64, rng: &mut Rng) -> Self {
         let rate = i128::from(rng.between(0, 2 * drift_ppm_max)) - i128::from(drift_ppm_max);
-        let mut clock = Self { offset: 0, rate_ppm: MILLION + rate, wall_skew_ms: 0 };
+        let mut clock = Self { offset: 0, rate_ppm: MILLION + rate, wall_skew_ms: 0, nights_ms: 0 };
         clock.reboot(rng);
         clock
     }
@@ -45,9 +47,14 @@ impl Clock {
         self.wall_skew_ms += rng.below(40_000) as i64 - 20_000;
     }
 
+    /// Lets ten hours pass while the host is off.
+    pub fn pass_night(&mut self) {
+        self.nights_ms += 10 * 3_600 * 1_000;
+    }
+
     /// Returns what the host's clocks show at a true time.
     pub fn now(&self, truth: u64) -> Now {
-        let wall = 1_700_000_000_000 + (truth / 1_000) as i64 + self.wall_skew_ms;
+        let wall = 1_800_000_000_000 + (truth / 1_000 + self.nights_ms) as i64 + self.wall_skew_ms;
         Now { instant: self.instant(truth), wall: WallMillis(wall as u64) }
     }
 

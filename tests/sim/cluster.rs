@@ -7,11 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
-use quorumd::base::{ClusterId, Index, NodeId, Rng, Span};
-use quorumd::raft::{Member, Membership};
+use quorumd::base::{NodeId, Rng, Span};
 use quorumd::replica::{Action, Event, Options, Ticket};
 use quorumd::storage::LogBatch;
-use quorumd::wire::{FrameDecoder, Genesis, Hello, HelloAnswer, PeerMessage, encode_frame};
+use quorumd::wire::{FrameDecoder, Hello, HelloAnswer, PeerMessage, encode_frame};
 
 use crate::clocks::Clock;
 use crate::disks::StateWork;
@@ -110,6 +109,8 @@ pub struct Cluster {
     pub steps: u64,
     pub(crate) options: Options,
     pub(crate) plan: Plan,
+    /// The number of voters among the founders, and of all founders. They are the first hosts.
+    pub(crate) listed: (usize, usize),
     inflight: BTreeMap<usize, LogBatch>,
     /// Links that are being dialled. A dialer sends one hello at a time.
     pub(crate) dialling: BTreeSet<(usize, usize)>,
@@ -130,11 +131,20 @@ pub struct Cluster {
 impl Cluster {
     /// Creates a cluster. The plan decides everything that will happen in it.
     pub fn new(plan: Plan, trace: Trace) -> Self {
-        let seed = plan.seed;
-        let mut rng = Rng::new(seed);
+        let mut cluster = Self::blank(plan, trace);
+        cluster.found();
+        cluster.begin();
+        cluster
+    }
+
+    /// Creates the hosts of a plan, which belong to no cluster yet.
+    pub(crate) fn blank(plan: Plan, trace: Trace) -> Self {
+        let mut rng = Rng::new(plan.seed);
         let mut voters = [1, 2, 3, 3, 3, 3, 4, 5][rng.below(8) as usize];
         voters = match plan.lean {
-            Lean::Elections | Lean::Leases | Lean::Members | Lean::Snapshots => voters.max(3),
+            Lean::Elections | Lean::Leases | Lean::Lives | Lean::Members | Lean::Snapshots => {
+                voters.max(3)
+            }
             Lean::Nothing | Lean::Sizes => voters,
             // An even number of voters: half of them is no majority.
             Lean::Restarts => 2 * (1 + voters % 2),
@@ -144,28 +154,22 @@ impl Cluster {
             (voters, learners) = (3, measured);
         }
         let drift = if rng.chance(1, 2) { crate::clocks::DRIFT_PPM_MAX } else { 100 };
-        let ids: Vec<NodeId> = (1..=voters + learners).map(NodeId).collect();
         let mut options = draw_options(plan.lean, &mut rng);
         if plan.learners.is_some() {
             options = Options::default();
         }
-        let genesis = genesis(&ids, voters as usize);
         // Hosts that belong to no cluster yet.
         let spare = if plan.learners.is_some() { 0 } else { rng.below(3) };
         let all = voters + learners + spare;
-        let mut nodes: Vec<Node> = (1..=all)
+        let nodes: Vec<Node> = (1..=all)
             .map(|id| {
                 Node::new(NodeId(id), format!("n{}", NodeId(id)), Clock::new(drift, &mut rng))
             })
             .collect();
-        for node in &mut nodes[..ids.len()] {
-            node.genesis = Some(genesis.clone());
-        }
         let network = Network::new(Behaviour::draw(plan.lean, &mut rng));
         let faults = Faults::draw(plan.lean, &mut rng);
         let workload = Workload::draw(plan.lean, &mut rng, nodes.len());
-        let measured = plan.learners.is_some();
-        let mut cluster = Self {
+        Self {
             now: 0,
             nodes,
             network,
@@ -178,6 +182,7 @@ impl Cluster {
             steps: 0,
             options,
             plan,
+            listed: (voters as usize, (voters + learners) as usize),
             inflight: BTreeMap::new(),
             dialling: BTreeSet::new(),
             hellos: BTreeMap::new(),
@@ -187,24 +192,26 @@ impl Cluster {
             has_wrong_digests: false,
             adoption_reads: BTreeSet::new(),
             rng,
-        };
-        cluster.oracle.configs.begin(&genesis.membership);
-        cluster.log(|| format!("seed {seed}: {voters} voters, {learners} learners"));
-        for node in 0..cluster.nodes.len() {
-            cluster.start(node);
         }
-        if measured {
-            cluster.make_idle();
-        } else {
-            cluster.begin_clients();
-            cluster.plan(500_000, SimEvent::Fault);
-            cluster.plan(300_000, SimEvent::Operator);
-            cluster.plan_upgrade();
-            for spare in ids.len()..cluster.nodes.len() {
-                cluster.plan(1_000, SimEvent::Join(spare));
-            }
+    }
+
+    /// Starts the hosts that know their cluster, the clients, the faults and the operator.
+    pub(crate) fn begin(&mut self) {
+        self.log(|| format!("seed {}: {:?}", self.plan.seed, self.oracle.configs.newest()));
+        self.oracle.numbers.life_began(self.oracle.truth.machine());
+        for node in 0..self.nodes.len() {
+            self.start(node);
         }
-        cluster
+        if self.plan.learners.is_some() {
+            return self.make_idle();
+        }
+        self.begin_clients();
+        self.plan(500_000, SimEvent::Fault);
+        self.plan(300_000, SimEvent::Operator);
+        self.plan_upgrade();
+        for host in 0..self.nodes.len() {
+            self.plan(1_000, SimEvent::Join(host));
+        }
     }
 
     /// Leaves only the nodes' own traffic: no clients, no watchers, no network faults.
@@ -523,6 +530,11 @@ impl Cluster {
             Action::Diverged(_) => unreachable!("the caller handles this action"),
             Action::Fatal(reason) => panic!("invariant goes_on: n{id} stops: {reason}"),
             Action::Published(published) => {
+                for (watcher, place) in &mut self.workload.watchers {
+                    if *place == Some(node) {
+                        watcher.published(&published);
+                    }
+                }
                 if published.status {
                     self.dial_contacts(node);
                 }
@@ -538,6 +550,9 @@ impl Cluster {
             Action::Snapshot(job) => self.work_on_state(node, StateWork::Snapshot(job)),
             Action::Send { to, message } => self.send(node, to, message),
             Action::Write { token, batch } => {
+                if self.upgrade == Upgrade::DONE {
+                    self.oracle.times.writes(&batch, self.nodes[node].clock.now(self.now).wall);
+                }
                 let process = self.nodes[node].process.as_mut().expect("it is running");
                 let raft = process.replica.raft();
                 self.oracle.writes(id, &mut process.issued, &batch, raft);
@@ -584,7 +599,7 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
         Lean::Elections => rng.between(100, 200),
         // A lease lasts about as long, so that a promise may outlast the election of a new leader.
         Lean::Leases => rng.between(600, 1_000),
-        Lean::Members => rng.between(100, 250),
+        Lean::Lives | Lean::Members => rng.between(100, 250),
         Lean::Nothing | Lean::Restarts | Lean::Sizes | Lean::Snapshots => rng.between(150, longest),
     };
     options.raft.election_timeout = Span::from_millis(timeout);
@@ -612,17 +627,4 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
         options.snapshot_bytes_per_second = rng.between(20_000, 200_000);
     }
     options
-}
-
-fn genesis(ids: &[NodeId], voters: usize) -> Genesis {
-    let member = |id: NodeId| {
-        let member = Member { name: format!("n{id}"), address: format!("n{id}:1") };
-        (id, member)
-    };
-    let members = ids.iter().map(|&id| member(id)).collect();
-    let voting = ids[..voters].iter().copied().collect();
-    let learning = ids[voters..].iter().copied().collect();
-    let membership = Membership::new(voting, BTreeSet::new(), learning, members);
-    let membership = membership.expect("there is a voter");
-    Genesis { cluster: ClusterId(7), membership, index: Index(0) }
 }

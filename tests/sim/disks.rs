@@ -3,7 +3,7 @@
 //! again. Any other disk error ends the process.
 
 use quorumd::base::{Index, Term};
-use quorumd::replica::{Event, SnapshotDone, SnapshotJob};
+use quorumd::replica::{Event, SnapshotDone, SnapshotJob, SnapshotStatus};
 use quorumd::state::{Row, RowChange};
 use quorumd::storage::{Identity, RaftStore, StateStore, StorageError};
 
@@ -185,8 +185,22 @@ impl Cluster {
                 self.oracle.installed(host.id, (start.index, start.term), &start.membership);
                 host.saved = host.saved.max(start.index);
                 self.state_replaced(node, start.index, offer.digest);
+                self.expect_catch_up(node, start.index);
             }
             StateWork::Snapshot(_) => {}
+        }
+    }
+
+    /// Notes that a member has installed a snapshot, if a leader still waits for that. A full disk
+    /// is a reason not to keep the log.
+    fn expect_catch_up(&mut self, node: usize, index: Index) {
+        let member = self.nodes[node].id;
+        for replica in self.nodes.iter().filter_map(|host| Some(&host.process.as_ref()?.replica)) {
+            let is_it =
+                |it: &SnapshotStatus| it.outgoing && (it.member, it.index) == (member, index);
+            if !self.faults.may_fill_disks() && replica.status().snapshots.iter().any(is_it) {
+                self.oracle.catching_up.installed(member, index, replica.raft());
+            }
         }
     }
 

@@ -49,6 +49,8 @@ pub enum Kind {
     Isolate,
     /// The leader is cut off from all nodes but one, or from all.
     IsolateLeader,
+    /// All processes are shut down cleanly, and start again ten hours later.
+    Night,
     /// One node receives nothing, or cannot send.
     OneWay,
     /// The nodes are split into two sides, sometimes with a link between them.
@@ -87,6 +89,16 @@ const KINDS: [Kind; 18] = [
 ];
 
 impl Faults {
+    /// Continues the numbers and the random decisions of an earlier cluster's faults.
+    pub fn continue_after(&mut self, former: &Self) {
+        (self.drawn, self.rng) = (former.drawn, former.rng.clone());
+    }
+
+    /// Returns true if disks may become full in this run.
+    pub fn may_fill_disks(&self) -> bool {
+        self.kinds.contains(&Kind::DiskFull)
+    }
+
     /// Draws the kinds of faults and the time between them.
     pub fn draw(lean: Lean, rng: &mut Rng) -> Self {
         let often = rng.between(2, 4);
@@ -110,6 +122,15 @@ impl Faults {
                 Kind::SlowLinks,
             ],
             Lean::Members => [drawn, vec![Kind::CrashLeader, Kind::IsolateLeader]].concat(),
+            // Numbers that no file knows stay behind only if states and clocks are right.
+            Lean::Lives => {
+                let is_sound = |kind: &Kind| !matches!(kind, Kind::Diverge | Kind::WallClock);
+                drawn
+                    .into_iter()
+                    .filter(is_sound)
+                    .chain([Kind::Isolate, Kind::Night, Kind::Shutdown])
+                    .collect()
+            }
             Lean::Nothing | Lean::Sizes => drawn,
             Lean::Restarts => vec![
                 Kind::Crash,
@@ -129,7 +150,7 @@ impl Faults {
                 Kind::SlowLinks,
             ],
         };
-        let longest = if lean == Lean::Nothing { longest } else { 700_000 };
+        let longest = if matches!(lean, Lean::Lives | Lean::Nothing) { longest } else { 700_000 };
         Self {
             kinds,
             pause_between: rng.between(200_000, longest),
@@ -178,6 +199,14 @@ impl Cluster {
             Kind::Disconnect => self.disconnect_some(node),
             Kind::DiskFails | Kind::DiskFull | Kind::DiskSlow => self.disk_fault(kind, node),
             Kind::Diverge => self.diverge(node),
+            Kind::Night => {
+                for node in 0..self.nodes.len() {
+                    self.nodes[node].clock.pass_night();
+                    if self.nodes[node].process.is_some() {
+                        self.stop(node);
+                    }
+                }
+            }
             Kind::Pause => self.pause(node),
             Kind::PauseLeader => self.pause(self.leader().unwrap_or(node)),
             Kind::Shutdown => self.shut_down(node),

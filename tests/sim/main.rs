@@ -24,6 +24,7 @@ mod event_queue;
 mod expected_log;
 mod faults;
 mod links;
+mod lives;
 mod lockers;
 mod many;
 mod measure;
@@ -88,6 +89,7 @@ fn fixed_seeds() {
         ("transactions", SEEDS),
         ("watched", 20 * SEEDS),
         ("adopted", 1),
+        ("lives ended", 1),
         ("formats raised", 1),
         ("backups restored", SEEDS / 4),
         ("diverged", 1),

@@ -30,6 +30,16 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::SnapshotTakesNewestConfig, Lean::Members),
 ];
 
+/// Errors that everyday runs look for, and that need a lean.
+const LEANING_ERRORS: &[(Mutation, Lean)] = &[
+    (Mutation::CatchUpLosesLog, Lean::Snapshots),
+    (Mutation::CommitLostAtStop, Lean::Lives),
+    (Mutation::FoundingRepeatsNumbers, Lean::Lives),
+    (Mutation::HoldTimedByLogClock, Lean::Lives),
+    (Mutation::RecoveryKeepsRevision, Lean::Lives),
+    (Mutation::RestoreIgnoresBackup, Lean::Lives),
+];
+
 /// Largest number of seeds that an everyday run tries for one error.
 const SEEDS: u64 = 60;
 
@@ -57,7 +67,7 @@ fn find_failing_seed(
 }
 
 fn lean_for(mutation: Mutation) -> Lean {
-    let aimed = RARE_ERRORS.iter().find(|(aimed, _)| *aimed == mutation);
+    let aimed = RARE_ERRORS.iter().chain(LEANING_ERRORS).find(|(aimed, _)| *aimed == mutation);
     aimed.map_or(Lean::Nothing, |(_, lean)| *lean)
 }
 

@@ -3,12 +3,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, RwLock};
 
-use quorumd::base::{Epoch, Index, Instant, NodeId, Rng};
+use quorumd::base::{ClusterId, Index, Instant, NodeId, Rng};
 use quorumd::raft::{Membership, PersistToken};
 use quorumd::replica::{
-    Event, KnownPeers, OpenSnapshots, Options, Recovery, Replica, Ticket, View,
+    Event, KnownPeers, LastMember, OpenSnapshots, Options, Recovery, Replica, Ticket, View,
 };
-use quorumd::state::{RestoreError, Row, StateMachine};
+use quorumd::state::{EpochStart, RestoreError, Row, StateMachine};
 use quorumd::storage::{
     LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check, finish_install,
 };
@@ -38,6 +38,8 @@ pub struct Node {
     pub durable: ExpectedLog,
     /// The applied index of the last saved state.
     pub saved: Index,
+    /// The applied index at the last clean stop.
+    pub shown: Index,
     /// Number of starts. Events that were planned for an earlier start are dropped.
     pub boot: u64,
     /// True while the process is stopped and handles nothing.
@@ -124,6 +126,7 @@ impl Node {
             state_disk: Disk::new(),
             durable: ExpectedLog::default(),
             saved: Index(0),
+            shown: Index(0),
             boot: 0,
             paused: false,
             inbox: Vec::new(),
@@ -183,7 +186,16 @@ impl Node {
         let at: Instant = self.clock.instant(now);
         let replica = Replica::recover(recovery, options.clone(), rng.fork(), at)
             .unwrap_or_else(|error| panic!("invariant starts: n{}: {error}", self.id));
+        let applied = crate::workload::read(&replica.shared_view()).machine.applied_index();
+        let known = self.shown.max(self.durable.hard_state.commit);
+        crate::ensure!(
+            applied >= known,
+            "reads_kept",
+            "n{} knew {known}, and shows {applied}",
+            self.id
+        );
         self.process = Some(Process {
+            open_snapshots: OpenSnapshots::beside(replica.shared_view()),
             view: replica.shared_view(),
             known_peers: replica.shared_known_peers(),
             replica,
@@ -195,7 +207,6 @@ impl Node {
             writing: None,
             writes: VecDeque::new(),
             state_work: VecDeque::new(),
-            open_snapshots: OpenSnapshots::default(),
             poll_planned: false,
             wake: None,
             stuck: 0,
@@ -203,6 +214,19 @@ impl Node {
             waiting: BTreeSet::new(),
         });
         Ok(())
+    }
+
+    /// Makes this stopped host the only member of a new cluster. Returns its new log.
+    pub fn recover(&mut self, cluster: ClusterId, start: EpochStart) -> RecoveredLog {
+        let files = self.open(&self.raft_disk, &self.state_disk).expect("the disks are sound");
+        let Files { mut raft_store, log, machine, state_store, .. } = files;
+        let last = LastMember::new(log, Some(machine)).expect("the log is complete");
+        let (genesis, batch) = last.new_cluster(cluster, start, &format!("{}:1", self.name));
+        raft_store.start_cluster(&genesis, &batch).expect("the disks are sound");
+        drop((raft_store, state_store));
+        let log = self.open(&self.raft_disk, &self.state_disk).expect("the disks are sound").log;
+        (self.genesis, self.durable) = (Some(genesis), ExpectedLog::of(&log));
+        log
     }
 
     fn open(&self, raft: &Disk, state: &Disk) -> Result<Files, StartError> {
@@ -224,7 +248,7 @@ impl Node {
         finish_install(&mut raft_store, &mut log, &state_store).map_err(StartError::Storage)?;
         check(&log, meta.as_ref()).map_err(StartError::Storage)?;
         let machine = if rows.is_empty() {
-            StateMachine::new(Epoch(1))
+            StateMachine::founded(genesis.epoch)
         } else {
             StateMachine::restore(rows).map_err(StartError::State)?
         };
@@ -338,9 +362,11 @@ impl Node {
             }
             self.durable.apply(&batch);
         }
-        if let Some(store) = &mut process.raft_store {
-            // As in the daemon, a flush that fails on a full disk does no harm.
-            let _ = store.flush();
+        // As in the daemon, a full disk only makes the next start show less.
+        if let Some(store) = &mut process.raft_store
+            && store.write(&process.replica.last_write()).and_then(|()| store.flush()).is_ok()
+        {
+            self.shown = crate::workload::read(&process.view).machine.applied_index();
         }
         drop(process);
         self.ended();

@@ -63,7 +63,7 @@ impl Operator {
         let drawn = rng.chance(1, 2);
         Self {
             active: match lean {
-                Lean::Members => true,
+                Lean::Lives | Lean::Members => true,
                 Lean::Nothing => drawn,
                 Lean::Elections | Lean::Leases | Lean::Restarts | Lean::Sizes | Lean::Snapshots => {
                     false
@@ -152,8 +152,8 @@ impl Cluster {
         if self.faults.is_stopped && !newest.is_voter(self.nodes[node].id) {
             return None;
         }
-        let raft = self.nodes[node].process.as_ref()?.replica.raft();
-        Some((node, raft.membership_index(), raft.membership().clone()))
+        let replica = &self.nodes[node].process.as_ref()?.replica;
+        Some((node, replica.members_index(), replica.raft().membership().clone()))
     }
 
     /// Returns the hosts of the voters and those of the learners. They are found by name, because a
@@ -289,7 +289,7 @@ impl Cluster {
         self.operator.wiped_logs.insert(wiped.id, std::mem::take(&mut wiped.durable));
         wiped.id = id;
         wiped.genesis = None;
-        wiped.saved = Index(0);
+        (wiped.saved, wiped.shown) = (Index(0), Index(0));
         wiped.state = Default::default();
         wiped.boot += 1;
         wiped.rot = None;

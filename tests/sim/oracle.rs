@@ -5,23 +5,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd::base::{Index, LeaseId, NodeId, Term};
-use quorumd::raft::{Body, Membership, Raft, Role};
+use quorumd::base::{Epoch, Index, LeaseId, NodeId, Term};
+use quorumd::raft::{Body, Entry, Membership, Payload, Raft, Role};
 use quorumd::replica::Published;
-use quorumd::state::LeaseChange;
+use quorumd::state::{Applied, LeaseChange};
 use quorumd::storage::LogBatch;
 use quorumd::wire::PeerMessage;
 
 use crate::expected_log::ExpectedLog;
+use crate::invariants::catches_up::CatchesUp;
 use crate::invariants::committed_kept::CommittedKept;
 use crate::invariants::config_safety::ConfigSafety;
 use crate::invariants::durable_before_send;
 use crate::invariants::election_safety::ElectionSafety;
 use crate::invariants::entry_bounded;
 use crate::invariants::histories::Histories;
+use crate::invariants::hold_time::HoldTime;
 use crate::invariants::holder_exclusive::HolderExclusive;
 use crate::invariants::lock_order::LockOrder;
 use crate::invariants::log_matching::LogMatching;
+use crate::invariants::numbers_fresh::NumbersFresh;
 use crate::invariants::order::Order;
 use crate::invariants::progress_true;
 use crate::invariants::read_confirmed::ReadConfirmed;
@@ -57,6 +60,12 @@ pub struct Oracle {
     pub histories: Histories,
     /// The promises to lock holders.
     pub holders: HolderExclusive,
+    /// The numbers that this cluster and those before it have given out.
+    pub numbers: NumbersFresh,
+    /// The members that catch up from a snapshot.
+    pub catching_up: CatchesUp,
+    /// The times at which leaders appended their entries.
+    pub times: HoldTime,
     /// Number of snapshots that were installed.
     pub installs: u64,
     checked: BTreeMap<NodeId, (Index, u64)>,
@@ -64,6 +73,32 @@ pub struct Oracle {
 }
 
 impl Oracle {
+    /// Returns the oracle of a cluster whose log begins with this epoch and these members.
+    pub fn new(epoch: Option<Epoch>, members: &Membership) -> Self {
+        let mut oracle = Self { truth: StateAgrees::founded(epoch), ..Self::default() };
+        oracle.configs.begin(Index(0), members);
+        oracle
+    }
+
+    /// Takes the next entry of a recovered node's log as committed.
+    pub fn inherit(&mut self, node: NodeId, entry: &Entry) {
+        self.committed.commits(node, entry.term, entry);
+        if let Payload::Membership(members) = &entry.payload {
+            self.configs.begin(entry.index, members);
+        }
+        self.apply(entry);
+        self.histories.inherited = self.truth.machine().revision();
+    }
+
+    /// Applies a committed entry, and checks what it does.
+    fn apply(&mut self, entry: &Entry) -> Option<Applied> {
+        let (command, applied) = self.truth.committed(entry)?;
+        entry_bounded::check(entry, &applied);
+        self.store.applied(entry, &command, &applied, self.truth.machine());
+        self.locks.applied(entry, &command, &applied, self.truth.machine());
+        Some(applied)
+    }
+
     /// Checks a batch that a node hands to its disk, and adds it to `issued`.
     pub fn writes(
         &mut self,
@@ -152,6 +187,9 @@ impl Oracle {
             self.committed.leads(node, raft.term(), raft);
             self.votes.leads(node, raft.term(), raft.membership());
         }
+        if raft.role() == Role::Leader {
+            self.catching_up.leads(raft);
+        }
         let (mut checked, before) = self.checked.get(&node).copied().unwrap_or_default();
         if before != boot {
             checked = raft.first_index().previous();
@@ -165,10 +203,9 @@ impl Oracle {
             if self.committed.commits(node, raft.term(), entry) {
                 newly_committed = true;
                 self.configs.committed(entry);
-                if let Some((command, applied)) = self.truth.committed(entry) {
-                    entry_bounded::check(entry, &applied);
-                    self.store.applied(entry, &command, &applied, self.truth.machine());
-                    self.locks.applied(entry, &command, &applied, self.truth.machine());
+                if let Some(applied) = self.apply(entry) {
+                    self.numbers.applied(&applied, self.truth.machine());
+                    self.times.applied(entry, &applied, self.truth.machine());
                 }
             }
         }

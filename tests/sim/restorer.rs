@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorumd::base::Rng;
-use quorumd::state::{BackupRecord, Operation, Outcome, Record, Refusal};
+use quorumd::base::{Epoch, Revision, Rng, WallMillis};
+use quorumd::state::{BackupRecord, EpochStart, Operation, Outcome, Record, Refusal, StateMachine};
 
 /// Number of keys in one part of a backup.
 const KEYS_IN_PART: u64 = 3;
@@ -18,16 +18,39 @@ pub struct Restorer {
     parts: u64,
     /// The number of parts that were submitted. `None` before the restore has begun.
     sent: Option<u64>,
+    /// The epoch that the present restore begins. `None` in format 1.
+    epoch: Option<Epoch>,
+    /// The numbers in the backup of an earlier cluster, which is restored only once or twice.
+    backup: Option<(Epoch, Revision)>,
 }
 
 impl Restorer {
+    /// Returns a client that restores the backup of an earlier cluster.
+    pub fn of_backup(epoch: Epoch, revision: Revision) -> Self {
+        Self { backup: Some((epoch, revision)), ..Self::default() }
+    }
+
     /// Returns the next operation to submit. The client ignores the outcome of the one before, so
-    /// that some restores lack a part.
-    pub fn next(&mut self, rng: &mut Rng) -> Operation {
+    /// that some restores lack a part. `machine` and `wall` are those of the client's host.
+    pub fn next(
+        &mut self,
+        machine: &StateMachine,
+        wall: WallMillis,
+        rng: &mut Rng,
+    ) -> Option<Operation> {
         let id = self.id;
         let Some(sent) = self.sent else {
+            if self.backup.is_some() && id == 2 {
+                return None;
+            }
             (self.id, self.parts, self.sent) = (id + 1, rng.below(5), Some(0));
-            return Operation::BeginRestore { id: id + 1 };
+            let (epoch, revision) = self.backup.unwrap_or_default();
+            let start = EpochStart::draw(wall, rng.next_u64()).after(epoch, revision);
+            self.epoch = (machine.format() >= 2).then_some(start.epoch);
+            return Some(match self.epoch {
+                Some(_) => Operation::BeginRestoreAt { id: self.id, revision: start.revision },
+                None => Operation::BeginRestore { id: self.id },
+            });
         };
         if sent < self.parts && !rng.chance(1, 30) {
             self.sent = Some(sent + 1);
@@ -36,13 +59,15 @@ impl Restorer {
                 key: format!("r{number}").into(),
                 value: format!("backup {id}").into(),
             });
-            return Operation::RestoreKeys { id, records: records.collect() };
+            return Some(Operation::RestoreKeys { id, records: records.collect() });
         }
         self.sent = None;
-        match rng.chance(1, 8) {
+        Some(match rng.chance(1, 8) {
             true => Operation::AbortRestore { id },
-            false => Operation::FinishRestore { id, keys: self.parts * KEYS_IN_PART },
-        }
+            false => {
+                Operation::FinishRestore { id, keys: self.parts * KEYS_IN_PART, epoch: self.epoch }
+            }
+        })
     }
 }
 
@@ -64,13 +89,15 @@ impl StagedKeys {
     ) -> bool {
         let is_done = matches!(outcome, Outcome::Done { .. });
         match operation {
-            Operation::BeginRestore { id } => *self = Self { id: *id, keys: BTreeMap::new() },
+            Operation::BeginRestore { id } | Operation::BeginRestoreAt { id, .. } => {
+                *self = Self { id: *id, keys: BTreeMap::new() }
+            }
             Operation::RestoreKeys { id, records } if *id == self.id && is_done => {
                 let records = records.iter();
                 self.keys.extend(records.map(|it| (it.key.clone(), it.value.clone())));
             }
             Operation::AbortRestore { id } if *id == self.id => *self = Self::default(),
-            Operation::FinishRestore { id, keys } => {
+            Operation::FinishRestore { id, keys, .. } => {
                 let is_complete = *id == self.id && *keys == self.keys.len() as u64;
                 let expected = if is_complete { "done" } else { "refused" };
                 crate::ensure!(

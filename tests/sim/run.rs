@@ -10,6 +10,7 @@ use crate::cluster::Cluster;
 use crate::invariants::histories::Requested;
 use crate::node::Node;
 use crate::trace::Trace;
+use crate::upgrades::Upgrade;
 use crate::workload::{Purpose, read};
 
 /// A lean is a kind of situation that a run makes more frequent, because bugs were found there.
@@ -19,6 +20,9 @@ pub enum Lean {
     Elections,
     /// Leaders are cut off together with the holders of short leases.
     Leases,
+    /// The cluster is lost, and continues from one member or from a backup, up to three times. All
+    /// hosts are off for whole nights.
+    Lives,
     /// The members change all the time.
     Members,
     /// No situation is more frequent: the seed alone decides.
@@ -34,9 +38,10 @@ pub enum Lean {
 }
 
 impl Lean {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Elections,
         Self::Leases,
+        Self::Lives,
         Self::Members,
         Self::Nothing,
         Self::Restarts,
@@ -44,13 +49,13 @@ impl Lean {
         Self::Snapshots,
     ];
 
-    /// Returns the default lean of a seed. Half of the seeds lean towards nothing, and one in some
-    /// hundreds towards sizes.
+    /// Returns the default lean of a seed. Half of the seeds lean towards nothing, one in eight
+    /// towards lives, and one in some hundreds towards sizes.
     pub fn of(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
         let drawn = rng.below(2 * Self::ALL.len() as u64) as usize;
         match Self::ALL.get(drawn).copied().unwrap_or_default() {
-            Self::Sizes if !rng.chance(1, 25) => Self::Nothing,
+            Self::Sizes if !rng.chance(1, 25) => Self::Lives,
             drawn => drawn,
         }
     }
@@ -60,6 +65,7 @@ impl Lean {
         match self {
             Self::Elections => "elections",
             Self::Leases => "leases",
+            Self::Lives => "lives",
             Self::Members => "members",
             Self::Nothing => "nothing",
             Self::Restarts => "restarts",
@@ -135,16 +141,31 @@ const SECOND: u64 = 1_000_000;
 /// Runs one plan and returns its counts. Panics if a check fails.
 pub fn run(plan: &Plan, trace: Trace) -> Report {
     let mut cluster = Cluster::new(plan.clone(), trace);
+    let mut report = Report::default();
+    for _ in 0..if plan.lean == Lean::Lives { cluster.rng.between(1, 3) } else { 0 } {
+        let end = cluster.now + cluster.rng.between(SECOND, 3 * SECOND);
+        cluster.run_until(end);
+        report.add(&cluster.report());
+        report.count("lives ended", 1);
+        cluster = cluster.next_life();
+    }
+    live_to_the_end(&mut cluster);
+    report.add(&cluster.report());
+    report.count("micros", cluster.now);
+    report
+}
+
+fn live_to_the_end(cluster: &mut Cluster) {
     let longer = if cluster.operator.active { 3 * SECOND } else { 0 };
     let faulty = longer + cluster.rng.between(3 * SECOND, 7 * SECOND);
-    cluster.run_until(faulty);
+    cluster.run_until(faulty.max(cluster.now + 3 * SECOND));
     cluster.end_faults();
     // Clients continue for a while and then stop. The leases and locks that they still hold must
     // expire.
     cluster.run_until(cluster.now + 3 * SECOND);
     cluster.heal_diverged();
     if cluster.is_majority_wrong {
-        return cluster.report();
+        return;
     }
     cluster.workload.is_stopped = true;
     cluster.begin_clients();
@@ -152,14 +173,13 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
     cluster.write_everywhere();
     cluster.settle();
     cluster.check_end();
-    cluster.report()
+    cluster.check_members_index();
 }
 
 impl Cluster {
     fn report(&self) -> Report {
         let mut report = Report::default();
         report.count("steps", self.steps);
-        report.count("micros", self.now);
         report.count("acked", self.oracle.histories.acked);
         report.count("reads", self.oracle.histories.reads);
         report.count("local reads", self.workload.local_reads);
@@ -176,7 +196,7 @@ impl Cluster {
         report.count("adopted", self.workload.adopted);
         report.count("diverged", self.operator.diverged);
         let format = self.oracle.truth.machine().format();
-        report.count("formats raised", u64::from(format > 1));
+        report.count("formats raised", u64::from(format > 1 && self.upgrade != Upgrade::DONE));
         report.count("backups restored", self.oracle.store.restored);
         report.count("majority wrong", u64::from(self.is_majority_wrong));
         let watchers = &self.workload.watchers;
@@ -245,6 +265,14 @@ impl Cluster {
             && members.into_iter().all(is_done)
     }
 
+    /// Checks that the members can be changed through every node. Format 1 cannot promise that.
+    fn check_members_index(&self) {
+        let processes = self.members().into_iter().filter_map(|at| self.nodes[at].process.as_ref());
+        let indexes: BTreeSet<_> = processes.map(|it| it.replica.members_index()).collect();
+        let agree = indexes.len() == 1 || self.oracle.truth.machine().format() == 1;
+        crate::ensure!(agree, "members_index", "the same members have the indexes {indexes:?}");
+    }
+
     fn check_end(&mut self) {
         let leader = self.leader();
         let last = self.oracle.committed.last();
@@ -302,7 +330,10 @@ impl Cluster {
         crate::ensure!(left.is_none(), "lease_bounded", "{left:?} is not empty");
         self.oracle.histories.check_end(&self.oracle.truth);
         for (watcher, place) in &mut self.workload.watchers {
-            let place = place.filter(|place| members.contains(place)).unwrap_or(members[0]);
+            if place.take_if(|place| !members.contains(place)).is_some() {
+                watcher.disconnected();
+            }
+            let place = place.unwrap_or(members[0]);
             let host = &self.nodes[place];
             let process = host.process.as_ref().expect("all hosts run");
             // A watcher may find that it was too slow, and begin again.

@@ -7,13 +7,16 @@ use quorumd::base::Rng;
 use crate::cluster::{Cluster, SimEvent};
 
 /// The upgrade of one run.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct Upgrade {
-    /// True time from which on processes start with the next version. `None`: there is no upgrade.
+    /// True time from which on processes start with the next version. `None`: all have it.
     begins: Option<u64>,
 }
 
 impl Upgrade {
+    /// All hosts have the next version from their first start on.
+    pub const DONE: Self = Self { begins: None };
+
     /// Draws whether a run has an upgrade. Draws from a copy, so that other runs do not change.
     pub fn draw(rng: &Rng) -> Self {
         let mut rng = rng.clone();
@@ -33,7 +36,7 @@ impl Cluster {
 
     /// Returns the newest format that a process can read if it starts now.
     pub(crate) fn readable_format(&self) -> u32 {
-        if self.upgrade.begins.is_some_and(|begins| self.now >= begins) { 2 } else { 1 }
+        if self.upgrade.begins.is_none_or(|begins| self.now >= begins) { 2 } else { 1 }
     }
 
     /// Restarts a node with the next version, unless it runs that already.

@@ -52,7 +52,7 @@ pub struct Workload {
 }
 
 /// A client of the cluster.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Client {
     /// True while the client waits for an answer.
     pub waits: bool,
@@ -114,18 +114,26 @@ pub fn read(view: &RwLock<View>) -> RwLockReadGuard<'_, View> {
 }
 
 impl Workload {
+    /// Continues the numbers and the random decisions of an earlier cluster's clients.
+    pub fn continue_after(&mut self, former: &Self) {
+        (self.last_number, self.begun, self.rng) =
+            (former.last_number, former.begun, former.rng.clone());
+    }
+
+    /// Adds a client that restores backups.
+    pub fn add_restorer(&mut self, restorer: Restorer) {
+        self.clients.push(Client { restorer: Some(restorer), ..Client::default() });
+    }
+
     /// Draws the clients and watchers of a run.
     pub fn draw(lean: Lean, rng: &mut Rng, nodes: usize) -> Self {
-        let client = |locker| {
-            let (seen, retry, bulk, restorer) = (BTreeMap::new(), None, None, None);
-            Client { waits: false, locker, bulk, restorer, seen, retry }
-        };
+        let client = |locker| Client { locker, ..Client::default() };
         let mut clients: Vec<Client> = (0..rng.between(1, 5)).map(|_| client(None)).collect();
         let lockers = if lean == Lean::Leases { rng.between(3, 6) } else { rng.below(4) };
         clients.extend((0..lockers).map(|_| client(Some(Locker::default()))));
         if lean == Lean::Sizes {
             clients.push(Client { bulk: Some(Bulk::draw(rng)), ..client(None) });
-        } else if rng.clone().below(8) == 2 {
+        } else if lean != Lean::Lives && rng.clone().below(8) == 2 {
             // The copy is drawn from, so that the other runs do not depend on this.
             clients.push(Client { restorer: Some(Restorer::default()), ..client(None) });
         }
@@ -206,7 +214,11 @@ impl Cluster {
         let newest = self.oracle.truth.machine().revision();
         let Client { bulk, restorer, .. } = &mut self.workload.clients[client];
         let bulk = bulk.as_mut().map(|bulk| bulk.next(&mut self.rng, newest));
-        let restore = restorer.as_mut().map(|restorer| restorer.next(&mut self.rng));
+        let restore = restorer.as_mut().and_then(|restorer| {
+            let host = &self.nodes[node];
+            let view = read(&host.process.as_ref()?.view);
+            restorer.next(&view.machine, host.clock.now(self.now).wall, &mut self.rng)
+        });
         if let Some(operation) = bulk.or(restore) {
             self.submit(
                 client,
@@ -480,12 +492,12 @@ impl Cluster {
             if place.is_none() && self.rng.chance(1, 4) {
                 *place = Some(node);
             }
-            if *place == Some(node) && self.rng.chance(1, 60) {
+            if *place == Some(node) && self.rng.chance(1, if watcher.sleeps() { 300 } else { 60 }) {
                 // The watcher continues on another node.
                 watcher.disconnected();
                 *place = None;
             }
-            if *place == Some(node) && self.rng.chance(3, 4 * watcher.pace) {
+            if *place == Some(node) && !watcher.sleeps() && self.rng.chance(3, 4 * watcher.pace) {
                 let most = 1 + self.rng.below(6) as usize;
                 watcher.read(&view, &self.oracle.truth, most);
             }

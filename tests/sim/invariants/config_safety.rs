@@ -24,9 +24,9 @@ pub struct ConfigSafety {
 }
 
 impl ConfigSafety {
-    /// Records the first configuration of a cluster.
-    pub fn begin(&mut self, membership: &Membership) {
-        self.all.insert(Index(0), membership.clone());
+    /// Records a configuration from before the cluster's first start.
+    pub fn begin(&mut self, index: Index, membership: &Membership) {
+        self.all.insert(index, membership.clone());
     }
 
     /// Returns the newest committed configuration.

@@ -61,6 +61,8 @@ pub struct Histories {
     ops: BTreeMap<u64, Op>,
     /// The newest revision that any client has seen.
     newest_seen: Revision,
+    /// The revision up to which the clients of an earlier cluster have written.
+    pub inherited: Revision,
     by_revision: BTreeMap<Revision, u64>,
     /// Number of acknowledged writes.
     pub acked: u64,
@@ -234,7 +236,7 @@ impl Histories {
             }
         }
         let mut written: BTreeMap<u64, Revision> = BTreeMap::new();
-        for (revision, events) in truth.events() {
+        for (revision, events) in truth.events().range(self.inherited.next()..) {
             for event in &events.events {
                 if event.kind != EventKind::Put || !event.record.key.starts_with(b"k") {
                     continue;

@@ -47,11 +47,19 @@
 //! | W9 | a watcher that is too slow gets an error, not a gap | `watch_complete` |
 //! | | no entry does an unbounded amount of work | `entry_bounded` |
 //! | | a backup is restored as a whole, or changes nothing | `restorer.rs`, `store_model` |
+//! | | all founders learn the same cluster | `lives.rs` |
+//! | | no epoch, lease id, revision or token is given out twice | `numbers_fresh` |
+//! | | a start shows what was known to be committed, or shown before a clean stop | `node.rs` |
+//! | | a watcher that has read everything is not too slow | `watch_complete` |
+//! | | a member catches up from one snapshot | `catches_up` |
+//! | | all members have the same index for their configuration | `run.rs` |
+//! | | the times of holds are those of the leader's wall clock | `hold_time` |
 //!
 //! `quorumd::raft::check` also checks R12 and R13 within a process, after each poll. L4 is about
 //! reads under a leader's lease, which do not exist here. W10 is about access rules of the local
 //! API, which is not simulated.
 
+pub mod catches_up;
 pub mod claim_kept;
 pub mod committed_kept;
 pub mod config_safety;
@@ -59,9 +67,11 @@ pub mod durable_before_send;
 pub mod election_safety;
 pub mod entry_bounded;
 pub mod histories;
+pub mod hold_time;
 pub mod holder_exclusive;
 pub mod lock_order;
 pub mod log_matching;
+pub mod numbers_fresh;
 pub mod order;
 pub mod progress_true;
 pub mod read_confirmed;

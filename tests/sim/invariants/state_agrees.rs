@@ -23,9 +23,7 @@ pub struct StateAgrees {
 
 impl Default for StateAgrees {
     fn default() -> Self {
-        let machine = StateMachine::new(Epoch(1));
-        let digests = vec![(machine.digest(), machine.revision())];
-        Self { machine, digests, events: BTreeMap::new() }
+        Self::founded(None)
     }
 }
 
@@ -37,6 +35,13 @@ fn present(machine: &StateMachine) -> BTreeMap<Bytes, Record> {
 }
 
 impl StateAgrees {
+    /// Begins with the state of a new cluster.
+    pub fn founded(epoch: Option<Epoch>) -> Self {
+        let machine = StateMachine::founded(epoch);
+        let digests = vec![(machine.digest(), machine.revision())];
+        Self { machine, digests, events: BTreeMap::new() }
+    }
+
     /// Applies the next committed entry.
     pub fn committed(&mut self, entry: &Entry) -> Option<(Command, Applied)> {
         let mut applied = None;
@@ -54,7 +59,8 @@ impl StateAgrees {
                 }
                 applied = Some((command, done));
             }
-            Payload::Empty | Payload::Membership(_) => self.machine.skip(entry.index, entry.term),
+            Payload::Membership(_) => self.machine.change_members(entry.index, entry.term),
+            Payload::Empty => self.machine.skip(entry.index, entry.term),
         }
         self.digests.push((self.machine.digest(), self.machine.revision()));
         applied

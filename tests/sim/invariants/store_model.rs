@@ -78,6 +78,9 @@ impl StoreModel {
             if self.staged.follow(&command.operation, &applied.outcome, &mut self.keys) {
                 self.restored += 1;
                 self.check_restored(machine);
+            } else if matches!(command.operation, Operation::StartEpoch { .. }) {
+                self.revision = machine.revision();
+                self.staged = StagedKeys::default();
             }
         }
         if let Some(after) = &applied.events {

@@ -1,13 +1,18 @@
 //! Checks that a watch delivers each event once, in order and in whole revisions, or reports that
 //! it cannot. A watch that is resumed on another node continues where it ended.
+//! A watcher that has read everything is never too slow.
 
 use bytes::Bytes;
 use quorumd::base::Revision;
-use quorumd::replica::View;
+use quorumd::replica::{Published, View};
 use quorumd::state::{Event, StateMachine};
-use quorumd::watch::{Cursor, Delivery, Filter, WatchEnd, WatchRequest};
+use quorumd::watch::{Cursor, Delivery, Filter, Registry, WatchEnd, WatchRequest, WatcherId};
 
 use super::state_agrees::StateAgrees;
+
+const ID: WatcherId = WatcherId(1);
+/// Room for two small revisions, so that slow watchers do fall behind.
+const UNREAD_BYTES: u64 = 400;
 
 /// A watcher, which may move from node to node.
 #[derive(Debug)]
@@ -15,6 +20,13 @@ pub struct Watcher {
     prefix: Bytes,
     initial: bool,
     cursor: Option<Cursor>,
+    /// The node's registry, with only this watcher.
+    registry: Registry,
+    /// True from the moment the cursor has nothing to deliver until it is woken.
+    sleeps: bool,
+    /// True if the last delivery was the end of a live stream's history, and the node has skipped
+    /// no revision since.
+    had_read_all: bool,
     /// The last revision up to which everything was delivered. `None` if nothing was delivered yet.
     position: Option<Revision>,
     /// The first wanted revision, which may be in the future. Zero if the watcher wants all.
@@ -35,6 +47,9 @@ impl Watcher {
             prefix,
             initial,
             cursor: None,
+            registry: Registry::default(),
+            sleeps: false,
+            had_read_all: false,
             position: None,
             begin: Revision(0),
             pace: 1,
@@ -73,7 +88,11 @@ impl Watcher {
             epoch: None,
         };
         match Cursor::open(request, &view.history, &view.machine) {
-            Ok(cursor) => self.cursor = Some(cursor),
+            Ok(cursor) => {
+                self.registry = Registry::new(UNREAD_BYTES);
+                self.registry.add(ID, &cursor, &view.history);
+                (self.cursor, self.sleeps, self.had_read_all) = (Some(cursor), false, false);
+            }
             Err(_) => self.compacted(&view.machine, view.history.floor()),
         }
     }
@@ -96,6 +115,24 @@ impl Watcher {
         self.refused += 1;
     }
 
+    /// Passes the changes of the watcher's node to the registry, which may wake the watcher.
+    pub fn published(&mut self, published: &Published) {
+        let mut woken = Vec::new();
+        for events in &published.events {
+            self.registry.find_watchers(events, &mut woken);
+            self.sleeps &= woken.is_empty();
+        }
+        if let Some(revision) = published.installed {
+            self.registry.find_all_watchers(revision, &mut woken);
+            (self.sleeps, self.had_read_all) = (false, false);
+        }
+    }
+
+    /// Returns true if the watcher waits to be woken.
+    pub fn sleeps(&self) -> bool {
+        self.sleeps && self.cursor.is_some()
+    }
+
     /// Reads up to `most` deliveries from a node.
     pub fn read(&mut self, view: &View, truth: &StateAgrees, most: usize) {
         if self.cursor.is_none() {
@@ -103,7 +140,12 @@ impl Watcher {
         }
         for _ in 0..most {
             let Some(cursor) = &mut self.cursor else { return };
-            let delivery = cursor.next(&view.history, &view.machine, 200);
+            let delivery = cursor.next(self.registry.unread(ID), &view.history, &view.machine, 200);
+            self.registry.has_read(ID, cursor);
+            let is_cut_off = matches!(delivery, Delivery::Ended(_) | Delivery::Resync { .. });
+            crate::ensure!(!(is_cut_off && self.had_read_all), "watch_keeps_up", "{delivery:?}");
+            self.sleeps = delivery == Delivery::Idle;
+            self.had_read_all = self.sleeps && cursor.progress().is_some();
             match delivery {
                 Delivery::Changes { events, selection } => {
                     self.changes(truth, events.revision, selection.events(&events));

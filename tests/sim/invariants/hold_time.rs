@@ -1,0 +1,36 @@
+//! Checks that a lock is shown as taken when the leader's wall clock says so, also after a night
+//! without entries.
+
+use std::collections::BTreeMap;
+
+use quorumd::base::{Index, Term, WallMillis};
+use quorumd::raft::Entry;
+use quorumd::state::{Applied, Outcome, StateMachine};
+use quorumd::storage::LogBatch;
+
+/// The wall clock of the first node that wrote each entry, which is its leader.
+#[derive(Debug, Default)]
+pub struct HoldTime {
+    appended: BTreeMap<(Index, Term), WallMillis>,
+}
+
+impl HoldTime {
+    /// Records the entries that a node writes while its wall clock shows `wall`.
+    pub fn writes(&mut self, batch: &LogBatch, wall: WallMillis) {
+        for entry in batch.entries.iter().flatten() {
+            self.appended.entry((entry.index, entry.term)).or_insert(wall);
+        }
+    }
+
+    /// Checks a committed entry. `machine` is the state after it.
+    pub fn applied(&self, entry: &Entry, applied: &Applied, machine: &StateMachine) {
+        if let Outcome::Acquired { token, .. } = applied.outcome
+            && applied.events.as_ref().is_some_and(|events| events.revision.get() == token.get())
+            && let Some(hold) = machine.hold(token)
+            && let Some(wall) = self.appended.get(&(entry.index, entry.term))
+        {
+            let is_close = hold.since.0.abs_diff(wall.0) < 1_000;
+            crate::ensure!(is_close, "hold_time", "{hold:?} began at {wall:?}");
+        }
+    }
+}
