@@ -1,7 +1,8 @@
 //! Keeps the pidfds of bound processes in systemd's file descriptor store while the daemon restarts
 //! (sd_notify(3), `FDSTORE=1`).
 //!
-//! This is only an aid: without the store, processes are found again by their process ids.
+//! Only processes that cannot be found again by their ids are stored, because the store is small:
+//! systemd passes all its names in one variable, and execve(2) refuses one of more than 128 KiB.
 //! `adopt.rs` uses the descriptors after a restart.
 
 use std::env;
@@ -23,8 +24,8 @@ use crate::host::{Process, ProcessIdentity};
 pub const STORED_PROCESS_PREFIX: &str = "process-";
 
 /// Maximum number of messages that wait for systemd. When the queue is full, further messages are
-/// dropped. This does no harm: a missing descriptor is not needed, and a superfluous one is removed
-/// after the next start.
+/// dropped. This does no harm: without its descriptor a lease expires after a restart, and a
+/// superfluous descriptor is removed after the next start.
 const ORDERS_MAX: usize = 1_024;
 
 /// Sends messages to the descriptor store. Does nothing if systemd did not start the daemon.
@@ -62,9 +63,9 @@ impl FdStore {
         }
     }
 
-    /// Stores the pidfd of a process under the name of the process.
+    /// Stores the pidfd of a process under the name of the process, if the next daemon needs it.
     pub(super) fn keep(&self, process: &Arc<Process>) {
-        if process.identity().is_comparable() {
+        if process.identity().is_comparable() && !process.identity().has_pid_here() {
             self.order(|| Order::Keep(process.clone()));
         }
     }
@@ -151,7 +152,7 @@ mod tests {
 
     use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 
-    use super::{Order, send, stored_name};
+    use super::{FdStore, Order, send, stored_name};
     use crate::host::process::Found;
     use crate::host::{Process, ProcessIdentity};
 
@@ -180,6 +181,25 @@ mod tests {
         let kept = descriptors.pop();
         assert!(kept.is_some());
         assert!(matches!(Process::find(&identity, kept), Found::Alive(found) if found == *process));
+    }
+
+    #[test]
+    fn a_process_that_is_found_by_its_id_is_not_stored() {
+        let (orders, received) = tokio::sync::mpsc::channel(1);
+        let process = Arc::new(Process::open(std::process::id()).unwrap());
+        FdStore { orders: Some(orders) }.keep(&process);
+        assert!(received.is_empty());
+        assert!(matches!(Process::find(process.identity(), None), Found::Alive(_)));
+    }
+
+    #[test]
+    fn the_names_of_a_full_store_fit_in_one_variable() {
+        let unit = include_str!("../../systemd/quorumd.service");
+        let size = unit.lines().find_map(|line| line.strip_prefix("FileDescriptorStoreMax="));
+        let longest = format!("b{:x}.{}.{}.i{}", u128::MAX, u32::MAX, 1 << 22, u64::MAX);
+        let name = format!(":{}", stored_name(&longest.parse().unwrap()));
+        let names = name.repeat(size.unwrap().parse().unwrap());
+        assert!(format!("LISTEN_FDNAMES=quorumd.socket{names}").len() < 128 * 1024);
     }
 
     #[test]

@@ -72,10 +72,10 @@ impl ProcessIdentity {
         (self.is_comparable() && comparable).then(|| *kernel == self.kernel)
     }
 
-    /// Returns true if its process id means the same process to this daemon.
-    pub(super) fn is_of_this_namespace(&self) -> bool {
+    /// Returns true if it has a process id, which means the same process to this daemon.
+    pub(super) fn has_pid_here(&self) -> bool {
         let namespace = HostContext::now().namespace;
-        namespace != 0 && namespace == self.namespace
+        self.pid != 0 && namespace != 0 && namespace == self.namespace
     }
 }
 

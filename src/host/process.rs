@@ -92,7 +92,7 @@ impl Process {
         {
             return found;
         }
-        if identity.pid() == 0 || !identity.is_of_this_namespace() {
+        if !identity.has_pid_here() {
             return Found::Unknown;
         }
         match Self::open(identity.pid()) {
