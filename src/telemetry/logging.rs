@@ -13,6 +13,8 @@ use tracing_subscriber::registry::{LookupSpan, Registry};
 use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
+use super::journal::Journal;
+
 /// Name of the environment variable that overrides the level with directives, such as
 /// `info,quorumd::raft=debug`.
 const FILTER_VARIABLE: &str = "QUORUMD_LOG";
@@ -151,8 +153,8 @@ where
     }
 }
 
-fn journal() -> io::Result<tracing_journald::Layer> {
-    Ok(tracing_journald::layer()?.with_syslog_identifier("quorumd".to_owned()))
+fn journal() -> io::Result<Journal> {
+    Journal::at("/run/systemd/journal/socket")
 }
 
 /// Returns true if the journal reads this process's standard error. The variable alone does not

@@ -7,6 +7,7 @@
 //! Logs and metrics never contain what callers store: no values, tokens or key material. Keys of
 //! the store appear in debug lines only.
 
+mod journal;
 mod logging;
 mod metrics;
 
