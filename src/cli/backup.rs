@@ -2,11 +2,13 @@
 //!
 //! `wire/backup.rs` defines the format. `client/backup.rs` sends the requests.
 
+mod progress;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
@@ -14,8 +16,10 @@ use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
+use self::progress::Progress;
 use super::command::Session;
 use super::exit::{FAILED, Failure, SUCCESS, USAGE};
+use super::node::size;
 use super::output::{escaped, table, time_text};
 use crate::client::{ReadOptions, RestoreAnswer};
 use crate::os::ReplacedFile;
@@ -23,8 +27,6 @@ use crate::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};
 
 /// Number of bytes that are read from a file at once.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Time between two updates of the progress on the terminal.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of prefixes that `inspect` shows. Further keys are counted together.
 const PREFIXES_MAX: usize = 1_000;
 /// The ending of the files that `save` writes into a directory.
@@ -97,6 +99,7 @@ impl BackupCommand {
 impl Save {
     async fn run(self, session: &Session) -> Result<u8, Failure> {
         let options = if self.local { ReadOptions::local() } else { ReadOptions::default() };
+        let progress = Progress::start("the daemon collects the keys");
         let mut backup = session.client.backup(&options).await?;
         let path = match self.keep {
             Some(_) => self.file.join(format!("quorumd-{}{ENDING}", now().replace(':', "-"))),
@@ -110,6 +113,7 @@ impl Save {
         let mut scan = Scan::default();
         while let Some(bytes) = backup.next().await? {
             scan.add(&bytes)?;
+            progress.set(scan.progress("saving"));
             match &mut file {
                 Some(file) => file.write_all(&bytes).map_err(|error| failed(&path, &error))?,
                 None => io::stdout().lock().write_all(&bytes)?,
@@ -123,7 +127,9 @@ impl Save {
             io::stdout().lock().flush()?;
             return Ok(SUCCESS);
         };
+        progress.set("writing the file to the disk");
         file.commit().map_err(|error| failed(&path, &error))?;
+        drop(progress);
         session.output.print(&summary, format!("{}: {saved}", path.display()))?;
         if let Some(keep) = self.keep {
             delete_old(&self.file, keep as usize).map_err(|error| failed(&self.file, &error))?;
@@ -182,15 +188,18 @@ async fn confirm(session: &Session, summary: &Summary) -> Result<bool, Failure> 
 async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure> {
     let mut source = open(file).await?;
     let (sender, chunks) = mpsc::channel(2);
+    let progress = &Progress::start("restoring");
     let send = async move {
         let mut scan = Scan::default();
         while let Some(bytes) = read(&mut source, file).await? {
             scan.add(&bytes)?;
+            progress.set(scan.progress("restoring"));
             if sender.send(bytes).await.is_err() {
                 // The daemon has refused the backup, and its answer says why.
                 return std::future::pending().await;
             }
         }
+        progress.set("all keys are sent, and the cluster changes to them");
         scan.finish()
     };
     let restored = session.client.restore(chunks);
@@ -208,9 +217,10 @@ async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure
 /// Reads and checks a whole backup.
 async fn inspect(file: &Path) -> Result<Summary, Failure> {
     let mut source = open(file).await?;
-    let mut scan = Scan::default();
+    let (mut scan, progress) = (Scan::default(), Progress::start("checking"));
     while let Some(bytes) = read(&mut source, file).await? {
         scan.add(&bytes).map_err(|failure| failure.about(file))?;
+        progress.set(scan.progress("checking"));
     }
     scan.finish().map_err(|failure| failure.about(file))
 }
@@ -290,7 +300,7 @@ impl Summary {
     }
 }
 
-/// Checks a backup while it is read or written, and shows the progress on a terminal.
+/// Checks a backup while it is read or written, and counts its keys.
 #[derive(Default)]
 struct Scan {
     reader: BackupReader,
@@ -299,7 +309,6 @@ struct Scan {
     bytes: u64,
     /// Number and size of the keys with each prefix.
     prefixes: BTreeMap<String, (u64, u64)>,
-    shown: Option<Instant>,
 }
 
 impl Scan {
@@ -316,7 +325,6 @@ impl Scan {
                 }
             }
         }
-        self.show_progress();
         Ok(())
     }
 
@@ -336,22 +344,13 @@ impl Scan {
         *size = (size.0 + 1, size.1 + bytes);
     }
 
-    fn show_progress(&mut self) {
+    fn progress(&self, doing: &str) -> String {
         let total = self.header.as_ref().map_or(0, |header| header.keys);
-        let is_due = self.shown.is_none_or(|shown| shown.elapsed() >= PROGRESS_INTERVAL);
-        if is_due && io::stderr().is_terminal() {
-            self.shown = Some(Instant::now());
-            // If standard error is closed, nobody needs the progress.
-            let _ = write!(io::stderr(), "\r{} of {total} keys", self.keys);
-        }
+        format!("{doing}: {} of {total} keys, {}", self.keys, size(self.bytes))
     }
 
     /// Returns what the backup contains. Fails if its end is missing.
     fn finish(mut self) -> Result<Summary, Failure> {
-        if self.shown.take().is_some() {
-            // Removes the progress from the line.
-            let _ = write!(io::stderr(), "\r\x1b[K");
-        }
         self.reader.finish()?;
         let header = self.header.take().ok_or(BackupError::Truncated)?;
         let prefixes = std::mem::take(&mut self.prefixes).into_iter();

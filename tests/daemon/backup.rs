@@ -5,13 +5,14 @@ use std::fs;
 use std::io::{BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use quorumd::base::{Epoch, Revision, WallMillis};
 use quorumd::state::BackupRecord;
 use quorumd::wire::{BackupHeader, BackupWriter};
 use serde_json::Value;
 
-use crate::harness::{Cluster, Options, quorumctl, wait_until};
+use crate::harness::{Cluster, Options, Process, has, program, quorumctl, wait_until};
 use crate::http::{Stream, ask, get, put, read_answer};
 
 /// Runs `quorumctl backup`. Returns its exit status, its output and its errors.
@@ -38,6 +39,31 @@ fn keys(socket: &Path) -> Vec<(String, String)> {
 
 fn pairs(expected: &[(&str, &str)]) -> Vec<(String, String)> {
     expected.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
+#[test]
+fn a_terminal_shows_the_progress_and_an_error_replaces_it() {
+    if !has(&["script"]) {
+        return;
+    }
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let (home, bytes) = (cluster.directory.path(), large_backup(5_000));
+    fs::write(home.join("half"), &bytes[..bytes.len() / 2]).unwrap();
+    let line =
+        r#"(cat half; while [ -e half ]; do sleep 0.1; done) | "$CTL" backup restore --yes -"#;
+    let mut script = Command::new("script");
+    script.args(["-qefc", line, "screen"]).current_dir(home).env("SHELL", "/bin/sh");
+    script.env("CTL", program("quorumctl")).env("QUORUMD_SOCKET", cluster.socket(0));
+    let mut script = Process::spawn(script.stdin(Stdio::piped()).stdout(Stdio::null()));
+    let screen = || fs::read_to_string(home.join("screen")).unwrap_or_default();
+    wait_until("the progress is shown", || screen().find(" of 5000 keys"));
+    fs::remove_file(home.join("half")).unwrap();
+    assert!(!script.until_ended().success());
+    assert!(
+        screen().contains("restoring: ") && screen().contains("\r\x1b[Kquorumctl: "),
+        "{}",
+        screen()
+    );
 }
 
 /// Returns a backup of this many keys.
