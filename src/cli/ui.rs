@@ -36,10 +36,11 @@ use tokio::time::sleep;
 
 use super::command::Session;
 use super::exit::Failure;
+use super::node::size;
 use super::output::{escaped, print_note};
 use super::overview::{Overview, preview};
 use super::overview_reader::OverviewReader;
-use crate::client::{Client, ListOptions, ReadOptions};
+use crate::client::{Client, ListOptions, ReadOptions, StatusAnswer};
 use crate::os::random_bytes;
 
 const PAGE: &str = include_str!("ui.html");
@@ -166,6 +167,7 @@ impl Server {
         }
         match request.uri().path() {
             "/overviews" => self.overviews(),
+            "/members" => self.members().await,
             "/keys" => self.keys(query).await,
             _ => refusal(StatusCode::NOT_FOUND, "there is nothing here"),
         }
@@ -197,6 +199,23 @@ impl Server {
         with_headers(StatusCode::OK, "application/x-ndjson", messages)
     }
 
+    /// Returns what each member says about itself. This is not part of the overviews, because it
+    /// takes a connection to every member, and seconds if one is dead.
+    async fn members(&self) -> Response<Channel<Bytes>> {
+        let (statuses, note): (Vec<StatusAnswer>, _) = match self.client.cluster().await {
+            Ok(all) => (all.members.into_iter().filter_map(|it| it.status).collect(), None),
+            // Only administrators may ask the other members.
+            Err(error) => {
+                let note = format!("Details of other members cannot be shown: {error}");
+                let own = self.client.status().await.into_iter().collect();
+                (own, Some(note).filter(|_| !error.is_transient()))
+            }
+        };
+        let members: Vec<MemberDetails> = statuses.iter().map(MemberDetails::of).collect();
+        let answer = serde_json::json!({ "members": members, "note": note });
+        response(StatusCode::OK, "application/json", json_line(&answer))
+    }
+
     /// Returns a page of keys. The query is the prefix, and after `&` the last key of the page
     /// before, both percent-encoded.
     async fn keys(&self, query: &str) -> Response<Channel<Bytes>> {
@@ -222,6 +241,30 @@ impl Server {
         });
         let answer = KeysPage { keys: keys.collect(), next };
         response(StatusCode::OK, "application/json", json_line(&answer))
+    }
+}
+
+#[derive(Serialize)]
+struct MemberDetails {
+    name: String,
+    version: String,
+    free_disk: String,
+    /// Time until the member's certificate expires, by its own clock.
+    certificate_ms: Option<u64>,
+    /// The codes of the member's problems.
+    problems: Vec<String>,
+}
+
+impl MemberDetails {
+    fn of(status: &StatusAnswer) -> Self {
+        let own = status.certificates.iter().find(|certificate| certificate.own);
+        Self {
+            name: status.node.clone(),
+            version: status.version.clone(),
+            free_disk: size(status.storage.free_bytes),
+            certificate_ms: own.map(|own| own.not_after_ms.saturating_sub(status.time_ms)),
+            problems: status.health.iter().map(|note| note.code.clone()).collect(),
+        }
     }
 }
 

@@ -253,6 +253,42 @@ fn until_line(stream: &mut impl BufRead, wanted: &str) {
     }
 }
 
+#[test]
+fn the_page_shows_details_of_members_and_cuts_nothing_at_any_width() {
+    /// Shows long names and numbers, and returns the text of all that overflows or is broken.
+    const CUT: &str = r"{
+        const name = 'w'.repeat(63), number = 2 ** 53 - 1;
+        const holders = [{owner: name, held_for: '10s', token: number, info: name}];
+        showOverview({...last.view, cluster: name, leader: name,
+            members: Array(9).fill({...last.view.members[0], name, address: name}),
+            queues: [{kind: 'lock', name, holders, waiting: 9999}]});
+        showKeys({keys: [{key: name, value: name, revision: number}]});
+        const lines = it => {
+            const range = new Range();
+            range.selectNodeContents(it);
+            return range.getClientRects().length;
+        };
+        const all = selector => [...document.querySelectorAll(selector)];
+        [...all('html, .member, .scroll, .number').filter(it => it.scrollWidth > it.clientWidth),
+         ...all('#members').filter(it => it.scrollHeight > it.clientHeight),
+         ...all('td').filter(it => it.innerText === '10s' && lines(it) > 1),
+        ].map(it => it.innerText).join()
+    }";
+    let Some(mut browser) = has(&["chromium"]).then(Browser::start).flatten() else { return };
+    let cluster = Cluster::start();
+    let ui = Ui::start(&mut quorumctl(cluster.socket(0)));
+    browser.open(&ui.link());
+    for detail in [env!("CARGO_PKG_VERSION"), "iB", "89 days left"] {
+        browser.until_shown(".member:last-child", detail);
+    }
+    for width in [320, 390, 900, 1_400] {
+        let size = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
+        browser.call("Emulation.setDeviceMetricsOverride", size);
+        let cut = browser.call("Runtime.evaluate", json!({"expression": CUT}));
+        assert_eq!(cut["result"]["value"], "", "at {width} pixels: {cut}");
+    }
+}
+
 /// Kills the leader and lets a lock change hands. Each time, the page must show what the daemon
 /// reports within a second. Keys, values and descriptions contain HTML, which must stay text.
 #[test]
@@ -292,6 +328,7 @@ fn the_page_shows_a_new_leader_and_a_new_holder_within_a_second() {
 
     cluster.nodes[watched].kill();
     browser.until_shown("#live", "disconnected");
+    browser.until_shown("#outdated", "No connection. This is the state of ");
     cluster.restart_node(leader);
     cluster.restart_node(watched);
     browser.until_shown("#live", "live");
