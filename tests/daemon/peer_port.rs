@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use quorumd::base::{Boot, ClusterId, Index, NodeId, Term};
 use quorumd::pki::{Authority, Credentials, TlsConfigs, Validity};
 use quorumd::wire::{
-    Claim, ClaimedState, Hello, HelloAnswer, LinkClass, encode_hello, read_hello_answer,
+    Claim, ClaimedState, FORMAT, Hello, HelloAnswer, LinkClass, encode_hello, read_hello_answer,
 };
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
@@ -62,7 +62,7 @@ impl UnauthorizedPeer {
             name: name.to_owned(),
             to_name: "n1".to_owned(),
             to_node: None,
-            claim: Claim { node: NodeId(7), boot: Boot(1), format: 1, state },
+            claim: Claim { node: NodeId(7), boot: Boot(1), format: FORMAT, state },
         };
         Self { tls: TlsConfigs::new(&credentials).unwrap(), hello }
     }
