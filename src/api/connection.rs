@@ -19,6 +19,8 @@ use crate::base::{Span, limits};
 
 /// Longest time for which the peer may leave data unread while the buffer of its socket is full.
 const WRITE_TIMEOUT: Span = Span::from_secs(30);
+/// A connection that has waited for a request for this long can be closed in favour of a new one.
+const SILENT_AFTER: Span = Span::from_secs(1);
 
 /// The present activity of a connection and its start.
 ///
@@ -45,6 +47,8 @@ pub(super) enum Phase {
     Head = 1,
     /// Handles a request. The request has its own timeout.
     Request = 2,
+    /// Waits for its first request, without a time limit.
+    Unused = 3,
 }
 
 /// A command to the task of a connection.
@@ -90,6 +94,19 @@ impl Activity {
             _ => return false,
         };
         now.saturating_sub(self.since_millis.load(Ordering::Relaxed)) > limit.as_millis()
+    }
+
+    /// Returns for how many milliseconds the connection has waited for a request, if that is long
+    /// enough to close it in favour of a new one.
+    pub(super) fn silence(&self) -> Option<u64> {
+        if self.phase.load(Ordering::Relaxed) == Phase::Request as u8
+            || self.blocked_millis.load(Ordering::Relaxed) > 0
+            || self.killed.load(Ordering::Relaxed)
+        {
+            return None;
+        }
+        let silence = self.millis().saturating_sub(self.since_millis.load(Ordering::Relaxed));
+        (silence >= SILENT_AFTER.as_millis()).then_some(silence)
     }
 
     /// Sends a command to the task of the connection.

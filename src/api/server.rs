@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::base::limits;
-use crate::host::{Caller, Host, Subject};
+use crate::host::{Caller, Host, Subject, is_reserved_file};
 
 use super::cluster;
 use super::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
@@ -100,16 +101,23 @@ const METRICS_CONNECTIONS_MAX: usize = 16;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Longest time for answering a connection that exceeds a limit.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Largest number of such connections that are answered at the same time. Further ones are closed
-/// without an answer.
+/// Largest number of such connections whose request is awaited. Further ones are answered and
+/// closed at once.
 const REFUSALS_MAX: usize = 64;
-/// The answer to every connection that exceeds a limit.
-const REFUSAL: &[u8] =
-    b"HTTP/1.1 429 Too Many Requests\r\ncontent-type: application/problem+json\r\n\
-    retry-after: 1\r\nconnection: close\r\ncontent-length: 190\r\n\r\n\
-    {\"type\":\"/problems/too_many_requests\",\"title\":\"Too many requests\",\"status\":429,\
-    \"detail\":\"the limit of connections of this node or user is reached\",\
-    \"code\":\"too_many_requests\",\"applied\":\"no\"}\n";
+
+/// Returns the answer to a connection that exceeds a limit. `detail` must need no escapes in JSON.
+fn refusal(detail: &str) -> String {
+    let body = format!(
+        "{{\"type\":\"/problems/too_many_requests\",\"title\":\"Too many requests\",\
+         \"status\":429,\"detail\":\"{detail}\",\"code\":\"too_many_requests\",\
+         \"applied\":\"no\"}}\n"
+    );
+    format!(
+        "HTTP/1.1 429 Too Many Requests\r\ncontent-type: application/problem+json\r\n\
+         retry-after: 1\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    )
+}
 
 /// Serves the API until `stop` resolves. Then it ends all streams with a message, answers the
 /// current requests, and closes the remaining connections after the grace period. Fails only if the
@@ -226,6 +234,7 @@ async fn accept(
         };
         if let Some(error) = failed {
             tracing::warn!(%error, "cannot accept a connection to the local API");
+            connections.table().close_most_silent(None);
             tokio::time::sleep(ACCEPT_PAUSE).await;
         }
     }
@@ -254,37 +263,52 @@ fn accept_unix(
 fn admit<S>(
     contexts: &watch::Sender<Arc<Context>>,
     connections: &Arc<Connections>,
-    mut socket: S,
+    socket: S,
     caller: Caller,
     entrance: Entrance,
 ) where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    S: AsFd + AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
+    if is_reserved_file(&socket) || caller.process.as_ref().is_some_and(is_reserved_file) {
+        // This makes room for the caller's next attempt.
+        connections.table().close_most_silent(None);
+        let detail = "the daemon has reached its limit of open files: raise LimitNOFILE=";
+        return refuse(connections, socket, detail);
+    }
     let group = entrance.group(&caller);
     let Some(connection_entry) = connections.enter(group, &contexts.borrow().options) else {
-        if let Ok(permit) = connections.refusals.clone().try_acquire_owned() {
-            tokio::spawn(async move {
-                // Wait for the request first: clients treat an answer that arrives before it as an
-                // error.
-                let mut head = [0; 1024];
-                let send_refusal = async {
-                    if socket.read(&mut head).await? == 0 {
-                        return Ok(());
-                    }
-                    socket.write_all(REFUSAL).await?;
-                    socket.shutdown().await
-                };
-                let _ = tokio::time::timeout(REFUSAL_TIMEOUT, send_refusal).await;
-                drop(permit);
-            });
-        }
-        return;
+        let detail = "the limit of connections of this node or user is reached";
+        return refuse(connections, socket, detail);
     };
-
     let contexts = contexts.subscribe();
     tokio::spawn(async move {
         run(contexts, socket, caller, entrance, connection_entry.activity.clone()).await;
         drop(connection_entry);
+    });
+}
+
+/// Answers a connection with 429, and closes it.
+fn refuse<S>(connections: &Connections, mut socket: S, detail: &'static str)
+where
+    S: AsFd + AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let Ok(permit) = connections.refusals.clone().try_acquire_owned() else {
+        // The answer fits in the empty buffer of the socket. A caller that has left needs none.
+        let _ = rustix::io::write(&socket, refusal(detail).as_bytes());
+        return;
+    };
+    tokio::spawn(async move {
+        // Wait for the request first: some clients treat an answer before it as an error.
+        let mut head = [0; 1024];
+        let send_refusal = async {
+            if socket.read(&mut head).await? == 0 {
+                return Ok(());
+            }
+            socket.write_all(refusal(detail).as_bytes()).await?;
+            socket.shutdown().await
+        };
+        let _ = tokio::time::timeout(REFUSAL_TIMEOUT, send_refusal).await;
+        drop(permit);
     });
 }
 
@@ -310,7 +334,7 @@ async fn run<S>(
         async move {
             activity.enter(Phase::Request);
             let (parts, body) = request.into_parts();
-            let response = match entrance.check(&parts) {
+            let mut response = match entrance.check(&parts) {
                 Err(failure) => failure.into_response(),
                 Ok(()) => {
                     route::answer(
@@ -320,9 +344,12 @@ async fn run<S>(
                     .await
                 }
             };
-            match response.body() {
+            match response.body_mut() {
                 Body::Full(_) => activity.enter(Phase::Idle),
-                Body::Stream(_) => {}
+                Body::Stream(stream) => {
+                    let activity = activity.clone();
+                    stream.at_end(move || activity.enter(Phase::Idle));
+                }
             }
             Ok::<_, Infallible>(response)
         }
@@ -360,8 +387,21 @@ enum ConnectionGroup {
 #[derive(Default)]
 struct Table {
     next: u64,
-    activities: BTreeMap<u64, Arc<Activity>>,
+    activities: BTreeMap<u64, (ConnectionGroup, Arc<Activity>)>,
     open_by_group: BTreeMap<ConnectionGroup, usize>,
+}
+
+impl Table {
+    /// Closes the connection that has waited longest for a request, in one group or in all. Returns
+    /// false if all are in use. A stream is always in use, so nobody loses a lock.
+    fn close_most_silent(&self, among: Option<ConnectionGroup>) -> bool {
+        let fitting =
+            self.activities.values().filter(|(group, _)| among.is_none_or(|it| it == *group));
+        let silent = fitting.filter_map(|(_, activity)| Some((activity.silence()?, activity)));
+        let Some((_, activity)) = silent.max_by_key(|(silence, _)| *silence) else { return false };
+        activity.command(CloseCommand::Kill);
+        true
+    }
 }
 
 /// The entry of one connection in the table. Dropping it removes the entry.
@@ -394,20 +434,22 @@ impl Connections {
             ConnectionGroup::Metrics => METRICS_CONNECTIONS_MAX,
             ConnectionGroup::Loopback | ConnectionGroup::User(_) => options.connections_per_uid_max,
         };
-        if table.activities.len() >= options.connections_max || open_in_group >= group_max {
+        let full_group = (open_in_group >= group_max).then_some(group);
+        let is_full = full_group.is_some() || table.activities.len() >= options.connections_max;
+        if is_full && !table.close_most_silent(full_group) {
             return None;
         }
         let number = table.next;
         table.next += 1;
         let activity = Arc::new(Activity::new());
-        table.activities.insert(number, activity.clone());
+        table.activities.insert(number, (group, activity.clone()));
         table.open_by_group.insert(group, open_in_group + 1);
         self.count.inc();
         Some(ConnectionEntry { connections: self.clone(), number, group, activity })
     }
 
     fn sweep(&self) {
-        for activity in self.table().activities.values() {
+        for (_, activity) in self.table().activities.values() {
             if activity.is_overdue() {
                 activity.command(CloseCommand::Kill);
             }
@@ -415,7 +457,7 @@ impl Connections {
     }
 
     fn command(&self, command: CloseCommand) {
-        for activity in self.table().activities.values() {
+        for (_, activity) in self.table().activities.values() {
             activity.command(command);
         }
     }
@@ -452,12 +494,12 @@ impl Drop for ConnectionEntry {
 
 #[cfg(test)]
 mod tests {
-    use super::REFUSAL;
+    use super::refusal;
     use crate::api::types::{Code, Problem};
 
     #[test]
     fn the_refusal_is_a_valid_response() {
-        let text = std::str::from_utf8(REFUSAL).unwrap();
+        let text = refusal("a limit is reached");
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(&format!("content-length: {}", body.len())), "{}", body.len());
         let problem: Problem = serde_json::from_str(body).unwrap();

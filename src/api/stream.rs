@@ -93,6 +93,15 @@ impl HttpBody for Body {
 }
 
 impl MessageStream {
+    /// Calls `ended` after the connection has taken the last message.
+    pub(super) fn at_end(&mut self, ended: impl FnOnce() + Send + 'static) {
+        let Some(run) = self.run.take() else { return ended() };
+        self.run = Some(Box::pin(async move {
+            run.await;
+            ended();
+        }));
+    }
+
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let Some(run) = &mut self.run else { return Poll::Ready(None) };
         let ended = run.as_mut().poll(context).is_ready();

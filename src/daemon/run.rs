@@ -4,21 +4,23 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
+use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::api;
 use crate::config::Config;
 use crate::enroll::{self, EnrollOptions, Enrolment};
-use crate::host::{AccessRules, Host, sees_all_users};
+use crate::host::{AccessRules, Host, check_open_files, sees_all_users};
 use crate::node::{self, Node, NodeStatus, Starting, Topic};
+use crate::peer;
 use crate::pki::LiveTls;
 use crate::raft::Role;
 use crate::telemetry;
@@ -34,10 +36,6 @@ use super::{check, dev_files, notify, parent, sockets};
 /// node has threads of its own. Few are enough, and leave the cores of a large host to its
 /// applications.
 const RUNTIME_THREADS_MAX: usize = 4;
-/// File descriptors per caller: one for its connection, one for its process.
-const DESCRIPTORS_PER_CALLER: u64 = 2;
-/// File descriptors for everything except callers: files, peers and the runtime.
-const DESCRIPTORS_SPARE: u64 = 256;
 /// Time that the node's threads have to end after `shutdown_grace`.
 const STOP_MARGIN: Duration = Duration::from_secs(1);
 
@@ -90,15 +88,8 @@ fn raise_descriptor_limit(config: &Config) {
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
-    let needed = DESCRIPTORS_PER_CALLER * config.limits.connections as u64 + DESCRIPTORS_SPARE;
-    let allowed = getrlimit(Resource::Nofile).current;
-    if allowed.is_some_and(|allowed| allowed < needed) {
-        tracing::warn!(
-            ?allowed,
-            needed,
-            "the system allows fewer open files than limits.connections needs: raise LimitNOFILE, \
-             or lower limits.connections"
-        );
+    if let Err(shortage) = check_open_files(config.limits.connections) {
+        tracing::warn!("{shortage}");
     }
 }
 
@@ -147,11 +138,12 @@ async fn serve(
     descriptors: Descriptors,
 ) -> Result<(), Failure> {
     let mut signals = StopSignals::new().context("cannot listen for signals")?;
-    let peers = TcpListener::bind(config.listen)
+    let peers = peer::listen(config.listen)
+        .and_then(TcpListener::into_std)
         .with_context(|| format!("cannot listen on {} for other members", config.listen))?;
-    let http = listen("http.listen", config.http.as_ref().map(|http| http.listen)).await?;
-    let metrics = listen("metrics.listen", config.metrics).await?;
-    let etcd = listen("etcd.listen", config.etcd).await?;
+    let http = listen("http.listen", config.http.as_ref().map(|http| http.listen))?;
+    let metrics = listen("metrics.listen", config.metrics)?;
+    let etcd = listen("etcd.listen", config.etcd)?;
     let local = sockets::LocalSocket::new(&config.socket, descriptors.local)?;
     let cleanup = local.cleanup(&config.socket);
     tracing::info!(
@@ -191,12 +183,9 @@ async fn serve(
 }
 
 /// Listens on the address of a setting, if there is one.
-async fn listen(
-    setting: &str,
-    address: Option<SocketAddr>,
-) -> anyhow::Result<Option<tokio::net::TcpListener>> {
+fn listen(setting: &str, address: Option<SocketAddr>) -> anyhow::Result<Option<TcpListener>> {
     let Some(address) = address else { return Ok(None) };
-    let listener = tokio::net::TcpListener::bind(address).await;
+    let listener = peer::listen(address);
     listener.map(Some).with_context(|| format!("cannot listen on {address} ({setting})"))
 }
 

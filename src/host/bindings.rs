@@ -14,7 +14,7 @@ use rustix::event::{Timespec, epoll};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::base::{LeaseId, limits};
-use crate::host::{Process, ProcessIdentity};
+use crate::host::{Process, ProcessIdentity, is_reserved_file};
 use crate::node::Node;
 
 use super::fd_store::FdStore;
@@ -92,6 +92,7 @@ impl Bindings {
         let known = table.by_identity.get(process.identity()).copied();
         let number = match known {
             Some(number) => number,
+            None if is_reserved_file(process) => return Err(rustix::io::Errno::MFILE.into()),
             None => {
                 let exits = self.shared.exits.as_ref().ok_or(io::ErrorKind::Unsupported)?;
                 let number = table.next;

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 
 use nix::unistd::{Gid, User, getgrouplist};
 
@@ -107,6 +108,17 @@ impl OverflowIds {
 pub fn sees_all_users() -> bool {
     // A kernel without user namespaces does not have this file.
     fs::read_to_string("/proc/self/uid_map").map_or(true, |map| maps_all(&map))
+}
+
+/// Returns true if this process sees the control groups of its callers. As the only program of a
+/// container it does not, unless the container shares the pid and cgroup namespaces of the host.
+pub(super) fn sees_cgroups() -> bool {
+    /// The kernel's first cgroup namespace always has this inode (`PROC_CGROUP_INIT_INO`).
+    const OF_THE_HOST: u64 = 0xEFFF_FFFB;
+    let is_private = fs::metadata("/proc/self/ns/cgroup").is_ok_and(|it| it.ino() != OF_THE_HOST);
+    // In a container with a systemd of its own, daemon and callers are below the same root.
+    let own = fs::read_to_string("/proc/self/cgroup").ok().and_then(|text| cgroup_of(&text));
+    std::process::id() != 1 && !(is_private && own.as_deref() == Some("/"))
 }
 
 fn maps_all(map: &str) -> bool {

@@ -77,6 +77,16 @@ impl Host {
 
     /// Replaces the access rules, for new requests and for open streams.
     pub fn set_access(&self, rules: AccessRules) {
+        let by_cgroup = rules.list().filter(|rule| rule.unit.is_some() || rule.cgroup.is_some());
+        let by_cgroup: Vec<&str> = by_cgroup.map(|rule| rule.name.as_str()).collect();
+        if !by_cgroup.is_empty() && !super::credentials::sees_cgroups() {
+            tracing::warn!(
+                rules = by_cgroup.join(", "),
+                "access rules with `unit` or `cgroup` match no program of the host, because this \
+                 daemon cannot see their control groups: start its container with --pid=host \
+                 --cgroupns=host"
+            );
+        }
         self.shared.access.send_replace(Arc::new(rules));
     }
 

@@ -127,3 +127,4 @@ pub use join_handler::{JoinHandler, JoinHandlerSlot, JoinRequester};
 pub use links::{Inbound, Links, LinksStatus, Options, PeerStatus, Target};
 pub use peer_auth::PeerAuth;
 pub use refusals::Refusal;
+pub use socket::listen;

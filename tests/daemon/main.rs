@@ -52,6 +52,7 @@ mod run;
 mod running;
 mod snapshot;
 mod status;
+mod surroundings;
 mod ui;
 mod unit_hold;
 mod units;

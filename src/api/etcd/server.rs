@@ -247,7 +247,7 @@ pub(in crate::api) async fn serve_connection<S>(
     S: Read + Write + Send + Unpin + 'static,
 {
     // Clients keep a connection open without using it, and their requests have their own timeouts.
-    activity.enter(Phase::Request);
+    activity.enter(Phase::Unused);
     let (context, subject) = (contexts.borrow().clone(), client.subject.clone());
     // The database of users may be slow.
     let known = tokio::task::spawn_blocking(move || context.host.access().has_rule_for(&subject));
@@ -256,6 +256,7 @@ pub(in crate::api) async fn serve_connection<S>(
         return;
     }
     let service = service_fn(|request: Request<Incoming>| {
+        activity.enter(Phase::Request);
         let (context, client) = (contexts.borrow().clone(), client.clone());
         async move { Ok::<_, Infallible>(answer(context, client, request).await) }
     });
