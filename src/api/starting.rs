@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::base::{Epoch, Revision, limits};
-use crate::node::{StartStatus, Starting};
+use crate::node::{StartPhase, StartStatus, Starting};
 
 use super::answer::{StoreVersion, json};
 use super::health;
@@ -33,11 +33,17 @@ const CONNECTIONS_MAX: usize = 256;
 /// Pause after a connection could not be accepted. If no file descriptors are free, an immediate
 /// retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long callers stay in the backlog while the node loads its files, so that an ordinary restart
+/// only delays them.
+const LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Answers callers of `listener` until this future is dropped, which may happen at any await.
 /// Accepted connections still get their answers. The others stay in the backlog for the next user
 /// of the listener.
 pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> Infallible {
+    let mut changes = starting.subscribe();
+    let waits_for_others = changes.wait_for(|status| !matches!(status.phase, StartPhase::Loading));
+    let _ = timeout(LOADING_WAIT_MAX, waits_for_others).await;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
