@@ -20,20 +20,24 @@ use super::doctor::Doctor;
 use super::elect::Elect;
 use super::exit::{FAILED, Failure, SUCCESS, USAGE};
 use super::files::Files;
-use super::guard::{ExecArgs, GuardArgs};
 use super::kv::{Compact, Delete, Get, List, Put, Txn};
 use super::lease::LeaseCommand;
 use super::lock::Lock;
 use super::members::Members;
 use super::node::{reload, status};
 use super::output::{Output, print_note};
-use super::supervise::OwnProgram;
 use super::token::TokenCommand;
 use super::top::top;
 use super::ui::Ui;
-use super::unit::UnitStop;
+use super::under_hold::{ExecArgs, GuardArgs, OwnProgram, UnitStop};
 use super::watch::Watch;
 use crate::client::{Client, DurationText, IdempotencyKey, WriteOptions};
+
+/// The version that the programs print. That of a package names its commit (`packaging/version`).
+pub const VERSION: &str = match option_env!("QUORUMD_VERSION") {
+    Some(version) => version,
+    None => env!("CARGO_PKG_VERSION"),
+};
 
 const EXIT_STATUS: &str = "\
 Exit status: 0 done; 1 error; 2 wrong usage; 3 not found; 4 condition not met, lock not free, \
@@ -44,7 +48,8 @@ when it cannot be run, 127 when it is not found.";
 
 /// Keys, watches, leases, locks and elections of a quorumd cluster, through the daemon of this host
 #[derive(Debug, Parser)]
-#[command(name = "quorumctl", version, after_help = EXIT_STATUS, propagate_version = true)]
+#[command(name = "quorumctl", version = VERSION, propagate_version = true)]
+#[command(after_help = EXIT_STATUS)]
 pub(super) struct CommandLine {
     /// Path of the daemon's socket
     #[arg(

@@ -9,7 +9,7 @@ use super::command::{CommandLine, SECTIONS, definition, run};
 use super::exit::{
     CONDITION_FAILED, FAILED, NOT_FOUND, OUTCOME_UNKNOWN, SUCCESS, UNAVAILABLE, USAGE,
 };
-use super::supervise::OwnProgram;
+use super::under_hold::OwnProgram;
 use crate::client::{Reply, ScriptedDaemon};
 
 fn parses(line: &str) -> Result<(), String> {

@@ -14,7 +14,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::archive::archive;
-use super::command::Session;
+use super::command::{Session, VERSION};
 use super::doctor::{ConfigArgs, collect, output_of, page};
 use super::exit::{Failure, SUCCESS};
 use super::findings::findings;
@@ -119,7 +119,7 @@ async fn text_of(words: &[&str]) -> String {
 /// Describes this host: the versions of quorumctl, the kernel and the distribution, and the state
 /// of the unit.
 async fn system() -> String {
-    let mut text = format!("quorumctl {}\n", env!("CARGO_PKG_VERSION"));
+    let mut text = format!("quorumctl {VERSION}\n");
     for path in ["/proc/version", "/etc/os-release", "/proc/loadavg", "/proc/pressure/io"] {
         let content = std::fs::read_to_string(path);
         let content = content.unwrap_or_else(|error| format!("{error}\n"));

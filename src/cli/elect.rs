@@ -9,10 +9,8 @@ use clap::Args;
 use super::command::{Session, duration};
 use super::exit::{Failure, SUCCESS};
 use super::history::history_page;
-use super::hold::{HoldRequest, wait_and_hold};
 use super::output::{bytes_of, escaped, place_line, print_note};
-use super::run::CommandOptions;
-use super::unit::UnitOptions;
+use super::under_hold::{CommandOptions, HoldRequest, UnitOptions, wait_and_hold};
 use crate::client::{
     CampaignOptions, ElectionMessage, ElectionView, ElectionWatch, Error, Place, WriteOptions,
 };

@@ -24,7 +24,7 @@ use super::exit::{CANNOT_RUN, Failure, SUCCESS};
 use super::notices::Notices;
 use super::output::escaped;
 use super::signals::{Signals, ends_waiting};
-use super::supervise::Supervised;
+use super::under_hold::Supervised;
 use super::watch_cursor::CursorFile;
 use super::watch_event::{Event, Reason};
 use crate::client::{Code, Error, Record, Target, Watch, WatchMessage, WatchOptions, WatchStep};
@@ -289,7 +289,7 @@ impl<'a> Handler<'a> {
             ("QUORUMD_SOCKET", socket.as_os_str()),
         ];
         let started =
-            self.supervised.start(&self.exec_options.command, &environment, input.as_fd());
+            self.supervised.start(&self.exec_options.command, &environment, input.as_fd(), None);
         started.map_err(|error| Failure::new(CANNOT_RUN, format!("cannot start: {error}")))?;
         self.is_running = true;
         Ok(())

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::call::{Call, Client, message};
 use super::clock::BootInstant;
@@ -13,7 +13,7 @@ use super::error::Error;
 use super::hold::Hold;
 use super::own_lease::{Lease, OwnLease};
 use crate::api::types::{
-    AcquireRequest, CampaignRequest, Code, DurationText, Mode, Place, PlaceMessage,
+    AcquireRequest, CampaignRequest, Code, DurationText, HexId, Mode, Place, PlaceMessage,
 };
 
 /// How long to wait for the first confirmation of the lease.
@@ -24,6 +24,10 @@ const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
 const RESUME_WITHIN: Duration = Duration::from_secs(30);
 /// Pause before each attempt to reconnect.
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
+/// How long a caller that leaves the queue waits for the end of its lease.
+const LEAVE_WITHIN: Duration = Duration::from_secs(3);
+/// The daemon's reason for a lost place whose lease is well: somebody has sent this caller away.
+const RELEASED: &str = "the place was released";
 
 /// How to ask for a lock.
 #[derive(Clone, Debug, Default)]
@@ -76,12 +80,19 @@ pub enum Turn {
 pub struct Acquiring {
     client: Client,
     name: Bytes,
-    /// The lease of the place. `None` once the place holds.
+    wanted: Wanted,
+    /// When the caller began to wait.
+    since: Instant,
+    /// The lease of the place. `None` after it has ended, and once the place holds.
     lease: Option<OwnLease>,
-    /// Asks for the place. Sent again, it asks for the same place, because the lease is the same.
-    call: Call,
-    /// The daemon's messages about the place. `None` after the connection broke.
-    lines: Option<Lines>,
+    /// The request for the place, and the daemon's messages. `None` after the connection broke.
+    place: Option<(Call, Lines)>,
+    is_held: bool,
+}
+
+enum Wanted {
+    Election(CampaignOptions),
+    Lock(AcquireOptions),
 }
 
 impl Client {
@@ -110,18 +121,7 @@ impl Client {
         name: impl AsRef<[u8]>,
         options: &AcquireOptions,
     ) -> Result<Acquiring, Error> {
-        let (info, outlives) = (options.info.clone(), options.outlives_process);
-        let lease = OwnLease::grant(self, options.ttl, info, outlives).await?;
-        let request = AcquireRequest {
-            lease: Some(lease.lease().id),
-            wait: options.wait.map(DurationText),
-            slots: options.slots,
-            mode: (options.mode == Mode::Shared).then_some(Mode::Shared),
-            info: options.info.clone(),
-            ..AcquireRequest::default()
-        };
-        let call = Call::new(Method::POST, "/v1/locks/").name(name.as_ref()).json(&request)?;
-        self.queue(name.as_ref(), lease, call).await
+        Acquiring::for_lock(self, name.as_ref(), options).entered().await
     }
 
     /// Takes part in an election. The result reports how the queue moves.
@@ -130,22 +130,7 @@ impl Client {
         name: impl AsRef<[u8]>,
         options: &CampaignOptions,
     ) -> Result<Acquiring, Error> {
-        let (info, outlives) = (options.info.clone(), options.outlives_process);
-        let lease = OwnLease::grant(self, options.ttl, info, outlives).await?;
-        let request = CampaignRequest {
-            value: options.value.clone(),
-            lease: Some(lease.lease().id),
-            wait: options.wait.map(DurationText),
-            ..CampaignRequest::default()
-        };
-        let call = Call::new(Method::POST, "/v1/elections/").name(name.as_ref()).json(&request)?;
-        self.queue(name.as_ref(), lease, call).await
-    }
-
-    async fn queue(&self, name: &[u8], lease: OwnLease, call: Call) -> Result<Acquiring, Error> {
-        let (lines, lease) = (Some(self.stream(&call).await?), Some(lease));
-        let name = Bytes::copy_from_slice(name);
-        Ok(Acquiring { client: self.clone(), name, lease, call, lines })
+        Acquiring::for_election(self, name.as_ref(), options).entered().await
     }
 
     /// Asks for a place again after its connection broke, until the daemon answers.
@@ -161,55 +146,179 @@ impl Client {
 }
 
 impl Acquiring {
-    /// Returns the next position in the queue, or the hold. Call it again until it returns the
-    /// hold. This future may be dropped at any time; only dropping `self` leaves the queue.
-    ///
-    /// If the daemon restarts meanwhile, `wait` counts from the restart.
-    pub async fn next(&mut self) -> Result<Turn, Error> {
-        let Some(lease) = &self.lease else {
-            let detail = "this place already holds".to_owned();
-            return Err(Error::Invalid { detail });
-        };
-        let lease = lease.lease().clone();
-        tokio::select! {
-            turn = self.turn() => turn,
-            never = lease.keep_alive() => match never {},
+    pub(crate) fn for_lock(client: &Client, name: &[u8], options: &AcquireOptions) -> Self {
+        Self::new(client, name, Wanted::Lock(options.clone()))
+    }
+
+    pub(crate) fn for_election(client: &Client, name: &[u8], options: &CampaignOptions) -> Self {
+        Self::new(client, name, Wanted::Election(options.clone()))
+    }
+
+    fn new(client: &Client, name: &[u8], wanted: Wanted) -> Self {
+        Self {
+            client: client.clone(),
+            name: Bytes::copy_from_slice(name),
+            wanted,
+            since: Instant::now(),
+            lease: None,
+            place: None,
+            is_held: false,
         }
     }
 
-    async fn turn(&mut self) -> Result<Turn, Error> {
+    async fn entered(mut self) -> Result<Self, Error> {
+        self.enter().await.map(|()| self)
+    }
+
+    /// Returns the next position in the queue, or the hold. Call it again until it returns the
+    /// hold. This future may be dropped at any time; only dropping `self` leaves the queue.
+    ///
+    /// If the lease ends meanwhile, the caller gets a new one, at the end of the queue. If the
+    /// daemon is away for 30 seconds, this fails with [`Error::TimedOut`], and may be called again.
+    pub async fn next(&mut self) -> Result<Turn, Error> {
+        if self.is_held {
+            return Err(Error::Invalid { detail: "this place already holds".to_owned() });
+        }
         loop {
-            let Some(lines) = &mut self.lines else {
-                let lines = timeout(RESUME_WITHIN, self.client.resume(&self.call)).await;
-                let silent = Error::TimedOut { waited: RESUME_WITHIN };
-                self.lines = Some(lines.unwrap_or(Err(silent))?);
+            let (Some(own), Some(_)) = (&self.lease, &self.place) else {
+                let left = self.wait_left().unwrap_or(RESUME_WITHIN);
+                let waited =
+                    Duration::from_secs(left.as_secs().saturating_add(1)).min(RESUME_WITHIN);
+                timeout(waited, self.ask_again())
+                    .await
+                    .map_err(|_| Error::TimedOut { waited })??;
                 continue;
             };
-            let error = match lines.next_different().await {
+            let lease = own.lease().clone();
+            let turn = tokio::select! {
+                turn = self.read() => turn?,
+                never = lease.keep_alive() => match never {},
+            };
+            if let Some(turn) = turn {
+                return Ok(turn);
+            }
+        }
+    }
+
+    /// Returns true if the time that the caller wanted to wait is over.
+    pub fn is_overdue(&self) -> bool {
+        self.wait_left() == Some(Duration::ZERO)
+    }
+
+    /// Leaves the queue as dropping does, but waits up to three seconds for the end of the lease.
+    /// Call it before the process exits, if the lease outlives the process.
+    pub async fn leave(self) {
+        if let Some(lease) = self.lease {
+            // After a failure, the revocation goes on in the background.
+            let _ = timeout(LEAVE_WITHIN, lease.revoke()).await;
+        }
+    }
+
+    fn wait_left(&self) -> Option<Duration> {
+        let (Wanted::Election(CampaignOptions { wait, .. })
+        | Wanted::Lock(AcquireOptions { wait, .. })) = &self.wanted;
+        let waited = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        wait.map(|wait| wait.saturating_sub(Duration::from_millis(waited)))
+    }
+
+    /// Returns the lease for the place, after granting one if there is none.
+    pub(crate) async fn lease(&mut self) -> Result<HexId, Error> {
+        if let Some(own) = &self.lease {
+            return Ok(own.lease().id);
+        }
+        let (Wanted::Election(CampaignOptions { ttl, info, outlives_process, .. })
+        | Wanted::Lock(AcquireOptions { ttl, info, outlives_process, .. })) = &self.wanted;
+        let own = OwnLease::grant(&self.client, *ttl, info.clone(), *outlives_process).await?;
+        Ok(self.lease.insert(own).lease().id)
+    }
+
+    /// Begins to wait. Once there is a lease, a daemon that goes away does not end the wait.
+    pub(crate) async fn enter(&mut self) -> Result<(), Error> {
+        self.lease().await?;
+        self.since = Instant::now();
+        match self.ask().await {
+            Err(error) if !self.is_overdue() && error.code() != Some(Code::TooManyRequests) => {
+                self.recover(error)
+            }
+            asked => asked,
+        }
+    }
+
+    /// Asks for the place, which is the same as before if the lease is.
+    async fn ask(&mut self) -> Result<(), Error> {
+        let wait = self.wait_left().map(DurationText);
+        let lease = Some(self.lease().await?);
+        let call = match &self.wanted {
+            Wanted::Election(options) => {
+                let value = options.value.clone();
+                let request = CampaignRequest { value, lease, wait, ..CampaignRequest::default() };
+                Call::new(Method::POST, "/v1/elections/").name(&self.name).json(&request)?
+            }
+            Wanted::Lock(options) => {
+                let request = AcquireRequest {
+                    lease,
+                    wait,
+                    slots: options.slots,
+                    mode: (options.mode == Mode::Shared).then_some(Mode::Shared),
+                    info: options.info.clone(),
+                    ..AcquireRequest::default()
+                };
+                Call::new(Method::POST, "/v1/locks/").name(&self.name).json(&request)?
+            }
+        };
+        let lines = self.client.stream(&call).await?;
+        self.place = Some((call, lines));
+        Ok(())
+    }
+
+    async fn ask_again(&mut self) -> Result<(), Error> {
+        loop {
+            sleep(RESUME_PAUSE).await;
+            match self.ask().await {
+                Ok(()) => return Ok(()),
+                Err(error) => self.recover(error)?,
+            }
+        }
+    }
+
+    /// Forgets what an error has ended. Returns the error if asking again cannot help.
+    fn recover(&mut self, error: Error) -> Result<(), Error> {
+        match error.code() {
+            Some(Code::LeaseNotFound) => (self.lease, self.place) = (None, None),
+            _ if error.is_transient() => self.place = None,
+            _ => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Reads messages until the next turn. Returns `None` if the place must be asked for again.
+    async fn read(&mut self) -> Result<Option<Turn>, Error> {
+        while let Some((_, lines)) = &mut self.place {
+            match lines.next_different().await {
                 Ok(Some(line)) => match message(&line)? {
                     PlaceMessage::Waiting { position, holders, .. } => {
-                        return Ok(Turn::Waiting { position, holders });
+                        return Ok(Some(Turn::Waiting { position, holders }));
                     }
                     PlaceMessage::Held { token, .. }
                     | PlaceMessage::Leader { token, .. }
-                    | PlaceMessage::AtRisk { token, .. } => {
-                        return self.begin(token).await.map(Turn::Held);
-                    }
-                    PlaceMessage::Error(problem) => Error::Problem(Box::new(problem)),
-                    PlaceMessage::Lost { reason } => {
+                    | PlaceMessage::AtRisk { token, .. } => match self.begin(token).await {
+                        Ok(hold) => return Ok(Some(Turn::Held(hold))),
+                        Err(error) if self.is_overdue() => return Err(error),
+                        Err(error) => self.recover(error)?,
+                    },
+                    PlaceMessage::Error(problem) => self.recover(Error::Problem(problem.into()))?,
+                    PlaceMessage::Lost { reason } if reason == RELEASED => {
                         let detail = format!("the place in the queue was lost: {reason}");
                         return Err(Error::Broken { detail });
                     }
-                    PlaceMessage::Unknown => continue,
+                    PlaceMessage::Lost { .. } => (self.lease, self.place) = (None, None),
+                    PlaceMessage::Unknown => {}
                 },
-                Ok(None) => Error::Broken { detail: "the stream ended while waiting".to_owned() },
-                Err(error) => error,
-            };
-            if !error.is_transient() {
-                return Err(error);
+                Ok(None) => self.place = None,
+                Err(error) => self.recover(error)?,
             }
-            self.lines = None;
         }
+        Ok(None)
     }
 
     /// Waits until the lock or the election is held.
@@ -224,12 +333,13 @@ impl Acquiring {
     /// Begins the hold. The message with the token may have waited in a buffer for any time, so
     /// this asks again until when the lease is valid.
     async fn begin(&mut self, token: u64) -> Result<Hold, Error> {
+        // If this future is dropped, the next call asks again and so gets the token again.
+        let place = self.place.take();
         let lease = self.lease.as_ref().expect("`next` has just checked this").lease();
         let confirmed = timeout(CONFIRM_WITHIN, first_confirmation(lease)).await;
         let valid_until = confirmed.map_err(|_| Error::TimedOut { waited: CONFIRM_WITHIN })??;
         let lease = self.lease.take().expect("it was there a moment ago");
-        let lines = self.lines.take().expect("`turn` has just read from it");
-        let place = Some((self.call.clone(), lines));
+        self.is_held = true;
         Ok(Hold::follow(self.client.clone(), self.name.clone(), token, lease, valid_until, place))
     }
 }

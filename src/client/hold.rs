@@ -201,9 +201,11 @@ struct Follower {
 
 impl Follower {
     async fn run(self, place: Option<(Call, Lines)>) {
+        // The process that left an adopted hold may not have renewed it for a while.
+        let first_pause = if place.is_some() { self.lease.confirm_every() } else { Duration::ZERO };
         let loss = tokio::select! {
             loss = self.follow_place(place) => loss,
-            loss = self.follow_lease() => loss,
+            loss = self.follow_lease(first_pause) => loss,
             () = self.passes(Duration::ZERO) => Loss::Expired,
             () = self.state.closed() => return,
         };
@@ -282,12 +284,15 @@ impl Follower {
 
     /// Asks again and again until when the lease is valid. The messages about the place say that
     /// too, but they may have waited in a buffer while this process was stopped.
-    async fn follow_lease(&self) -> Loss {
+    async fn follow_lease(&self, first_pause: Duration) -> Loss {
+        tokio::time::sleep(first_pause).await;
         loop {
-            tokio::time::sleep(self.lease.confirm_every()).await;
+            // The pause includes the wait for the answer, so that a lost request is soon repeated.
+            let pause = tokio::time::sleep(self.lease.confirm_every());
             if let Some(loss) = self.confirm().await {
                 return loss;
             }
+            pause.await;
         }
     }
 

@@ -96,7 +96,7 @@ impl From<&Ended> for Failure {
 
 /// Prints the program's version.
 pub fn version() -> ExitCode {
-    print_line(&format!("quorumd {}", env!("CARGO_PKG_VERSION")));
+    print_line(&format!("quorumd {}", crate::cli::VERSION));
     ExitCode::Clean
 }
 

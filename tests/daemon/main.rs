@@ -39,6 +39,7 @@ mod kill;
 mod members;
 mod monitoring;
 mod namespaces;
+mod never_two;
 mod odd_input;
 mod partition;
 mod pause;

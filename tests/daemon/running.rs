@@ -149,3 +149,34 @@ fn restart_option_waits_for_a_daemon_that_is_down() {
     cluster.restart_node(0);
     assert_eq!(holder.until_ended().code(), Some(0));
 }
+
+/// A waiter has held nothing, so it loses only its position. Without a command, its lease is bound
+/// to the process.
+#[test]
+fn waiters_get_new_leases_but_can_be_sent_away() {
+    let mut cluster = Cluster::start();
+    let leader = cluster.leader();
+    let (away, socket) = (cluster.others(leader)[0], cluster.socket(leader).to_owned());
+    let holder = Stream::open(&socket, "POST /v1/locks/l", &[], b"{}");
+    holder.until("state", "held");
+    let [mut bare, mut running] = [&[][..], &["--", "true"]].map(|command| {
+        let mut waiter = quorumctl(cluster.socket(away));
+        waiter.args(["lock", "l", "--ttl", "3s"]).args(command);
+        Process::spawn(waiter.stdout(Stdio::null()).stderr(Stdio::null()))
+    });
+    let waiters = |count: usize| {
+        wait_until(&format!("{count} callers wait"), || {
+            let view = get(&socket, "/v1/locks/l").json();
+            view["waiters"].as_array().filter(|all| all.len() == count).cloned()
+        })
+    };
+    waiters(2);
+    cluster.nodes[away].kill();
+    waiters(0);
+    cluster.restart_node(away);
+    let place = waiters(2).into_iter().find(|place| place["pid"] == bare.0.id()).unwrap();
+    ask(&socket, &format!("DELETE /v1/locks/l?token={}", place["token"]), &[], b"").expect(200);
+    assert!(!bare.until_ended().success());
+    drop(holder);
+    assert!(running.until_ended().success());
+}

@@ -1,17 +1,23 @@
 //! What systemd says about a unit, read from the output of `systemctl show`.
 
+use std::time::Duration;
+
 /// The option of `systemctl show` for everything that [`UnitState::read`] needs.
-pub(super) const PROPERTIES: &str = "--property=Id,ActiveState,Job,Result,ConditionResult,\
-    NRestarts,MainPID,ControlPID,BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers";
+pub(super) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubState,Job,Result,\
+    ConditionResult,NRestarts,MainPID,ControlPID,TimeoutStopUSec,DefaultDependencies,After,Wants,\
+    BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers";
 
 /// The state of a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct UnitState {
     /// The name of the unit, also if systemd was asked for an alias.
     pub(super) id: String,
+    /// Why systemd could not load the unit.
+    load_error: Option<String>,
     active_state: String,
+    sub_state: String,
     /// True if systemd starts, stops or restarts the unit, or will do so.
-    has_job: bool,
+    pub(super) has_job: bool,
     /// False if a condition of the unit prevented its last start.
     has_met_conditions: bool,
     result: String,
@@ -22,6 +28,13 @@ pub(super) struct UnitState {
     /// The units that systemd stops together with this one, and those that this one triggers, such
     /// as the service of a timer.
     pub(super) followers: Vec<String>,
+    /// The units that systemd starts together with this one.
+    pub(super) wants: Vec<String>,
+    /// The units that start before this one, and stop after it.
+    pub(super) after: Vec<String>,
+    lacks_default_dependencies: bool,
+    /// `TimeoutStopSec=`, which only services and scopes have.
+    pub(super) stop_timeout: Option<Duration>,
 }
 
 impl UnitState {
@@ -35,6 +48,12 @@ impl UnitState {
                 match name {
                     "Id" => value.clone_into(&mut state.id),
                     "ActiveState" => value.clone_into(&mut state.active_state),
+                    "SubState" => value.clone_into(&mut state.sub_state),
+                    "LoadState" => state.load_error = (value != "loaded").then(|| value.to_owned()),
+                    "TimeoutStopUSec" => state.stop_timeout = time_span(value),
+                    "DefaultDependencies" => state.lacks_default_dependencies = value == "no",
+                    "After" => state.after.extend(names(value)),
+                    "Wants" => state.wants.extend(names(value)),
                     "Job" => state.has_job = !value.is_empty(),
                     "ConditionResult" => state.has_met_conditions = value != "no",
                     "Result" => value.clone_into(&mut state.result),
@@ -50,7 +69,26 @@ impl UnitState {
 
     /// Returns true if the unit does not run, and nobody waits for its start.
     pub(super) fn is_at_rest(&self) -> bool {
-        !self.has_job && matches!(&*self.active_state, "inactive" | "failed")
+        !self.has_job && !self.runs()
+    }
+
+    /// Returns true from the beginning of a start to the end of a stop.
+    pub(super) fn runs(&self) -> bool {
+        !matches!(&*self.active_state, "inactive" | "failed")
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        !self.has_job && self.active_state == "failed"
+    }
+
+    /// Returns the type of the unit, such as `service`.
+    pub(super) fn kind(&self) -> &str {
+        self.id.rsplit_once('.').unwrap_or_default().1
+    }
+
+    /// Returns the state in the words of `systemctl status`.
+    pub(super) fn line(&self) -> String {
+        format!("{} is {} ({})", self.id, self.active_state, self.sub_state)
     }
 
     /// Returns true if the unit runs, but somebody is stopping or restarting it.
@@ -58,17 +96,20 @@ impl UnitState {
         self.has_job && matches!(&*self.active_state, "active" | "deactivating")
     }
 
-    /// Returns true if systemd starts units of this type before ordinary services, by default.
+    /// Returns true if systemd may start this unit before ordinary services, and stop it after.
     pub(super) fn starts_early(&self) -> bool {
-        let (_, kind) = self.id.rsplit_once('.').unwrap_or_default();
-        matches!(kind, "automount" | "mount" | "path" | "socket" | "swap")
+        self.lacks_default_dependencies
+            || matches!(self.kind(), "automount" | "mount" | "path" | "socket" | "swap")
     }
 
     /// Returns how the unit ended. `has_started`: whether systemctl reported a successful start.
     pub(super) fn end(&self, has_started: bool) -> String {
         let Self { id, result, .. } = self;
+        if let Some(error) = &self.load_error {
+            return format!("{id} could not be loaded: {error}");
+        }
         match has_started {
-            _ if !self.has_met_conditions => {
+            true if !self.has_met_conditions => {
                 format!("{id} was not started, because one of its conditions is not met")
             }
             true => format!("{id} has ended: {result}"),
@@ -84,6 +125,26 @@ impl UnitState {
 /// (systemd.unit(5)).
 fn names(list: &str) -> impl Iterator<Item = String> {
     list.split_whitespace().map(|name| name.trim_matches('"').replace(r"\\", r"\"))
+}
+
+/// Reads a time span as systemctl prints it, such as `1min 30.500000s` (systemd.time(7)).
+pub(super) fn time_span(text: &str) -> Option<Duration> {
+    let mut seconds = 0.0;
+    for part in text.split_whitespace() {
+        let (number, unit) = part.split_at(part.find(char::is_alphabetic)?);
+        let factor = match unit {
+            "us" => 1e-6,
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "min" => 60.0,
+            "h" => 3_600.0,
+            // No lease lives that long.
+            "d" | "w" | "month" | "y" | "infinity" => return Some(Duration::MAX),
+            _ => return None,
+        };
+        seconds += number.parse::<f64>().ok()? * factor;
+    }
+    Duration::try_from_secs_f64(seconds).ok()
 }
 
 #[cfg(test)]
@@ -130,6 +191,14 @@ Job=
         assert!(!state("").is_at_rest(), "no answer is no rest");
         assert!(state("ActiveState=active\nJob=12").is_being_stopped());
         assert!(!state("ActiveState=activating\nJob=12").is_being_stopped());
+    }
+
+    #[test]
+    fn time_spans_are_read_as_systemctl_prints_them() {
+        assert_eq!(time_span("1min 30.500000s\n"), Some(Duration::from_millis(90_500)));
+        assert_eq!(time_span("250ms"), Some(Duration::from_millis(250)));
+        assert_eq!(time_span("infinity"), Some(Duration::MAX));
+        assert_eq!(time_span("soon"), None);
     }
 
     #[test]

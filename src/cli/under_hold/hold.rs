@@ -1,33 +1,44 @@
 //! Waits for a lock or an election, and holds it until interrupted.
 //!
-//! `run.rs` runs a command while holding, `unit.rs` a systemd unit.
+//! `command.rs` runs a command while holding, `unit.rs` a systemd unit.
 
 use std::io;
+use std::time::Duration;
 
 use serde::Serialize;
 
-use super::command::Session;
-use super::exit::{Failure, HOLD_LOST, SUCCESS};
-use super::output::{escaped, place_line};
-use super::run::{CommandOptions, run_while_holding};
-use super::signals::{Signals, ends_waiting, status_of};
+use super::command::{CommandOptions, run_while_holding};
+use crate::cli::command::Session;
+use crate::cli::exit::{Failure, HOLD_LOST, SUCCESS};
+use crate::cli::notices::Notices;
+use crate::cli::output::{escaped, place_line};
+use crate::cli::signals::{Signals, ends_waiting, status_of};
 use crate::client::{
-    AcquireOptions, Acquiring, CampaignOptions, Condition, Error, Hold, HoldState, Loss, Place,
-    Turn,
+    AcquireOptions, Acquiring, CampaignOptions, Client, Condition, Error, Hold, HoldState, Loss,
+    Place, Turn,
 };
 
 /// A request for a lock or an election.
 #[derive(Clone, Debug)]
-pub(super) enum HoldRequest {
+pub(in crate::cli) enum HoldRequest {
     Election(CampaignOptions),
     Lock(AcquireOptions),
 }
 
 impl HoldRequest {
-    pub(super) async fn send(&self, session: &Session, name: &[u8]) -> Result<Acquiring, Error> {
+    /// Returns a place that has not been asked for yet.
+    pub(super) fn place(&self, client: &Client, name: &[u8]) -> Acquiring {
         match self {
-            Self::Election(options) => session.client.campaign(name, options).await,
-            Self::Lock(options) => session.client.acquire(name, options).await,
+            Self::Election(options) => Acquiring::for_election(client, name, options),
+            Self::Lock(options) => Acquiring::for_lock(client, name, options),
+        }
+    }
+
+    /// Returns the time to live, unless it is left to the daemon.
+    pub(super) fn ttl(&self) -> Option<Duration> {
+        match self {
+            Self::Election(options) => options.ttl,
+            Self::Lock(options) => options.ttl,
         }
     }
 
@@ -72,20 +83,22 @@ impl PrintedState<'_> {
 
 /// Waits for the lock or the election, then runs the command or, without one, holds until
 /// interrupted.
-pub(super) async fn wait_and_hold(
+pub(in crate::cli) async fn wait_and_hold(
     session: &Session,
     request: HoldRequest,
     name: &[u8],
     options: &CommandOptions,
 ) -> Result<u8, Failure> {
     if !options.command.is_empty() {
-        return run_while_holding(session, &request, name, options).await;
+        return run_while_holding(session, request, name, options).await;
     }
     let mut signals = Signals::listen()?;
-    let mut acquiring = request.send(session, name).await?;
+    let notices = Notices::start();
+    let mut acquiring = request.place(&session.client, name);
+    acquiring.enter().await?;
     let hold = loop {
         tokio::select! {
-            turn = acquiring.next() => match turn? {
+            turn = next_turn(&mut acquiring, &notices) => match turn? {
                 Turn::Held(hold) => break hold,
                 Turn::Waiting { position, holders } => {
                     let printed_state = PrintedState::Waiting { position, holders: &holders };
@@ -98,6 +111,18 @@ pub(super) async fn wait_and_hold(
         }
     };
     hold_until_interrupted(session, &request, hold, signals).await
+}
+
+/// Returns the next turn. Waits for a daemon that is away, as long as `--wait` allows.
+pub(super) async fn next_turn(acquiring: &mut Acquiring, notices: &Notices) -> Result<Turn, Error> {
+    loop {
+        match acquiring.next().await {
+            Err(error @ Error::TimedOut { .. }) if !acquiring.is_overdue() => {
+                notices.print_note(&format!("still waiting: {error}"));
+            }
+            turn => return turn,
+        }
+    }
 }
 
 /// Returns a line about a place in a queue.

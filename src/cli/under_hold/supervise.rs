@@ -1,20 +1,23 @@
 //! Starts a command under a guard, signals it with all its descendants, and waits for their end.
 
+use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid,
+};
 use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
 
-use super::exit::FAILED;
 use super::orders::OrderSender;
-use super::processes::{descendants, reap, signal_descendants};
-use crate::client::BootInstant;
+use super::processes::{Descendants, is_stopped, reap};
+use super::stopping::KILL_AGAIN_AFTER;
+use crate::cli::exit::FAILED;
+use crate::client::{HexId, Hold};
 
 /// How this program starts itself again.
 #[derive(Clone, Debug)]
@@ -45,17 +48,29 @@ impl OwnProgram {
 struct Guard {
     pid: Pid,
     orders: OrderSender,
+    /// False while the guard waits for the order to begin.
+    has_begun: bool,
     /// The exit status of the command, once the guard has ended.
     status: Option<u8>,
     /// True if the guard was killed, so that it could not kill the descendants of the command.
     was_killed: bool,
 }
 
+impl Drop for Guard {
+    /// Ends a guard that was never needed, which would otherwise be left as an orphan.
+    fn drop(&mut self) {
+        if !self.has_begun && self.status.is_none() && kill_process(self.pid, Signal::KILL).is_ok()
+        {
+            let _ = waitpid(Some(self.pid), WaitOptions::empty());
+        }
+    }
+}
+
 /// A command and all its descendants.
 ///
 /// - Each of them is a descendant of this process until it has ended.
 /// - A guard that ends by itself leaves no descendant of its command.
-pub(super) struct Supervised {
+pub(in crate::cli) struct Supervised {
     own: OwnProgram,
     children: Arrivals,
     guard: Option<Guard>,
@@ -64,40 +79,62 @@ pub(super) struct Supervised {
 impl Supervised {
     /// Makes this process a subreaper. It must have no other children than those started here and,
     /// as process 1 of a container, the orphans that the kernel hands to it.
-    pub(super) fn new(own: OwnProgram) -> io::Result<Self> {
+    pub(in crate::cli) fn new(own: OwnProgram) -> io::Result<Self> {
         set_child_subreaper(Some(getpid()))?;
         Ok(Self { own, children: signal(SignalKind::child())?, guard: None })
     }
 
+    /// Starts the guard ahead of its command, so that it revokes `lease` if this process dies.
+    pub(super) fn prepare(
+        &mut self,
+        command: &[OsString],
+        socket: &Path,
+        lease: HexId,
+    ) -> io::Result<()> {
+        self.waiting_guard(command)?.orders.lease(socket, lease);
+        Ok(())
+    }
+
     /// Starts `command` under a guard. `environment` is added to the environment of this process.
-    pub(super) fn start(
+    /// The guard becomes the heir of `hold`.
+    pub(in crate::cli) fn start(
         &mut self,
         command: &[OsString],
         environment: &[(&str, &OsStr)],
         input: BorrowedFd<'_>,
+        hold: Option<&Hold>,
     ) -> io::Result<()> {
-        assert!(!self.is_running(), "one command at a time");
+        let guard = self.waiting_guard(command)?;
+        guard.orders.begin(environment, input, hold)?;
+        guard.has_begun = true;
+        Ok(())
+    }
+
+    fn waiting_guard(&mut self, command: &[OsString]) -> io::Result<&mut Guard> {
+        self.reap()?;
+        if let Some(guard) = self.guard.take().filter(|guard| guard.status.is_none()) {
+            assert!(!guard.has_begun, "one command at a time");
+            return Ok(self.guard.insert(guard));
+        }
         let (orders, theirs) = OrderSender::pair()?;
         let mut guard = self.own.command("__guard");
         guard.arg("--").args(command).stdin(Stdio::from(theirs));
         // A process group of its own: the terminal's interrupt reaches the command once, through
         // this process.
         let pid = Pid::from_child(&guard.process_group(0).spawn()?);
-        let orders =
-            &self.guard.insert(Guard { pid, orders, status: None, was_killed: false }).orders;
-        orders.begin(environment, input)
+        let guard = Guard { pid, orders, has_begun: false, status: None, was_killed: false };
+        Ok(self.guard.insert(guard))
     }
 
-    /// Has the guard kill the command at `deadline`, even if this process hangs then. An earlier
-    /// deadline than before changes nothing.
-    pub(super) fn kill_at(&self, deadline: BootInstant) {
+    /// Tells the guard until when the hold is valid now.
+    pub(super) fn inform_guard(&self, hold: &Hold) {
         if let Some(guard) = &self.guard {
-            guard.orders.until(deadline);
+            guard.orders.confirm(hold);
         }
     }
 
     /// Sends a signal to the process group of the command.
-    pub(super) fn forward(&self, signal: Signal) {
+    pub(in crate::cli) fn forward(&self, signal: Signal) {
         if let Some(guard) = self.running_guard() {
             // This fails if the command ends at this moment.
             let _ = kill_process(guard, signal);
@@ -106,29 +143,21 @@ impl Supervised {
 
     /// Sends SIGTERM to the command and every descendant.
     pub(super) fn terminate(&self) -> io::Result<()> {
-        signal_descendants(getpid(), self.running_guard().as_slice(), Signal::TERM)?;
-        // Stopped processes handle SIGTERM only after they continue.
-        signal_descendants(getpid(), self.running_guard().as_slice(), Signal::CONT)?;
+        if let Some(guard) = &self.guard {
+            guard.orders.terminating();
+        }
+        Descendants::find()?.without(self.running_guard()).terminate();
         Ok(())
     }
 
     /// Kills the command and every descendant, and the guard once it has no descendants.
     pub(super) fn kill(&self) -> io::Result<()> {
-        if signal_descendants(getpid(), self.running_guard().as_slice(), Signal::KILL)? == 0 {
-            signal_descendants(getpid(), &[], Signal::KILL)?;
+        let found = Descendants::find()?.without(self.running_guard());
+        found.signal(&[Signal::KILL]);
+        if found.have_ended() {
+            self.forward(Signal::KILL);
         }
         Ok(())
-    }
-
-    /// Returns true until the command and all its descendants have ended.
-    pub(super) fn is_running(&self) -> bool {
-        self.running_guard().is_some()
-    }
-
-    /// Returns how many processes are left, not counting the guard.
-    pub(super) fn count(&self) -> usize {
-        let guard = self.running_guard();
-        descendants(getpid()).map_or(0, |all| all.iter().filter(|pid| Some(**pid) != guard).count())
     }
 
     fn running_guard(&self) -> Option<Pid> {
@@ -137,7 +166,7 @@ impl Supervised {
 
     /// Waits until the command and all its descendants have ended and were reaped, and returns the
     /// exit status of the command. This future may be dropped at any time.
-    pub(super) async fn ended(&mut self) -> io::Result<u8> {
+    pub(in crate::cli) async fn ended(&mut self) -> io::Result<u8> {
         loop {
             let no_child_left = self.reap()?;
             let guard = self.guard.as_ref().expect("a command was started");
@@ -151,14 +180,14 @@ impl Supervised {
             }
             // The kernel killed the command together with its guard. The other descendants are now
             // children of this process.
-            signal_descendants(getpid(), &[], Signal::KILL)?;
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            Descendants::find()?.signal(&[Signal::KILL]);
+            tokio::time::sleep(KILL_AGAIN_AFTER).await;
         }
     }
 
     /// Reaps orphans while no command runs. As process 1 of a container, this process gets orphans
     /// at any time. Returns only errors. This future may be dropped at any time.
-    pub(super) async fn reap_orphans(&mut self) -> io::Result<()> {
+    pub(super) async fn reap_orphans(&mut self) -> io::Result<Infallible> {
         loop {
             self.reap()?;
             self.children.recv().await;
@@ -172,6 +201,10 @@ impl Supervised {
             if let Some(guard) = self.guard.as_mut().filter(|guard| guard.pid == ended.pid) {
                 (guard.status, guard.was_killed) = (Some(ended.status), ended.killed);
             }
+        }
+        // A stopped guard would neither pass on signals nor notice the end of the command.
+        if self.running_guard().is_some_and(is_stopped) {
+            self.forward(Signal::CONT);
         }
         Ok(reaped.no_child_left)
     }

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
+use std::io::{self, Read as _};
 
 use rustix::process::{
-    Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, pidfd_open, pidfd_send_signal, wait,
+    Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, pidfd_open, pidfd_send_signal, wait,
 };
 
 /// The properties of a process in /proc/PID/stat (proc_pid_stat(5)).
@@ -20,6 +20,8 @@ struct ProcessStat {
     start_ticks: u64,
     /// True if the process has ended but was not reaped yet.
     ended: bool,
+    /// True if a signal has stopped the process.
+    stopped: bool,
 }
 
 fn parse_stat(text: &str) -> Option<ProcessStat> {
@@ -30,12 +32,24 @@ fn parse_stat(text: &str) -> Option<ProcessStat> {
     let parent = fields.next()?.parse().ok()?;
     // `starttime` is field 22; after the name come `state` (3) and `ppid` (4).
     let start_ticks = fields.nth(17)?.parse().ok()?;
-    Some(ProcessStat { parent, start_ticks, ended: matches!(state, "Z" | "X" | "x") })
+    Some(ProcessStat {
+        parent,
+        start_ticks,
+        ended: matches!(state, "Z" | "X" | "x"),
+        stopped: state == "T",
+    })
 }
 
 fn read_stat(pid: i32) -> Option<ProcessStat> {
-    let bytes = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    parse_stat(&String::from_utf8_lossy(&bytes))
+    // One read has all that is needed. This runs for each process of the host.
+    let mut bytes = [0; 1024];
+    let length = fs::File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut bytes).ok()?;
+    parse_stat(&String::from_utf8_lossy(&bytes[..length]))
+}
+
+/// Returns true if a signal has stopped the process.
+pub(super) fn is_stopped(pid: Pid) -> bool {
+    read_stat(pid.as_raw_pid()).is_some_and(|stat| stat.stopped)
 }
 
 fn all_processes() -> io::Result<BTreeMap<i32, ProcessStat>> {
@@ -72,6 +86,7 @@ fn descendants_of(root: i32, processes: &BTreeMap<i32, ProcessStat>) -> Vec<(i32
 }
 
 /// Returns the living descendants of `root`, without `root` itself.
+#[cfg(test)]
 pub(super) fn descendants(root: Pid) -> io::Result<Vec<Pid>> {
     let processes = all_processes()?;
     let found = descendants_of(root.as_raw_pid(), &processes);
@@ -82,27 +97,47 @@ pub(super) fn descendants(root: Pid) -> io::Result<Vec<Pid>> {
         .collect())
 }
 
-/// Sends `signal` to every living descendant of `root`, except those in `except`. Returns their
-/// number. Misses processes that are forked meanwhile, so callers repeat this until none is left.
-pub(super) fn signal_descendants(root: Pid, except: &[Pid], signal: Signal) -> io::Result<usize> {
-    let processes = all_processes()?;
-    let mut reached = 0;
-    for (raw, stat) in descendants_of(root.as_raw_pid(), &processes) {
-        let Some(pid) = Pid::from_raw(raw) else { continue };
-        if stat.ended || except.contains(&pid) {
-            continue;
-        }
-        reached += 1;
-        // The id may belong to another process by now. The descriptor always refers to the same
-        // process, and if the start time is still the same, it is the right one.
-        let Ok(descriptor) = pidfd_open(pid, PidfdFlags::empty()) else { continue };
-        if read_stat(raw).is_some_and(|now| now.start_ticks == stat.start_ticks) {
-            // This fails if the process has ended, or belongs to another user. Neither can be
-            // changed here.
-            let _ = pidfd_send_signal(&descriptor, signal);
+/// The descendants of this process at one time. Those that are forked later are missing, so callers
+/// search again until none is left.
+#[derive(Debug, Default)]
+pub(super) struct Descendants(Vec<(i32, ProcessStat)>);
+
+impl Descendants {
+    /// Reads all processes of the host, which can take a second if it is busy.
+    pub(super) fn find() -> io::Result<Self> {
+        Ok(Self(descendants_of(getpid().as_raw_pid(), &all_processes()?)))
+    }
+
+    pub(super) fn without(mut self, spared: Option<Pid>) -> Self {
+        self.0.retain(|(pid, _)| Pid::from_raw(*pid) != spared);
+        self
+    }
+
+    pub(super) fn have_ended(&self) -> bool {
+        self.0.iter().all(|(_, stat)| stat.ended)
+    }
+
+    pub(super) fn terminate(&self) {
+        // Stopped processes handle SIGTERM only after they continue.
+        self.signal(&[Signal::TERM, Signal::CONT]);
+    }
+
+    /// Also signals those that look ended, as a process does whose first thread has ended.
+    pub(super) fn signal(&self, signals: &[Signal]) {
+        for (raw, stat) in &self.0 {
+            let Some(pid) = Pid::from_raw(*raw) else { continue };
+            // The id may belong to another process by now. The descriptor always refers to the same
+            // process, and if the start time is still the same, it is the right one.
+            let Ok(descriptor) = pidfd_open(pid, PidfdFlags::empty()) else { continue };
+            if read_stat(*raw).is_some_and(|now| now.start_ticks == stat.start_ticks) {
+                for signal in signals {
+                    // This fails if the process has ended, or belongs to another user. Neither can
+                    // be changed here.
+                    let _ = pidfd_send_signal(&descriptor, *signal);
+                }
+            }
         }
     }
-    Ok(reached)
 }
 
 /// A child that has ended.
@@ -163,7 +198,7 @@ mod tests {
         let text = "7 (a) S 3 (b)) R 42 7 7 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 999 1 2 3";
         assert_eq!(
             parse_stat(text),
-            Some(ProcessStat { parent: 42, start_ticks: 999, ended: false })
+            Some(ProcessStat { parent: 42, start_ticks: 999, ended: false, stopped: false })
         );
         assert_eq!(parse_stat("7 (a) Z 42"), None);
         assert_eq!(parse_stat(""), None);
@@ -171,7 +206,7 @@ mod tests {
 
     #[test]
     fn descendants_are_found_at_any_depth_and_strangers_are_not() {
-        let stat = |parent| ProcessStat { parent, start_ticks: 1, ended: false };
+        let stat = |parent| ProcessStat { parent, start_ticks: 1, ended: false, stopped: false };
         let processes =
             BTreeMap::from([(2, stat(1)), (3, stat(2)), (4, stat(3)), (5, stat(1)), (6, stat(6))]);
         let mut found: Vec<i32> =

@@ -1,30 +1,35 @@
-//! The orders that `quorumctl` sends to a guard: when to start a command, and when to kill it.
+//! The orders that `quorumctl` sends to a guard: when to start a command, and when to take over.
 //!
 //! Each guard has one end of a socket pair as its standard input:
 //!
+//! - `lease` names the lease with which `quorumctl` waits, and the socket of its daemon.
 //! - `begin` starts the command. It contains the command's standard input, and the environment
 //!   variables that are known only when the lock is held.
-//! - `until` sets the time at which the guard kills the command. `quorumctl` sends it each time the
-//!   daemon has confirmed the lease.
+//! - `hold` describes the hold, and `until` sets the time at which the guard takes it over.
+//!   `quorumctl` sends both with `begin`, and each time the daemon has confirmed the lease.
+//! - `terminating` says that `quorumctl` sends SIGTERM, so that the guard sends no second one.
 //! - The end of the stream means that `quorumctl` has ended.
 //!
-//! Both ends are the same program, so every version may change the format.
+//! A `quorumctl` that has waited during an upgrade starts the guard of the new version, so orders
+//! keep their form, and unknown ones are ignored.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, IoSlice, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recv, recvmsg, sendmsg,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 use tokio::io::Interest;
 
-use crate::client::BootInstant;
+use super::stopping::{StopTime, Stopping};
+use crate::client::{BootInstant, HexId, Hold, HoldNote};
 
 /// Longest order in bytes. It has room for a name of 4 KiB and two paths, in hexadecimal.
 const ORDER_BYTES_MAX: usize = 64 * 1024;
@@ -36,8 +41,19 @@ pub(super) struct OrderSender(UnixStream);
 pub(super) struct OrderReceiver {
     stream: tokio::net::UnixStream,
     buffer: Vec<u8>,
-    /// When to kill the command. `None`: not set yet.
-    until: Option<BootInstant>,
+    /// The two parts of the order to begin, until the guard takes them.
+    environment: Option<Vec<(OsString, OsString)>>,
+    input: Option<OwnedFd>,
+    /// The lease of `quorumctl`, and the socket of its daemon.
+    pub(super) lease: Option<(HexId, PathBuf)>,
+    /// When to take over. `None`: only when `quorumctl` ends.
+    pub(super) until: Option<BootInstant>,
+    /// `None` if the command runs under no hold.
+    pub(super) hold: Option<HoldNote>,
+    /// True if `quorumctl` has sent SIGTERM to the command.
+    pub(super) is_terminating: bool,
+    /// True if `quorumctl` has ended.
+    pub(super) is_closed: bool,
 }
 
 /// The order to start the command.
@@ -63,12 +79,14 @@ impl OrderSender {
         &self,
         environment: &[(&str, &OsStr)],
         input: BorrowedFd<'_>,
+        hold: Option<&Hold>,
     ) -> io::Result<()> {
         let mut order = "begin".to_owned();
         for (name, value) in environment {
             order.push_str(&format!(" {name}={}", hex(value.as_bytes())));
         }
         order.push('\n');
+        order.extend(hold.map(hold_orders));
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         let input = [input];
@@ -81,78 +99,91 @@ impl OrderSender {
         Ok(())
     }
 
-    /// Sends the order to kill the command at `deadline`.
-    pub(super) fn until(&self, deadline: BootInstant) {
-        let order = format!("until {}\n", deadline.since_boot().as_nanos());
+    pub(super) fn lease(&self, socket: &Path, lease: HexId) {
+        self.send(&format!("lease {} {}\n", lease.0, hex(socket.as_os_str().as_bytes())));
+    }
+
+    pub(super) fn confirm(&self, hold: &Hold) {
+        self.send(&hold_orders(hold));
+    }
+
+    pub(super) fn terminating(&self) {
+        self.send("terminating\n");
+    }
+
+    fn send(&self, orders: &str) {
         // This fails if the guard has ended or is stopped. Such a guard kills nothing, and the next
         // confirmation of the lease sends a new deadline.
-        let _ = (&self.0).write(order.as_bytes());
+        let _ = (&self.0).write(orders.as_bytes());
     }
+}
+
+fn hold_orders(hold: &Hold) -> String {
+    let note = serde_json::to_string(&hold.note()).expect("a note has only text and numbers");
+    let until = Stopping::new(hold.ttl(), hold.valid_until(), StopTime::Command).take_over_at();
+    format!("hold {note}\nuntil {}\n", until.since_boot().as_nanos())
 }
 
 impl OrderReceiver {
     /// Waits for the order to begin. Returns `None` if `quorumctl` ends first.
-    pub(super) fn begin() -> io::Result<Option<(StartOrder, Self)>> {
-        let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-        let mut buffer = Vec::new();
-        let mut input = None;
-        while !buffer.contains(&b'\n') {
-            if receive(&socket, &mut buffer, &mut input)? == 0 {
-                return Ok(None);
-            }
+    pub(super) async fn begin(&mut self) -> Option<StartOrder> {
+        while self.environment.is_none() && !self.is_closed {
+            self.next().await;
         }
+        Some(StartOrder { environment: self.environment.take()?, input: self.input.take()? })
+    }
+
+    pub(super) fn new(socket: UnixStream) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         let stream = tokio::net::UnixStream::from_std(socket)?;
-        let mut orders = Self { stream, buffer, until: None };
-        let environment = orders.pop_line().and_then(|line| parse_begin(&line));
-        let (Some(environment), Some(input)) = (environment, input) else {
-            return Err(io::Error::other("the order to begin is malformed"));
-        };
-        orders.apply_orders();
-        Ok(Some((StartOrder { environment, input }, orders)))
+        Ok(Self {
+            stream,
+            buffer: Vec::new(),
+            environment: None,
+            input: None,
+            lease: None,
+            until: None,
+            hold: None,
+            is_terminating: false,
+            is_closed: false,
+        })
     }
 
-    /// Waits for the next order or for the deadline. Returns false if no more orders can follow,
-    /// because `quorumctl` has ended. This future may be dropped at any time.
-    pub(super) async fn next(&mut self) -> bool {
-        loop {
-            tokio::select! {
-                ready = self.stream.readable() => if ready.is_err() {
-                    return false;
-                },
-                () = wait_for_deadline(self.until) => return true,
-            }
-            let (stream, buffer) = (&self.stream, &mut self.buffer);
-            match stream.try_io(Interest::READABLE, || read(stream, buffer)) {
-                Ok(0) => return false,
-                Ok(_) => {
-                    self.apply_orders();
-                    return true;
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(_) => return false,
-            }
-        }
+    /// Waits for the next orders, or for the end of `quorumctl`. This future may be dropped at any
+    /// time.
+    pub(super) async fn next(&mut self) {
+        let (stream, buffer, input) = (&self.stream, &mut self.buffer, &mut self.input);
+        let got = stream.async_io(Interest::READABLE, || receive(stream, buffer, input)).await;
+        self.is_closed |= !matches!(got, Ok(1..));
+        self.apply_orders();
     }
 
-    /// Returns true if the latest deadline is over.
-    pub(super) fn is_overdue(&mut self) -> bool {
-        let is_over = |until: Option<BootInstant>| until.is_some_and(|at| at <= BootInstant::now());
-        if !is_over(self.until) {
-            return false;
-        }
+    /// Returns true if `quorumctl` has ended, or has let its latest deadline pass.
+    pub(super) fn is_abandoned(&mut self) -> bool {
         // If this process was stopped for a while, there may be orders that it has not read yet.
-        while matches!(read(&self.stream, &mut self.buffer), Ok(1..)) {
-            self.apply_orders();
+        while !self.is_closed {
+            match receive(&self.stream, &mut self.buffer, &mut self.input) {
+                Ok(1..) => self.apply_orders(),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Ok(0) | Err(_) => self.is_closed = true,
+            }
         }
-        is_over(self.until)
+        self.is_closed || self.until.is_some_and(|at| at <= BootInstant::now())
     }
 
     fn apply_orders(&mut self) {
         while let Some(line) = self.pop_line() {
-            let nanos = line.strip_prefix("until ").and_then(|nanos| nanos.parse::<u64>().ok());
-            let at = nanos.map(|nanos| BootInstant::from_since_boot(Duration::from_nanos(nanos)));
-            self.until = self.until.max(at);
+            match line.split_once(' ').unwrap_or((&line, "")) {
+                ("begin", _) => self.environment = parse_begin(&line),
+                ("lease", words) => self.lease = parse_lease(words),
+                ("hold", note) => self.hold = serde_json::from_str(note).ok().or(self.hold.take()),
+                ("terminating", _) => self.is_terminating = true,
+                ("until", nanos) => {
+                    let since_boot = nanos.parse().ok().map(Duration::from_nanos);
+                    self.until = self.until.max(since_boot.map(BootInstant::from_since_boot));
+                }
+                _ => {}
+            }
         }
     }
 
@@ -163,16 +194,9 @@ impl OrderReceiver {
     }
 }
 
-async fn wait_for_deadline(until: Option<BootInstant>) {
-    match until {
-        Some(until) => until.reached().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Reads once from a blocking socket. Also receives a file descriptor, if one was sent.
+/// Reads once without waiting. Also receives a file descriptor, if one was sent.
 fn receive(
-    socket: &UnixStream,
+    socket: &tokio::net::UnixStream,
     buffer: &mut Vec<u8>,
     input: &mut Option<OwnedFd>,
 ) -> io::Result<usize> {
@@ -191,13 +215,6 @@ fn receive(
             *input = descriptors.next().or(input.take());
         }
     }
-    append(buffer, &chunk[..got])?;
-    Ok(got)
-}
-
-fn read(stream: &tokio::net::UnixStream, buffer: &mut Vec<u8>) -> io::Result<usize> {
-    let mut chunk = [0; 4096];
-    let (_, got) = recv(stream, &mut chunk, RecvFlags::DONTWAIT)?;
     append(buffer, &chunk[..got])?;
     Ok(got)
 }
@@ -221,6 +238,11 @@ fn parse_begin(line: &str) -> Option<Vec<(OsString, OsString)>> {
             Some((name.into(), OsString::from_vec(unhex(value)?)))
         })
         .collect()
+}
+
+fn parse_lease(words: &str) -> Option<(HexId, PathBuf)> {
+    let (lease, socket) = words.split_once(' ')?;
+    Some((HexId(lease.parse().ok()?), OsString::from_vec(unhex(socket)?).into()))
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -251,25 +273,19 @@ mod tests {
     #[tokio::test]
     async fn only_later_deadlines_count() {
         let (orders, theirs) = OrderSender::pair().unwrap();
-        let socket = UnixStream::from(theirs);
-        socket.set_nonblocking(true).unwrap();
-        let stream = tokio::net::UnixStream::from_std(socket).unwrap();
-        let mut receiver = OrderReceiver { stream, buffer: Vec::new(), until: None };
+        let mut receiver = OrderReceiver::new(theirs.into()).unwrap();
+        let until = |at: BootInstant| format!("until {}\n", at.since_boot().as_nanos());
         let now = BootInstant::now();
-        orders.until(now + Duration::from_millis(400));
-        assert!(receiver.next().await);
-        orders.until(now);
-        assert!(receiver.next().await);
-        assert_eq!(receiver.until, Some(now + Duration::from_millis(400)));
-        // The guard reads this order only after the earlier deadline.
-        orders.until(now + Duration::from_millis(800));
-        (now + Duration::from_millis(400)).reached().await;
-        assert!(!receiver.is_overdue());
-        assert_eq!(receiver.until, Some(now + Duration::from_millis(800)));
-        assert!(receiver.next().await);
-        assert!(receiver.is_overdue());
-        receiver.until = None;
+        orders.send(&until(now));
+        receiver.next().await;
+        assert!(receiver.is_abandoned());
+        // The guard reads these orders only after the earlier deadline.
+        orders.send(&until(now + Duration::from_secs(3_600)));
+        orders.send("of a later version\n");
+        orders.send(&until(now));
+        assert!(!receiver.is_abandoned());
         drop(orders);
-        assert!(!receiver.next().await);
+        receiver.next().await;
+        assert!(receiver.is_closed && receiver.is_abandoned());
     }
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::exit::HOLD_LOST;
 use super::lock_scene::{
     Promise, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running,
 };
 use super::processes::descendants;
+use crate::cli::exit::HOLD_LOST;
 use crate::client::BootInstant;
 
 const LOST_LINE: &str = r#"{"state":"lost","reason":"revoked"}"#;
@@ -85,7 +85,7 @@ async fn the_guard_kills_the_command_in_time_if_quorumctl_is_stopped() {
     scene.until(|| pids.iter().all(|pid| !is_running(*pid))).await;
     let late = BootInstant::now().since(until + Duration::from_millis(8_000 / 16));
     assert!(late.is_zero(), "the command was stopped {late:?} too late");
-    assert!(!scene.released());
+    scene.until(|| scene.released()).await;
     *scene.promise.lock().unwrap() = Promise::Silence;
     scene.signal(Signal::CONT);
     assert_eq!(scene.code().await, i32::from(HOLD_LOST));
@@ -107,16 +107,15 @@ async fn stopped_guards_and_commands_are_killed_too() {
     }
 }
 
-/// Descendants of the command may survive: see the documentation of `cli`.
+/// Descendants of the command may survive: see the documentation of this folder.
 #[tokio::test]
 async fn the_command_dies_with_its_supervisors() {
     let mut scene = Scene::shell(UNTIL_GO);
     let pid = scene.pids(&["command"]).await[0];
     let guard = scene.guard();
-    kill_process(guard, Signal::STOP).unwrap();
     scene.signal(Signal::STOP);
-    scene.signal(Signal::KILL);
     kill_process(guard, Signal::KILL).unwrap();
+    scene.signal(Signal::KILL);
     scene.status().await;
     scene.until(|| !is_running(pid)).await;
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-use super::command::run;
 use super::processes::descendants;
 use super::supervise::OwnProgram;
+use crate::cli::command::run;
 use crate::client::{
     BootInstant, Reply, ScriptedDaemon, StreamHandle, lease_granted, lease_revoked,
 };
@@ -21,7 +21,7 @@ use crate::client::{
 pub(super) const DEADLINE: Duration = Duration::from_secs(30);
 
 fn own() -> OwnProgram {
-    let arguments = ["--exact", "cli::lock_scene::as_quorumctl", "--nocapture", "--"];
+    let arguments = ["--exact", "cli::under_hold::lock_scene::as_quorumctl", "--nocapture", "--"];
     OwnProgram::new(std::env::current_exe().unwrap(), arguments.map(Into::into).to_vec())
 }
 
@@ -46,7 +46,7 @@ pub(super) fn quorumctl(prefix: &[&str], socket: &Path) -> std::process::Command
     command
 }
 
-/// The daemon's answer to `GET /v1/leases/{id}`.
+/// The daemon's answer to a keepalive.
 #[derive(Clone, Copy)]
 pub(super) enum Promise {
     /// The time to live and the remaining validity, both in milliseconds.
@@ -108,7 +108,7 @@ impl Setup<'_> {
         let promised_until = Arc::new(Mutex::new(BootInstant::default()));
         let (given, until) = (promise.clone(), promised_until.clone());
         let daemon = ScriptedDaemon::start(move |seen| match seen.method.as_str() {
-            "GET" => match *given.lock().unwrap() {
+            _ if seen.target.ends_with("/keepalive") => match *given.lock().unwrap() {
                 Promise::Given(ttl, valid) => {
                     *until.lock().unwrap() = BootInstant::now() + Duration::from_millis(valid);
                     Reply::json(

@@ -8,12 +8,12 @@ use std::time::Duration;
 use rustix::process::{Signal, kill_process};
 use tokio::process::Command;
 
-use super::exit::{COMMAND_NOT_FOUND, HOLD_LOST};
 use super::lock_scene::{
     DEADLINE, Promise, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running,
     pid_of, quorumctl,
 };
 use super::processes::descendants;
+use crate::cli::exit::{COMMAND_NOT_FOUND, HOLD_LOST};
 use crate::client::{
     BootInstant, Reply, ScriptedDaemon, StreamHandle, lease_granted, lease_revoked,
 };
@@ -126,6 +126,19 @@ async fn killed_quorumctl_leaves_no_process() {
     kill_process(scene.pid(), Signal::KILL).unwrap();
     scene.status().await;
     scene.until(|| pids.iter().all(|pid| !is_running(*pid))).await;
+    assert!(scene.released());
+}
+
+/// The place may have begun to hold, although `quorumctl` has not heard of it.
+#[tokio::test]
+async fn the_lease_of_a_waiter_is_revoked_however_it_ends() {
+    for signal in [Signal::KILL, Signal::TERM] {
+        let held = r#"{"state":"waiting","position":2,"holders":[]}"#;
+        let scene = Setup { held, ..Setup::default() }.shell("exit 1");
+        scene.until(|| scene.text("stderr").contains("position 2")).await;
+        scene.signal(signal);
+        scene.until(|| scene.released()).await;
+    }
 }
 
 #[tokio::test]

@@ -1,0 +1,63 @@
+//! Runs a command or a systemd unit while a lock or an election is held, and lets go only after its
+//! last process has ended.
+//!
+//! Both run in the same loops: `rounds.rs` waits for the hold and starts the work, and `keep.rs`
+//! stops the work in time (`stopping.rs`) and then releases the hold.
+//!
+//! The lease is not bound to `quorumctl`, because the daemon would then end it while the work of a
+//! killed `quorumctl` still runs. Instead `quorumctl` renews it, and keeps an *heir* informed. If
+//! `quorumctl` dies or hangs, the heir adopts the hold and runs `keep.rs` in its place.
+//!
+//! | work | heir | informed by |
+//! |---|---|---|
+//! | a command (`command.rs`) | its guard (`guard.rs`) | a socket (`orders.rs`) |
+//! | a unit (`unit.rs`) | `unit-stop`, which systemd runs | a file (`unit_notes.rs`) |
+//!
+//! A command runs below two processes:
+//!
+//! ```text
+//! quorumctl lock        forwards signals, and stops CMD with all its descendants (supervise.rs)
+//!   quorumctl __guard   runs until the last descendant of CMD has ended
+//!     quorumctl __exec  becomes CMD, in its own session; the kernel kills it when the guard dies
+//! ```
+//!
+//! Both are subreapers (prctl(2), PR_SET_CHILD_SUBREAPER), so that no descendant escapes by forking
+//! twice, or by leaving its process group or session. When a subreaper has no children left, no
+//! descendant is left either.
+//!
+//! Only the fencing token in `QUORUMD_TOKEN` protects the resource in these cases:
+//!
+//! - Both get SIGKILL at once: CMD dies, but its descendants keep running.
+//! - Both get SIGSTOP: CMD keeps running while the lease expires.
+//! - CMD changes to another user: it cannot be signalled.
+
+mod command;
+mod guard;
+mod hold;
+mod keep;
+mod orders;
+mod processes;
+mod rounds;
+mod stopping;
+mod supervise;
+mod systemctl;
+mod unit;
+mod unit_changes;
+mod unit_group;
+mod unit_notes;
+mod unit_state;
+mod watchdog;
+
+#[cfg(test)]
+mod lock_scene;
+#[cfg(test)]
+mod lock_test;
+#[cfg(test)]
+mod running_test;
+
+pub(super) use command::CommandOptions;
+pub(super) use guard::{ExecArgs, GuardArgs};
+pub(super) use hold::{HoldRequest, wait_and_hold};
+pub use supervise::OwnProgram;
+pub(super) use supervise::Supervised;
+pub(super) use unit::{UnitOptions, UnitStop};
