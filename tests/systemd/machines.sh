@@ -2,13 +2,15 @@
 # `scenario` sources this file. Needs root, systemd-nspawn, mmdebstrap and ip, but no systemd on the
 # host.
 #
-# All machines share one tree of files, each below its own overlay in memory. Files that must
-# survive a power cut are in "$RUN/<name>/" and are mounted into the machine. Each machine has its
-# own cgroup in every hierarchy that the host has.
+# All machines share one tree of files, each below its own overlay "$RUN/<name>/root", which survives
+# a power cut. The data and the configuration of quorumd are mounts of "$RUN/<name>/lib" and "etc".
+# Each machine has its own cgroup in every hierarchy that the host has.
 
 TREE=${QUORUMD_TREE:-/var/tmp/quorumd-tree}
 NET=10.78.0
-HUB=qd-hub-$$
+# Several runs on one host differ in this part of their names.
+ID=${RUN##*.}
+HUB=qd-hub-$ID
 
 # Installs the shared tree, unless it exists already.
 tree() {
@@ -39,8 +41,10 @@ hub_up() {
 
 # boot NAME NUMBER: boots a machine with the address $NET.NUMBER.
 boot() {
-    local name=$1 number=$2 space=qd-$1-$$ dir=$RUN/$1 group begun
-    mkdir -p "$dir/lib" "$dir/etc" "$RUN/shared"
+    local name=$1 number=$2 space=qd-$1-$ID dir=$RUN/$1 group begun
+    mkdir -p "$dir"/{lib,etc,root,upper,work} "$RUN/shared"
+    mountpoint -q "$dir/root" ||
+        mount -t overlay -o "lowerdir=$TREE,upperdir=$dir/upper,workdir=$dir/work" overlay "$dir/root"
     ip netns add "$space"
     ip link add "v-$name" netns "$HUB" type veth peer name eth0 netns "$space"
     ip -n "$HUB" link set "v-$name" master br0 up
@@ -54,11 +58,11 @@ boot() {
         for group in "" systemd unified memory; do
             echo $$ >"/sys/fs/cgroup/$group/$1/cgroup.procs"
         done 2>/dev/null
-        exec systemd-nspawn --quiet --register=no --keep-unit --console=read-only --machine="$0" \
-            --volatile=overlay --network-namespace-path="/run/netns/$1" --link-journal=no \
+        exec systemd-nspawn --quiet --register=no --keep-unit --console=read-only --machine="$1" \
+            --hostname="$0" --network-namespace-path="/run/netns/$1" --link-journal=no \
             --resolv-conf=off --timezone=off --bind="$2/lib:/var/lib/quorumd" \
-            --bind="$2/etc:/etc/quorumd" --bind="$3/shared:/shared" -D "$4" --boot' \
-        "$name" "$space" "$dir" "$RUN" "$TREE" >"$dir/console" 2>&1 </dev/null &
+            --bind="$2/etc:/etc/quorumd" --bind="$3/shared:/shared" -D "$2/root" --boot' \
+        "$name" "$space" "$dir" "$RUN" >"$dir/console" 2>&1 </dev/null &
     echo $! >"$dir/nspawn"
     begun=$SECONDS
     until [ $((SECONDS - begun)) -gt 30 ]; do
@@ -78,7 +82,7 @@ boot() {
 inside() {
     local leader
     cd /
-    leader=$(cat "$RUN/$1/leader")
+    leader=$(cat "$RUN/$1/leader") || return
     shift
     nsenter -t "$leader" -m -u -i -n -p -C --wd=/ -- "$@"
 }
@@ -96,22 +100,29 @@ pid_in() {
     return 1
 }
 
+is_off() { ! grep -qsF "qd-$1-$ID" "/proc/$(cat "$RUN/$1/nspawn")/cmdline"; }
+
 # power_off NAME: kills a machine without a shutdown, as a power cut does.
 power_off() {
     local dir=$RUN/$1
-    kill -KILL "$(cat "$dir/leader")" 2>/dev/null || true
-    while [ -d "/proc/$(cat "$dir/nspawn")" ]; do sleep 0.05; done
-    ip netns del "qd-$1-$$" 2>/dev/null || true
+    is_off "$1" || kill -KILL "$(cat "$dir/leader")" 2>/dev/null || true
+    until is_off "$1"; do sleep 0.05; done
+    rm -f "$dir/leader"
+    ip -n "$HUB" link del "v-$1" 2>/dev/null || true
+    ip netns del "qd-$1-$ID" 2>/dev/null || true
     local group
     for group in "" systemd unified memory; do
-        find "/sys/fs/cgroup/$group/qd-$1-$$" -depth -type d -exec rmdir {} \; 2>/dev/null || true
+        find "/sys/fs/cgroup/$group/qd-$1-$ID" -depth -type d -exec rmdir {} \; 2>/dev/null || true
     done
 }
 
 all_off() {
     local dir
     for dir in "$RUN"/*/nspawn; do
-        [ -e "$dir" ] && power_off "$(basename "$(dirname "$dir")")"
+        [ -e "$dir" ] || continue
+        power_off "$(basename "$(dirname "$dir")")"
+        umount "${dir%/*}/root"
+        rm "$dir"
     done
     ip netns del "$HUB" 2>/dev/null || true
 }

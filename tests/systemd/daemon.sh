@@ -1,0 +1,192 @@
+# The parts of `scenario` about the daemon and its units.
+
+access() {
+    is 660 "inside web1 stat -c %a /run/quorumd/quorumd.sock"
+    is root:quorumd "inside web1 stat -c %U:%G /run/quorumd/quorumd.sock"
+    inside web1 useradd --groups quorumd app
+    inside web1 useradd stranger
+    inside web1 setpriv --reuid=app --init-groups --reset-env quorumctl put app/x 1 >/dev/null
+    if inside web1 setpriv --reuid=stranger --init-groups quorumctl get app/x 2>/dev/null; then
+        failed "a user who is not in the group quorumd was served"
+    fi
+    shown "members of the group quorumd are served, others are not"
+}
+
+# make_lease NAME JSON: grants a lease through a machine, and prints its id.
+make_lease() {
+    inside "$1" curl -fsS --unix-socket /run/quorumd/quorumd.sock http://q/v1/leases -d "$2" |
+        sed -n 's/.*"lease":"\([0-9a-f]*\)".*/\1/p'
+}
+has_lease() { inside "$1" quorumctl lease get "$2"; }
+
+restarts() {
+    local lease bound= holder
+    lease=$(make_lease web1 '{"ttl":"20s"}')
+    inside web1 systemd-run --quiet --unit=bound-one sleep 600
+    holder=$(property web1 bound-one.service MainPID)
+    bound=$(make_lease web1 "{\"ttl\":\"20s\",\"bind\":\"process\",\"pid\":$holder}" 2>/dev/null) || true
+    inside web1 systemctl restart quorumd.service
+    until_so 20 "web1 is ready again" ready web1
+    has_lease web1 "$lease" >/dev/null
+    shown "a restart loses no lease"
+    if [ -n "$bound" ]; then
+        sleep 1
+        has_lease web1 "$bound" >/dev/null || failed "the bound lease is gone after a restart"
+        inside web1 systemctl stop bound-one.service
+        until_so 5 "the bound lease ends with its process" eval "! has_lease web1 $bound"
+        shown "a lease that is bound to a process outlives a restart, and ends with the process"
+    else
+        echo "      not shown: leases bound to processes are refused by this version"
+    fi
+}
+
+reloads() {
+    if ! inside web1 quorumctl reload --help >/dev/null 2>&1; then
+        echo "      not shown: this version has no reload"
+        return
+    fi
+    inside web1 systemctl reload quorumd.service
+    echo 'no_such_key: 1' >>"$RUN/web1/etc/quorumd.yaml"
+    if inside web1 systemctl reload quorumd.service 2>/dev/null; then
+        failed "a configuration with a mistake was accepted"
+    fi
+    active web1 quorumd.service
+    sed -i '$d' "$RUN/web1/etc/quorumd.yaml"
+    inside web1 systemctl reload quorumd.service
+    inside web3 systemctl reload quorumd.service
+    shown "systemctl reload applies a valid configuration, and refuses one with a mistake"
+}
+
+renewed() {
+    inside "$1" journalctl -u quorumd.service | grep -c 'certificate of this node has been renewed' || true
+}
+renewed_often() { [ "$(renewed "$1")" -ge 3 ]; }
+ca() { inside web1 curl -sS --unix-socket /run/quorumd/quorumd.sock http://q/v1/ca || true; }
+pin() { ca | sed -n 's/.*[{,]"pin":"\([^"]*\)".*/\1/p'; }
+# rotated PIN: succeeds if the authority with this pin has been replaced.
+rotated() {
+    local seen
+    seen=$(ca)
+    case $seen in *'"phase"'* | *"\"pin\":\"$1\""*) return 1 ;; esac
+    [[ $seen == *'"pin":"'* ]]
+}
+
+# Writes through web2 until the file `stop` exists, and records the errors.
+write_on() {
+    rm -f "$RUN/stop" "$RUN/refused"
+    until [ -e "$RUN/stop" ]; do
+        inside web2 quorumctl put served "$SECONDS" >/dev/null 2>>"$RUN/refused" || true
+        sleep 0.2
+    done
+}
+
+renewals() {
+    local name fix old writer etc=/etc/quorumd
+    # An old version of the package gave this directory to root, and no certificate could be
+    # renewed.
+    inside web3 chown root:quorumd $etc/tls
+    fix=$(inside web3 quorumd check --config $etc/quorumd.yaml | sed -n 's/.*run `\(.*\)`.*/\1/p')
+    [ -n "$fix" ] || failed "quorumd check does not see that tls cannot be written"
+    inside web3 sh -c "$fix"
+    is quorumd "inside web3 stat -c %U $etc/tls"
+    shown "quorumd check prints the command that makes the directory of certificates writable"
+
+    write_on &
+    writer=$!
+    for name in $MACHINES; do
+        until_so 200 "$name renews its certificate three times" renewed_often "$name"
+    done
+    shown "certificates that live for $LIFE were renewed three times on each machine"
+
+    sed -i "s/certificate_life: \"$LIFE\"/certificate_life: \"1h\"/" "$RUN/web1/etc/quorumd.yaml"
+    inside web1 systemctl restart quorumd.service
+    until_so 20 "web1 is ready" ready web1
+    old=$(pin)
+    inside web1 quorumctl ca rotate >/dev/null
+    until_so 60 "the authority is rotated" rotated "$old"
+    touch "$RUN/stop"
+    wait "$writer"
+    [ ! -s "$RUN/refused" ] || failed "writes failed: $(head -3 "$RUN/refused")"
+    shown "the authority is rotated; no write failed in all that time"
+}
+
+activation() {
+    inside web2 systemctl stop quorumd.service 2>/dev/null
+    active web2 quorumd.socket
+    inside web2 curl -fsS --max-time 20 --unix-socket /run/quorumd/quorumd.sock http://q/healthz >/dev/null
+    active web2 quorumd.service
+    until_so 20 "web2 is ready" ready web2
+    shown "a connection starts the daemon if it does not run, and is served"
+}
+
+# hang NAME THREAD: freezes one thread of the daemon.
+hang() {
+    local pid thread freezer=/sys/fs/cgroup/freezer/qd-hang-$$
+    pid=$(pid_in "$1" quorumd)
+    thread=$(grep -lx "$2" /proc/"$pid"/task/*/comm | cut -d/ -f5)
+    mkdir -p "$freezer"
+    echo FROZEN >"$freezer/freezer.state"
+    echo "$thread" >"$freezer/tasks"
+}
+unhang() {
+    echo THAWED >"/sys/fs/cgroup/freezer/qd-hang-$$/freezer.state"
+    sleep 0.5
+    until_so 10 "the frozen process is gone" rmdir "/sys/fs/cgroup/freezer/qd-hang-$$"
+}
+
+watchdog() {
+    if [ ! -w /sys/fs/cgroup/freezer/tasks ]; then
+        echo "      not shown: single threads cannot be frozen on this host"
+        return
+    fi
+    local thread before begun
+    for thread in replica writer; do
+        before=$(property web3 quorumd.service NRestarts)
+        hang web3 "$thread"
+        begun=$SECONDS
+        until_so 20 "the watchdog kills the daemon" \
+            eval "inside web3 journalctl -u quorumd.service --since -15s | grep -F 'Watchdog timeout'"
+        shown "only the $thread thread hangs: the watchdog kills the daemon after $((SECONDS - begun)) s"
+        unhang
+        until_so 20 "systemd starts the daemon again" \
+            eval "[ \$(property web3 quorumd.service NRestarts) -gt $before ] && ready web3"
+        inside web3 journalctl --rotate --vacuum-time=1s >/dev/null 2>&1
+    done
+    shown "systemd starts the daemon again after that"
+}
+
+files() {
+    MACHINES=web1 put_file /etc/quorumd/files.yaml 'files_directories: [/run/quorumd-files]' \
+        'files: {motd: {path: /run/quorumd-files/motd, key: app/motd, mode: "0644"}}'
+    inside web2 quorumctl put app/motd hello >/dev/null
+    inside web1 systemctl start quorumd-files
+    until_so 10 "the file is written" is hello "inside web1 cat /run/quorumd-files/motd"
+    shown "quorumd-files writes a file in its sandbox"
+}
+
+wrong_configuration() {
+    local since count
+    inside web2 systemctl stop quorumd.service 2>/dev/null
+    echo 'no_such_key: 1' >>"$RUN/web2/etc/quorumd.yaml"
+    since=@$EPOCHSECONDS
+    ! ready web2 2>/dev/null || failed "a daemon with a wrong configuration is ready"
+    until_so 30 "systemd gives up" is failed "property web2 quorumd.socket ActiveState"
+    count=$(journal web2 -u quorumd.service --since "$since" | grep -c '^Starting')
+    [ "$count" -le 15 ] || failed "the daemon was started $count times"
+    sed -i '$d' "$RUN/web2/etc/quorumd.yaml"
+    inside web2 systemctl start quorumd.service
+    until_so 20 "web2 is ready" ready web2
+    active web2 quorumd.socket
+    shown "a wrong configuration ends after $count starts, and one start brings back daemon and socket"
+}
+
+backups() {
+    local calendar
+    on_all timeout 30 systemctl start quorumd-backup.service
+    is 1 "on_all find /var/lib/quorumd-backup -type f | wc -l"
+    shown "quorumd-backup returns at once on all machines, and one of them has the backup"
+    calendar=$(inside web1 systemctl cat quorumd-backup.timer | sed -n 's/^OnCalendar=//p')
+    inside web1 env TZ=CET-1CEST,M3.5.0,M10.5.0/3 systemd-analyze calendar \
+        --base-time='2027-03-27 12:00:00' "$calendar" | grep 'Next elapse: Sun 2027-03-28' >/dev/null
+    shown "its timer elapses in the night in which summer time begins"
+}

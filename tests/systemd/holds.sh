@@ -1,0 +1,289 @@
+# The parts of `scenario` about units under elections and locks. Each service runs `worker`, which
+# writes its times, and all machines have the same clock.
+
+holders() {
+    local name
+    for name in $MACHINES; do
+        if active "$name" "$1" 2>/dev/null; then echo "$name"; fi
+    done
+}
+one_holder() { [ "$(holders "$1" | wc -l)" = 1 ]; }
+other_than() { if [ "$1" = web1 ]; then echo web2; else echo web1; fi; }
+starts() { cat "$RUN"/shared/log."$1".* | grep -c start; }
+last_line() { tail -n 1 "$RUN/shared/log.$1.$2" | cut -d ' ' -f 3; }
+says() { property "$1" "$2" StatusText | grep -F -- "$3"; }
+
+# works UNIT [FORMER]: succeeds if one machine runs the unit, and not FORMER. Sets `holder`.
+works() {
+    holder=$(holders "$1")
+    [ "$(wc -w <<<"$holder")" = 1 ] && [ "$holder" != "${2:-}" ] && [ "$(last_line "$1" "$holder")" = beat ]
+}
+
+# no_overlap UNIT...: fails if two machines ever ran any of these units at once.
+no_overlap() {
+    local unit
+    for unit; do cat "$RUN/shared/log.$unit".*; done | sort -n | awk '
+        $3 == "start" { holder = $2 }
+        $2 != holder && bad++ < 5 { print "overlap:", $0, "while", holder, "runs" }
+        END { exit bad || !NR }
+    ' || failed "two machines ran $* at once"
+}
+
+# moves UNIT WHY: waits until the unit works on another machine than `holder`, which it sets.
+moves() {
+    local former=$holder
+    until_so $((TTL * 4)) "$1 leaves $former: $2" works "$1" "$former"
+    no_overlap "$1"
+    shown "$2: $1 moves from $former to $holder"
+}
+
+# refused MACHINE COMMAND...: fails if `systemctl COMMAND...` succeeds.
+refused() { ! inside "$1" systemctl "${@:2}" 2>/dev/null || failed "not refused: $*"; }
+
+short_times() { put_file "$1.service.d/test.conf" '[Service]' "Environment=TTL=${TTL}s PAUSE=1s"; }
+
+# elect NAME LINE...: runs a service with these further lines under an election. Sets `holder`, which
+# is the machine without D-Bus.
+elect() {
+    put_file "$1.service" '[Service]' 'ExecStart=/shared/worker %N $BEATS' "${@:2}"
+    short_times "quorumd-elect@$1"
+    inside web2 systemctl enable --quiet --now "quorumd-elect@$1"
+    until_so 15 "one machine runs $1" works "$1"
+    on_all systemctl enable --quiet --now "quorumd-elect@$1"
+    until_so 10 "web1 says where $1 runs" says web1 "quorumd-elect@$1" "$1.service runs on web2"
+}
+retire() {
+    on_all systemctl disable --quiet --now "quorumd-elect@$1"
+    no_overlap "$1"
+    rm "$RUN/shared/log.$1".*
+}
+
+boot_again() {
+    boot "$1" "$(number "$1")"
+    until_so 20 "$1 is ready" ready "$1"
+}
+shut_down() {
+    inside "$1" systemctl start --no-block --job-mode=replace-irreversibly poweroff.target
+    until_so 30 "$1 has shut down" is_off "$1"
+    power_off "$1"
+}
+
+elections() {
+    local unit=quorumd-elect@backup former
+    TTL=15 elect backup EnvironmentFile=/run/quorumd-elect/backup/environment
+    inside "$holder" grep -qz '^QUORUMD_TOKEN=[0-9]*$' "/proc/$(property "$holder" backup MainPID)/environ"
+    until_so 5 "the status shows the unit" says "$holder" $unit "backup.service is active (running)"
+    shown "without D-Bus, backup.service runs with its token; web1 says: $(property web1 $unit StatusText)"
+
+    inside "$holder" systemctl restart quorumd.service
+    until_so 20 "$holder is ready" ready "$holder"
+    inside "$holder" systemctl kill --signal=KILL quorumd.service
+    until_so 20 "$holder is ready" ready "$holder"
+    is 1 "starts backup"
+    inside "$holder" systemctl restart backup.service
+    until_so 5 "it has restarted" is 2 "starts backup"
+    is "$holder" "holders backup"
+    shown "the unit stays when the daemon is restarted or killed, and when it is restarted itself"
+
+    inside "$holder" systemctl kill --signal=KILL backup.service
+    moves backup "the unit fails"
+    inside "$holder" systemctl kill --signal=KILL --kill-whom=main $unit
+    moves backup "quorumctl is killed"
+    inside "$holder" systemctl kill --signal=STOP --kill-whom=main $unit
+    moves backup "quorumctl is stopped"
+    former=$holder
+    inside "$holder" systemctl stop $unit
+    moves backup "$unit is stopped"
+    refused "$former" start backup.service
+    retire backup
+}
+
+partitions() {
+    local former
+    # This service never stops by itself.
+    elect stubborn Environment=BEATS=-1 TimeoutStopSec=$((TTL * 10))
+    for _ in 1 2 3; do
+        former=$holder
+        cut_off "$former"
+        moves stubborn "its host is cut off"
+        heal "$former"
+        until_so 20 "$former is ready" ready "$former"
+    done
+    on_all touch /crash
+    retire stubborn
+    on_all rm /crash
+}
+
+strays() {
+    local name=my-db@15-main
+    put_file needs.service '[Unit]' "Requires=$name.service" '[Service]' ExecStart=/bin/true
+    elect $name
+    refused web1 start $name
+    refused web1 restart $name
+    inside web1 systemctl start needs.service 2>/dev/null || true
+    is 1 "starts $name"
+    shown "$name starts on a waiting host neither by hand nor as a dependency"
+    retire $name
+
+    inside web1 systemctl daemon-reload
+    inside web1 systemctl start $name
+    inside web1 systemctl stop $name
+    inside web2 systemctl start quorumd-elect@$name
+    until_so 10 "$name runs" works $name
+    inside web1 systemctl start quorumd-elect@$name
+    refused web1 start $name
+    shown "it is free after disable and daemon-reload, and tied again by an election that is started but not enabled"
+
+    MACHINES=web1 put_file $name.service.d/z.conf '[Unit]' AssertPathExists=
+    inside web1 systemctl daemon-reload
+    inside web1 systemctl start $name
+    until_so 10 "web1 reports the start" says web1 quorumd-elect@$name "ran although"
+    is web2 "holders $name"
+    shown "a start that slips through: $(property web1 quorumd-elect@$name StatusText)"
+    on_all systemctl stop quorumd-elect@$name
+}
+
+is_queued() { [ -n "$(property "$1" "$2" Job)" ]; }
+
+slow_start() {
+    put_file slow.service '[Unit]' StopWhenUnneeded=yes '[Service]' Type=oneshot RemainAfterExit=yes \
+        "ExecStart=/bin/sh -c 'while [ -e /slow ]; do sleep 0.1; done'" 'ExecStop=/bin/sleep 1'
+    elect late '[Unit]' Requires=slow.service After=slow.service
+    inside web1 touch /slow
+    MACHINES="web3 web2" on_all systemctl stop quorumd-elect@late
+    until_so 10 "the start on web1 waits for its dependency" is_queued web1 late
+    says web1 quorumd-elect@late "starting late.service" >/dev/null
+    inside web3 systemctl start quorumd-elect@late
+    holder=web1
+    cut_off web1
+    moves late "its host is cut off in the middle of a start"
+    heal web1
+    inside web1 rm /slow
+    until_so 10 "the dependency has started" eval "! is_queued web1 slow && ! is_queued web1 late"
+    [ ! -e "$RUN/shared/log.late.web1" ] || failed "the queued start went on"
+    until_so 20 "web1 is ready" ready web1
+    retire late
+}
+
+crashes() {
+    elect crashing Restart=always RestartSec=500ms '[Unit]' StartLimitIntervalSec=0
+    inside web2 touch /crash
+    moves crashing "it crashes on one host, with Restart=always"
+    until_so 5 "web2 says why" says web2 quorumd-elect@crashing "was restarted"
+    inside web2 rm /crash
+    MACHINES="web1 web3" on_all systemctl stop quorumd-elect@crashing
+    until_so 10 "web2 runs it again" says web2 quorumd-elect@crashing "is active (running)"
+    retire crashing
+
+    put_file broken.service '[Service]' Type=exec ExecStart=/nowhere
+    inside web2 systemctl start quorumd-elect@broken
+    until_so 10 "web2 reports the failure" says web2 quorumd-elect@broken "could not be started"
+    shown "after a failed start: $(property web2 quorumd-elect@broken StatusText)"
+    inside web2 systemctl stop quorumd-elect@broken
+}
+
+slow_stop() {
+    # It needs three seconds, which is more than a fifth of the time to live.
+    TTL=12 elect database Environment=BEATS=150 TimeoutStopSec=20
+    journal web2 -u quorumd-elect@database | grep -F "set TTL=40s" >/dev/null
+    cut_off web2
+    TTL=12 moves database "its host is cut off"
+    is stopped "last_line database web2"
+    shown "a service that needs long to stop is not killed, and the journal names the TTL for it"
+    heal web2
+    until_so 20 "web2 is ready" ready web2
+    retire database
+}
+
+reboots() {
+    local former
+    elect web-server '[Install]' WantedBy=multi-user.target
+    put_file front.service '[Unit]' Requires=web-server.service After=web-server.service \
+        '[Service]' 'ExecStart=/bin/sleep 1000' '[Install]' WantedBy=multi-user.target
+    on_all systemctl enable --quiet web-server front
+    for how in power_off shut_down; do
+        former=$holder
+        $how "$former"
+        moves web-server "$how"
+        boot_again "$former"
+        until_so 10 "$former waits" says "$former" quorumd-elect@web-server "runs on $holder"
+    done
+    is 3 "starts web-server"
+    shown "a host that boots starts neither the enabled service, nor one that requires it"
+    on_all systemctl disable --quiet web-server front
+    retire web-server
+}
+
+# bind LOCK UNIT LINE...: installs and enables a unit that is bound to a lock.
+bind() {
+    put_file "$2" '[Install]' "WantedBy=quorumd-lock@$1.service" \
+        '[Unit]' "BindsTo=quorumd-lock@$1.service" "${@:3}"
+    on_all systemctl enable --quiet --no-reload "$2"
+}
+
+locks() {
+    local former lease
+    bind data user.service After=quorumd-lock@data.service '[Service]' 'ExecStart=/shared/worker %N' \
+        EnvironmentFile=/run/quorumd-lock/data/environment
+    short_times quorumd-lock@data
+    on_all timeout 20 systemctl enable --quiet --now quorumd-lock@data
+    until_so 10 "one machine holds the lock" works user
+    is "$holder" "holders quorumd-lock@data"
+    refused "$(other_than "$holder")" start user
+    lease=$(inside "$holder" sed -n 's/QUORUMD_LEASE=//p' /run/quorumd-lock/data/environment)
+    inside "$holder" quorumctl lease get "$lease" -o json | grep -F "\"ttl_ms\":${TTL}000," >/dev/null
+    shown "enable --now returns on all; quorumd-lock@data is active only on $holder, with its TTL"
+
+    inside "$holder" systemctl restart quorumd-lock@data
+    moves user "the lock unit is restarted"
+    inside "$holder" systemctl kill --signal=KILL --kill-whom=main quorumd-lock-keeper@data
+    moves user "quorumctl is killed"
+    inside "$holder" systemctl kill --signal=KILL user
+    moves user "the bound unit fails"
+    former=$holder
+    cut_off "$former"
+    moves user "its host is cut off"
+    heal "$former"
+    until_so 30 "$former waits again" says "$former" quorumd-lock-keeper@data "runs on $holder"
+    on_all systemctl disable --quiet --now quorumd-lock@data
+    until_so 10 "nothing runs or waits" is "" "holders user; holders quorumd-lock-keeper@data"
+    no_overlap user
+    shown "when the lock units are stopped, nothing runs or waits"
+}
+
+bound_units() {
+    local lock=my-disk mount='srv-my\x2ddata.mount' after=After=quorumd-lock@my-disk.service former unit
+    local worker=('[Service]' 'ExecStart=/shared/worker %N 50')
+    bind $lock "$mount" $after '[Mount]' What=tmpfs Type=tmpfs Where=/srv/my-data
+    bind $lock echo.socket $after '[Socket]' ListenStream=/run/echo.sock
+    put_file echo.service "${worker[@]}"
+    bind $lock job.timer $after '[Timer]' OnActiveSec=1ms AccuracySec=1ms
+    put_file job.service "${worker[@]}"
+    bind $lock unordered.service "${worker[@]}"
+    # Only the mount connects this service with the lock.
+    put_file on-disk.service '[Unit]' RequiresMountsFor=/srv/my-data "${worker[@]}" \
+        WorkingDirectory=/srv/my-data '[Install]' "WantedBy=quorumd-lock@$lock.service"
+    short_times quorumd-lock@$lock
+    on_all systemctl enable --quiet --no-reload on-disk
+    on_all systemctl enable --quiet --now quorumd-lock@$lock
+    until_so 10 "one machine holds the lock" works on-disk
+    refused "$(other_than "$holder")" start job.service
+
+    inside "$holder" systemctl restart quorumd-lock@$lock
+    moves on-disk "the lock unit is restarted"
+    for how in shut_down power_off; do
+        former=$holder
+        $how "$former"
+        moves on-disk "$how"
+        boot_again "$former"
+        until_so 10 "$former waits" says "$former" quorumd-lock-keeper@$lock "runs on $holder"
+        for unit in local-fs sockets timers multi-user; do active "$former" $unit.target; done
+        ! journal "$former" | grep 'ordering cycle' || failed "$former has an ordering cycle"
+    done
+    shown "a host that waits for a lock finishes its boot, without an ordering cycle"
+    for unit in "$mount" echo.socket job unordered; do is "$holder" "holders '$unit'"; done
+    on_all systemctl disable --quiet --now quorumd-lock@$lock
+    until_so 10 "the service of the timer has stopped" is "" "holders job"
+    no_overlap on-disk job unordered
+    shown "a mount with a dash, a socket, the service of a timer and a unit without After= move together"
+}
