@@ -2680,8 +2680,9 @@ components:
         code:
           description: >-
             The kind of the problem: `access_empty`,
-            `ca_expires`, `ca_on_learner`, `ca_outdated`, `ca_unusable`,
-            `certificate_expires`, `change_waits`, `disk_full`, `disk_low`, `draining`,
+            `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`,
+            `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`,
+            `disk_full`, `disk_low`, `draining`,
             `key_exposed`, `leases_nearly_full`, `member_file`,
             `no_leader`, `not_ready`, `peer_unreachable`,
             `reload_failed`, `removed`, `snapshot_refused`, `starting`, `store_nearly_full` or

@@ -28,11 +28,20 @@ enum Command {
     Check {
         #[arg(long, default_value = "/etc/quorumd/quorumd.yaml")]
         config: PathBuf,
+        /// Read certificates and keys as this user [default for root: the user of the daemon]
+        #[arg(long)]
+        user: Option<String>,
     },
     /// Create the first node of a new cluster, with a certificate authority of its own
     Init(daemon::InitOptions),
     /// Create a node on this host that joins a cluster with a token
     Join(daemon::JoinOptions),
+    /// Create a certificate authority on this voter, after the key of the old one was lost
+    NewAuthority {
+        /// Configuration file
+        #[arg(long, default_value = "/etc/quorumd/quorumd.yaml")]
+        config: PathBuf,
+    },
     /// Inspect a stopped node's data, or restart the cluster from it after a permanent loss of
     /// quorum
     Recover(daemon::RecoverOptions),
@@ -48,11 +57,12 @@ enum Command {
 fn main() -> ExitCode {
     match Command::parse() {
         Command::Run { config, exit_with_parent } => daemon::run(&config, exit_with_parent),
-        Command::Check { config } => daemon::check(&config),
+        Command::Check { config, user } => daemon::check(&config, user.as_deref()),
         Command::Dev(options) => daemon::dev(&options),
         Command::Init(options) => daemon::init(&options),
         Command::Join(options) => daemon::join(&options),
         Command::Manual { directory } => daemon::write_manual(Command::command(), &directory),
+        Command::NewAuthority { config } => daemon::new_authority(&config),
         Command::Recover(options) => daemon::recover(&options),
         Command::Version => daemon::version(),
     }

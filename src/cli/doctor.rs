@@ -8,7 +8,6 @@ use std::process::{Output as ProcessOutput, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-use nix::unistd::{User, geteuid};
 use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -17,13 +16,11 @@ use super::command::Session;
 use super::exit::{CONDITION_FAILED, Failure, SUCCESS};
 use super::findings::{Check, Facts, Finding, findings};
 use crate::client::{
-    Client, ClusterAnswer, ClusterMemberView, Code, Error, MemberRole, StatusAnswer,
+    Client, ClusterAnswer, ClusterMemberView, Code, Error, MemberRole, NodeState, StatusAnswer,
 };
 
 /// The configuration file of `quorumd.service`.
 const CONFIG_DEFAULT: &str = "/etc/quorumd/quorumd.yaml";
-/// The user that runs `quorumd.service`.
-const DAEMON_USER: &str = "quorumd";
 /// How long another program may take.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -76,6 +73,8 @@ pub(super) fn page(findings: &[Finding]) -> String {
 pub(super) async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Failure> {
     // This request has a short time limit, because a daemon that hangs answers none.
     let answer = match client.status().await {
+        // It is not among the members, which would not answer it either.
+        Ok(status) if status.state == NodeState::Removed => Ok(alone(status)),
         Ok(status) => match client.cluster().await {
             // While it starts, the daemon knows only itself.
             Err(error) if error.code() == Some(Code::NotReady) => Ok(alone(status)),
@@ -111,8 +110,7 @@ fn alone(status: StatusAnswer) -> ClusterAnswer {
     ClusterAnswer { node, members: vec![member] }
 }
 
-/// Runs `quorumd check`. Root runs it as the user of the daemon, because a file that only root can
-/// read is a mistake too.
+/// Runs `quorumd check`.
 async fn check(config: &Path) -> Check {
     if let Ok(false) = config.try_exists() {
         let line =
@@ -120,18 +118,11 @@ async fn check(config: &Path) -> Check {
         let command = "quorumd join --help".to_owned();
         return Check { command, can_start: false, lines: vec![line] };
     }
-    let is_default = config == Path::new(CONFIG_DEFAULT);
-    let has_user = || matches!(User::from_name(DAEMON_USER), Ok(Some(_)));
     // The program is beside this one, which need not be in `PATH`.
     let own = std::env::current_exe().ok();
     let daemon = own.map(|own| own.with_file_name("quorumd")).filter(|path| path.exists());
     let daemon = daemon.unwrap_or_else(|| "quorumd".into());
-    let mut words: Vec<&OsStr> = Vec::new();
-    if is_default && geteuid().is_root() && has_user() {
-        words.extend(["runuser", "-u", DAEMON_USER, "--"].map(OsStr::new));
-    }
-    words.extend([daemon.as_os_str(), OsStr::new("check"), OsStr::new("--config")]);
-    words.push(config.as_os_str());
+    let words = [daemon.as_os_str(), "check".as_ref(), "--config".as_ref(), config.as_os_str()];
     let command = words.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
     let (can_start, text) = match output_of(&words).await {
         Ok(output) if output.status.success() => (true, output.stdout),

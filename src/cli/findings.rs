@@ -18,6 +18,8 @@ const CLOCK_DIFFERENCE_MS: i64 = 2_000;
 /// A disk is slow if its last write took at least this time. Disks of servers take a few
 /// milliseconds, and the default election timeout is a second.
 const SLOW_WRITE_MS: u64 = 200;
+/// A daemon that has run for less than this may not have its connections yet.
+const JUST_STARTED_MS: u64 = 5_000;
 /// Longest list of names in one sentence.
 const NAMES_MAX: usize = 5;
 
@@ -66,8 +68,17 @@ impl Finding {
 
 type Rule = fn(&Facts) -> Vec<Finding>;
 
-const RULES: &[Rule] =
-    &[silent_daemon, mistakes, silent_members, links, clocks, versions, slow_disks, health];
+const RULES: &[Rule] = &[
+    silent_daemon,
+    mistakes,
+    silent_members,
+    restarts,
+    links,
+    clocks,
+    versions,
+    slow_disks,
+    health,
+];
 
 /// Returns all problems in the facts. A healthy cluster has none.
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
@@ -91,6 +102,8 @@ const HEALTH: &[(&str, &str, Place, &str)] = &[
         Place::There, "quorumd check"),
     ("ca_expires", "without a valid authority, no member can connect to another",
         Place::Any, "quorumctl ca rotate"),
+    ("ca_missing", "no host can join, and the cluster stops when its certificates expire",
+        Place::Any, "quorumctl ca status"),
     ("ca_on_learner", "with this learner, an attacker could create certificates",
         Place::Any, "quorumctl ca status"),
     ("ca_outdated", "the host cannot sign certificates", Place::Any, "quorumctl ca status"),
@@ -98,12 +111,15 @@ const HEALTH: &[(&str, &str, Place, &str)] = &[
     ("certificate_expires", "with an expired certificate, the node cannot connect to any member",
         Place::Any, "quorumctl ca status"),
     ("change_waits", "no other change of the members can begin", Place::Any, "quorumctl members"),
-    ("disk_full", "writes are refused", Place::There, "journalctl --vacuum-size=500M"),
+    ("clock_behind", "the node refuses the certificates of other members",
+        Place::There, "timedatectl set-ntp true"),
+    ("disk_full", "the host cannot lead, and may fall behind",
+        Place::There, "journalctl --vacuum-size=500M"),
     ("disk_low", "writes will be refused when the disk is full",
         Place::There, "journalctl --vacuum-size=500M"),
     ("draining", "programs on that host lose their access to the cluster",
         Place::There, "systemctl start quorumd"),
-    ("key_exposed", "with the key, another host can connect in the name of this node",
+    ("key_exposed", "other users of that host could take control of the node or the cluster",
         Place::There, "quorumd check"),
     ("leases_nearly_full", "at the limit, nobody can get a lock or a lease",
         Place::Any, "quorumctl lease list"),
@@ -204,12 +220,34 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
     cluster.members.iter().filter_map(finding).collect()
 }
 
+/// Reports daemons that have just started and still lack connections. A daemon that fails again and
+/// again always looks like this.
+fn restarts(facts: &Facts) -> Vec<Finding> {
+    let is_missed = |name: &str| {
+        let mut links = answers(facts).flat_map(|(_, status)| &status.links);
+        links.any(|link| !link.connected && link.name == name)
+    };
+    let started = answers(facts).filter(|(_, status)| status.uptime_ms < JUST_STARTED_MS);
+    let finding = |(member, _): (&ClusterMemberView, _)| Finding {
+        what: format!("the daemon of {} has just started, and is not connected yet", member.name),
+        why: "if this message stays, the daemon restarts again and again".to_owned(),
+        command: "journalctl -u quorumd -n 50".to_owned(),
+        hosts: vec![member.name.clone()],
+    };
+    started.filter(|(member, _)| is_missed(&member.name)).map(finding).collect()
+}
+
+/// Returns true unless the daemon is starting or stopping, which explains missing connections.
+fn is_steady(status: &StatusAnswer) -> bool {
+    status.uptime_ms >= JUST_STARTED_MS && status.health.iter().all(|note| note.code != "draining")
+}
+
 /// Reports members that answer this host, but have no connection with each other. The member with
 /// the most broken connections comes first, so that the others need not be reported.
 fn links(facts: &Facts) -> Vec<Finding> {
+    let mut members: Vec<_> = answers(facts).filter(|(_, status)| is_steady(status)).collect();
     let answered: BTreeMap<&str, &str> =
-        answers(facts).map(|(member, _)| (&*member.name, &*member.address)).collect();
-    let mut members: Vec<_> = answers(facts).collect();
+        members.iter().map(|(member, _)| (&*member.name, &*member.address)).collect();
     members.sort_by_key(|(_, status)| Reverse(status.links.len()));
     let mut reported = BTreeSet::new();
     let mut findings = Vec::new();
@@ -374,6 +412,17 @@ mod tests {
             &found,
             "n3 has no connection with n1, n2: no route\n  why:  if a firewall separates voters, \
              the cluster can lose its leader\n  run (on n3): nc -vz n1 7400",
+        );
+        let found = after(|members| {
+            status(&mut members[0]).links = vec![link("n3")];
+            status(&mut members[2]).links = vec![link("n1")];
+            status(&mut members[2]).uptime_ms = 300;
+        });
+        only(
+            &found,
+            "the daemon of n3 has just started, and is not connected yet\n  why:  if this message \
+             stays, the daemon restarts again and again\n  run (on n3): \
+             journalctl -u quorumd -n 50",
         );
         // A member that does not answer is another finding, which explains its broken connections.
         let found = after(|members| {

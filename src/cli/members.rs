@@ -4,6 +4,7 @@
 //! based on. The daemon rejects the request if somebody else has changed the members meanwhile.
 
 use std::collections::BTreeMap;
+use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::{Args, Subcommand};
 
@@ -117,6 +118,9 @@ struct ChangeArgs {
     /// Replace a current change whose new voters have not caught up
     #[arg(long)]
     supersede: bool,
+    /// Do not ask on a terminal before a change that leaves fewer than three voters
+    #[arg(long)]
+    yes: bool,
 }
 
 /// The members to have after the change, by name: true for a voter, and an address to connect to.
@@ -166,6 +170,7 @@ async fn change(session: &Session, command: MembersCommand) -> Result<u8, Failur
         _ => edited_members(&now, &command)?,
     };
     let request = request(&wanted, &now, how);
+    confirm_few_voters(&now, &wanted, how)?;
     let mut change = session.client.change_members(&request).await?;
     let done = follow(session.output, &mut change).await?;
     if let MembersCommand::Replace { name, .. } = &command {
@@ -175,6 +180,32 @@ async fn change(session: &Session, command: MembersCommand) -> Result<u8, Failur
         session.output.print(&done, done_text(&done))?;
     }
     Ok(SUCCESS)
+}
+
+/// Warns if a change takes voters away and leaves fewer than three. On a terminal, also asks.
+fn confirm_few_voters(
+    now: &MembersAnswer,
+    wanted: &Wanted,
+    how: ChangeArgs,
+) -> Result<(), Failure> {
+    let before = now.members.iter().filter(|member| member.role == MemberRole::Voter).count();
+    let voters = wanted.iter().filter(|(_, (votes, _))| *votes);
+    let consequence = match voters.map(|(name, _)| name).collect::<Vec<_>>()[..] {
+        [only] if before > 1 => format!("{only} as the only voter: if it fails"),
+        [one, other] if before > 2 => format!("only the voters {one} and {other}: if one fails"),
+        _ => return Ok(()),
+    };
+    print_note(&format!("warning: this leaves {consequence}, nobody can write or hold a lock"));
+    if how.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    write!(io::stderr(), "Continue? [y/N] ")?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    match answer.trim() {
+        "y" | "Y" | "yes" => Ok(()),
+        _ => Err(Failure::new(FAILED, "nothing was changed")),
+    }
 }
 
 /// Returns the members to have after `command`, which changes some of the present members.

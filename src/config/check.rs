@@ -15,7 +15,7 @@ use crate::telemetry::LogOptions;
 use crate::yaml::values::duration_text;
 use crate::yaml::{self, ConfigError, Finding, Node, Report, Setting};
 
-use super::file::{self, File, Members};
+use super::file::{self, File};
 use super::options::{self, Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 
 /// Maximum length of a socket's path in bytes: `sun_path` also needs a zero at the end (unix(7)).
@@ -46,7 +46,7 @@ fn read(root: &Node, directory: &Path, report: &mut Report) -> Option<Config> {
 /// invalid; the report then contains the mistake.
 fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config> {
     check_required(&file, report);
-    check_members(&file.members, report);
+    check_members(&file, report);
     let (election_timeout, heartbeat_interval) = check_raft(&file, report);
     let socket = check_socket(&file, directory, report);
     check_name(&file, report);
@@ -119,7 +119,8 @@ fn check_required(file: &File, report: &mut Report) {
     }
 }
 
-fn check_members(members: &Members, report: &mut Report) {
+fn check_members(file: &File, report: &mut Report) {
+    let members = &file.members;
     for (index, member) in members.list.iter().enumerate() {
         let Some((at, address)) = member.address.given() else { continue };
         let earlier = members.list.iter().take(index);
@@ -147,7 +148,8 @@ fn check_members(members: &Members, report: &mut Report) {
                 limits::VOTERS_MAX
             ),
         ));
-    } else if voters.is_multiple_of(2) {
+    } else if voters.is_multiple_of(2) && !file.tls_renew.clone().or(false) {
+        // Not in a file of `quorumd join`, which lists the voters before this node was added.
         report.warnings.push((
             at,
             format!(

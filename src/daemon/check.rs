@@ -11,15 +11,16 @@ use anyhow::anyhow;
 use crate::config::{self, Config, Finding, MemberRole, Seed};
 use crate::enroll::{EnrollOptions, MemberFile};
 use crate::node::free_bytes;
-use crate::pki::{Authority, Credentials, ExpiryKind, PkiError, exposed_key, replace_obstacle};
+use crate::pki::{Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, replace_obstacle};
 use crate::replica;
 
 use super::exit::{ExitCode, Failure, print_line, report_result};
-use super::sockets;
+use super::{daemon_user, sockets};
 
-/// Prints every mistake that can be found without starting the node.
-pub fn check(path: &Path) -> ExitCode {
-    report_result(print_findings(path))
+/// Prints every mistake that can be found without starting the node. Root reads the files as
+/// `user`, or else as the user that runs the daemon.
+pub fn check(path: &Path, user: Option<&str>) -> ExitCode {
+    report_result(print_findings(path, user))
 }
 
 /// The contents of all files that a running daemon can reload, after successful checks.
@@ -31,17 +32,22 @@ pub(super) struct CheckedFiles {
     pub token: Option<String>,
 }
 
-fn print_findings(path: &Path) -> Result<(), Failure> {
+fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
     let (config, warnings) = read(path)?;
+    let user = daemon_user::assume(&config, path, user)?;
     let authority = config.authority.as_ref().map(|it| Authority::load(&it.directory));
     let authority = authority.and_then(Result::err).map(|error| error.to_string());
     let mistakes = authority.into_iter().chain(config::empty_access(&warnings)).collect();
-    let checked_files = read_named_files(config, warnings, mistakes)?;
+    let checked_files = read_named_files(config, warnings, mistakes);
+    let checked_files = checked_files.map_err(|Failure { code, error }| match user {
+        Some(user) => Failure::new(code, anyhow!("{error} (checked as user {user}; see --user)")),
+        None => Failure { code, error },
+    })?;
     let CheckedFiles { config, warnings, credentials, .. } = checked_files;
     for warning in &warnings {
         print_line(&format!("{warning} (warning)"));
     }
-    if let Some(warning) = exposed_key(&config.tls.key) {
+    for warning in file_warnings(&config, path, &credentials) {
         print_line(&format!("{warning} (warning)"));
     }
     // Before the first start there is no data directory.
@@ -122,18 +128,47 @@ pub(super) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
     EnrollOptions {
         authority: config.authority.clone(),
         roots: config.tls.ca.clone(),
-        key: config.tls.key.clone(),
+        guarded: guarded_files(config, file),
         renewed: config.tls.renew.then(|| config.tls.cert.clone()),
         listed: config.members.iter().map(seed).collect(),
         member_file: MemberFile::new(&config.cluster, &config.name, &config.tls.cert, file),
     }
 }
 
+fn guarded_files(config: &Config, file: &Path) -> GuardedFiles {
+    let tls = &config.tls;
+    let mut keys = vec![tls.key.clone()];
+    let mut others = vec![file.to_owned(), tls.cert.clone(), tls.ca.clone()];
+    others.extend(["raft.log", "state.redb"].map(|name| config.data_dir.join(name)));
+    others.extend(config.http.as_ref().map(|http| http.token_file.clone()));
+    if let Some(authority) = &config.authority {
+        keys.extend(["ca.key", "next/ca.key"].map(|name| authority.directory.join(name)));
+        others.push(authority.directory.join("ca.pem"));
+    }
+    GuardedFiles { keys, others }
+}
+
+/// Returns what is wrong with the files of a node, but does not prevent its start.
+pub(super) fn file_warnings(config: &Config, file: &Path, own: &Credentials) -> Vec<String> {
+    let mut warnings = guarded_files(config, file).exposures();
+    warnings.extend(own.check_dates(&config.tls.cert).err().map(|it| with_advice(config, &it)));
+    warnings
+}
+
 /// Loads the node's certificates, and checks that they are for the node in the configuration.
+///
+/// A node runs with a certificate that time or a renewal will make valid, because nobody would
+/// start it again then. Its peers refuse it meanwhile.
 pub(super) fn credentials(config: &Config) -> Result<Credentials, Failure> {
     let usage = |error: anyhow::Error| Failure::new(ExitCode::Usage, error);
-    let credentials = Credentials::load(&config.tls.cert, &config.tls.key, &config.tls.ca)
-        .map_err(|error| usage(anyhow!("{error}{}", rejoin_instructions(config, &error))))?;
+    let unusable = |error| usage(anyhow!(with_advice(config, &error)));
+    let tls = &config.tls;
+    let credentials = Credentials::load_undated(&tls.cert, &tls.key, &tls.ca).map_err(unusable)?;
+    if let Err(error @ PkiError::Expired { .. }) = credentials.check_dates(&tls.cert)
+        && !can_renew(config)
+    {
+        return Err(unusable(error));
+    }
     let identity = credentials.identity();
     if identity.cluster() != config.cluster || identity.name() != config.name {
         return Err(usage(anyhow!(
@@ -147,20 +182,30 @@ pub(super) fn credentials(config: &Config) -> Result<Credentials, Failure> {
     Ok(credentials)
 }
 
-/// Returns instructions for a host whose certificate expired before it could be renewed. Empty for
-/// all other errors.
-fn rejoin_instructions(config: &Config, error: &PkiError) -> String {
-    if !config.tls.renew || !matches!(error, PkiError::Expired { .. }) {
-        return String::new();
-    }
-    format!(
-        "\nThe certificate was not renewed in time: this host was off for too long, or could not \
-         reach a member that has the authority's key. Join the cluster again: run `quorumctl token \
-         create --replace {}` on a voter. Then move {}, the directory of {} and the data \
-         directory {} away, and run `quorumd join` on this host",
+/// Returns true if the daemon can ask for its next certificate, which only members get.
+fn can_renew(config: &Config) -> bool {
+    config.tls.renew && config.data_dir.join("state.redb").exists()
+}
+
+/// Describes an error, with the next step where that depends on the configuration.
+fn with_advice(config: &Config, error: &PkiError) -> String {
+    let join_again = format!(
+        "join again: run `quorumctl token create --replace {}` on a voter, move quorumd.yaml, the \
+         directory of the certificate and {} away, and run `quorumd join` on this host",
         config.name,
-        "quorumd.yaml",
-        config.tls.cert.display(),
         config.data_dir.display()
-    )
+    );
+    match error {
+        PkiError::Expired { .. } if can_renew(config) => format!(
+            "{error}; the daemon renews it when the daemon with the key of the authority is \
+             started or restarted; if that fails, {join_again}"
+        ),
+        PkiError::Expired { .. } if config.tls.renew => format!("{error}; {join_again}"),
+        PkiError::Expired { .. } => format!("{error}; issue a new one for this node"),
+        PkiError::KeyMismatch { key, .. } if key.starts_with("/run/credentials") => format!(
+            "{error}; systemd copies a credential only at the start: run \
+             `systemctl restart quorumd`"
+        ),
+        _ => error.to_string(),
+    }
 }

@@ -7,9 +7,9 @@
 //! The node's key is written to disk before the request is sent. So a lost answer does no harm: the
 //! same command sends a request for the same key again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs;
-use std::io::{ErrorKind, Read as _};
+use std::io::{ErrorKind, IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -19,12 +19,14 @@ use clap::Args;
 
 use crate::api::types::DurationText;
 use crate::node::Member;
+use crate::os::decode_text;
 use crate::peer::{JoinCall, PeerError, PeerFault};
 use crate::pki::{Credentials, JoinToken, KeyRequest, Pin, pinned_client, replace_file};
 use crate::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::node_files::{NodeFiles, NodeOptions};
+use super::prompt::ask_secret;
 
 /// Maximum size of the token's file or of the standard input, in bytes.
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;
@@ -40,7 +42,7 @@ pub struct JoinOptions {
     /// list: use --token-file to hide it
     #[arg(required_unless_present = "token_file", conflicts_with = "token_file")]
     token: Option<String>,
-    /// File that contains the join token; "-" reads the standard input
+    /// File that contains the join token; "-" reads the standard input, or asks on a terminal
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     #[command(flatten)]
@@ -106,20 +108,26 @@ fn create_node(options: &JoinOptions) -> Result<(), Failure> {
 }
 
 fn read_token(options: &JoinOptions) -> anyhow::Result<String> {
-    let mut text = String::new();
+    let mut text = Vec::new();
     match (&options.token, &options.token_file) {
-        (Some(token), _) => text.clone_from(token),
+        (Some(token), _) => return Ok(token.clone()),
+        (None, Some(path)) if path == Path::new("-") && std::io::stdin().is_terminal() => {
+            text = ask_secret(
+                "Paste the join token (it is not shown), and press Enter: ",
+                TOKEN_BYTES_MAX,
+            )?;
+        }
         (None, Some(path)) if path == Path::new("-") => {
-            std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text)?;
+            std::io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut text)?;
         }
         (None, Some(path)) => {
             let file = fs::File::open(path);
             let file = file.with_context(|| format!("cannot read {}", path.display()))?;
-            file.take(TOKEN_BYTES_MAX).read_to_string(&mut text)?;
+            file.take(TOKEN_BYTES_MAX).read_to_end(&mut text)?;
         }
         (None, None) => bail!("no join token: use TOKEN or --token-file"),
     }
-    Ok(text)
+    Ok(decode_text(&text).context("cannot read the join token")?.to_owned())
 }
 
 /// Returns the key of an earlier attempt, or creates one and writes it to disk.
@@ -156,6 +164,13 @@ enum MemberReply {
 impl JoinAttempt<'_> {
     async fn run(&self) -> anyhow::Result<Admission> {
         let give_up = Instant::now() + self.patience;
+        let mut shown = BTreeSet::new();
+        let mut show_once = |line: String| {
+            if shown.insert(line.clone()) {
+                // If standard error is closed, nobody needs the progress.
+                let _ = writeln!(std::io::stderr(), "{line}");
+            }
+        };
         loop {
             let mut reasons = Vec::new();
             let mut asked: Vec<String> = Vec::new();
@@ -165,6 +180,7 @@ impl JoinAttempt<'_> {
                     continue;
                 }
                 asked.push(address.clone());
+                show_once(format!("Asking {address} for a certificate"));
                 match self.ask(&address).await? {
                     MemberReply::Admitted(admission) => return Ok(admission),
                     // These members probably have the key of the authority, so ask them first.
@@ -181,6 +197,8 @@ impl JoinAttempt<'_> {
                     reasons.join("\n  ")
                 );
             }
+            reasons.into_iter().for_each(&mut show_once);
+            show_once(format!("Trying again for up to {}", DurationText(self.patience)));
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

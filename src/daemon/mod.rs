@@ -7,21 +7,25 @@
 //! - `check` does the checks of a start, and starts nothing.
 //! - `reload` reads the files of a running daemon again, and applies the settings that may change.
 //! - `init` and `join` create the files of a node (`node_files`), and start nothing.
+//! - `new_authority` replaces a lost key of the certificate authority.
 //! - `recover` works on the files of a stopped node, and starts nothing.
 //! - `dev` starts several ordinary daemons, each as its own process. `dev_files` creates their
 //!   files from a plan that is written only once. Such a daemon differs from others only in that it
 //!   ends with its parent process (`parent`).
 
 mod check;
+mod daemon_user;
 mod descriptors;
 mod dev;
 mod dev_files;
 mod exit;
 mod init;
 mod join;
+mod new_authority;
 mod node_files;
 mod notify;
 mod parent;
+mod prompt;
 mod recover;
 mod reload;
 mod run;
@@ -37,5 +41,6 @@ pub use dev::{DevOptions, dev};
 pub use exit::{ExitCode, version, write_manual};
 pub use init::{InitOptions, init};
 pub use join::{JoinOptions, join};
+pub use new_authority::new_authority;
 pub use recover::{RecoverOptions, recover};
 pub use run::run;

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use nix::unistd::User;
+use rustix::fs::Mode;
 
 use crate::config::{self, Config};
 use crate::node::Member;
@@ -25,7 +26,7 @@ use crate::node::Member;
 use super::exit::{ExitCode, Failure};
 
 /// The user that runs the daemon in the packaged units.
-const USER: &str = "quorumd";
+pub(super) const USER: &str = "quorumd";
 
 /// The command line options that `quorumd init` and `quorumd join` share.
 #[derive(Args, Clone, Debug)]
@@ -170,6 +171,9 @@ impl NodeFiles {
     /// Creates a directory and its parents, and makes the daemon's user its owner, because the
     /// daemon writes in it. The directory may exist: the package creates `tls`.
     pub(super) fn make_directory(&self, path: &Path) -> anyhow::Result<()> {
+        // For this and all later files. With the umask of the caller, everybody might be able to
+        // replace the configuration, or the daemon unable to read it.
+        rustix::process::umask(Mode::WGRP | Mode::WOTH);
         let making = || format!("cannot create the directory {}", path.display());
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent).with_context(making)?;

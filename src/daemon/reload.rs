@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -20,7 +20,7 @@ use crate::config::{Config, empty_access};
 use crate::enroll::EnrollOptions;
 use crate::file_watch::FileWatch;
 use crate::host::{AccessRules, Host, ReloadReport, ReloadRequest};
-use crate::pki::LiveTls;
+use crate::pki::{Credentials, LiveTls};
 use crate::telemetry::LogControl;
 
 use super::check::{self, CheckedFiles};
@@ -71,6 +71,7 @@ impl Reloader {
         tls: LiveTls,
         log: LogControl,
     ) -> io::Result<Self> {
+        log_file_warnings(&config, &path, &tls.credentials());
         let options = watch::Sender::new(config.api_options());
         let enroll_options = watch::Sender::new(Arc::new(check::enroll_options(&config, &path)));
         Ok(Self {
@@ -235,6 +236,12 @@ impl Reloader {
         mistakes.extend(self.tls.accepts(&credentials).err().map(|error| error.to_string()));
         // Commenting out the last rule must not open the store.
         mistakes.extend(empty_access.clone().filter(|_| self.config.access.is_some()));
+        // A daemon may have started with a certificate that is not valid, but never changes to one.
+        let dates = |it: &Credentials| (it.not_before(), it.not_after());
+        if dates(&credentials) != dates(&self.tls.credentials()) {
+            mistakes
+                .extend(credentials.check_dates(&config.tls.cert).err().map(|it| it.to_string()));
+        }
         if !mistakes.is_empty() {
             return Err(mistakes.join("\n"));
         }
@@ -242,6 +249,7 @@ impl Reloader {
         if self.tls.differ(&credentials) {
             self.tls.replace(&credentials).map_err(|error| error.to_string())?;
             changed.push("certificates".to_owned());
+            log_file_warnings(&config, &self.path, &credentials);
         }
         if let Some(token) = token
             && *self.token.borrow() != token
@@ -280,6 +288,12 @@ impl Reloader {
         let in_force: Vec<SystemTime> =
             self.tls.expiries().iter().map(|expiry| expiry.not_after).collect();
         self.reported_urgency.retain(|(_, not_after), _| in_force.contains(not_after));
+    }
+}
+
+fn log_file_warnings(config: &Config, path: &Path, credentials: &Credentials) {
+    for warning in check::file_warnings(config, path, credentials) {
+        tracing::warn!("{warning}");
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -17,14 +17,14 @@ use crate::enroll::keyring::Keyring;
 use crate::enroll::records::{
     NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord,
 };
-use crate::enroll::store::{Change, find, list};
+use crate::enroll::store::{Change, Stored, find, list};
 use crate::enroll::{
     EnrollError, MemberFile, StatusSource, add_members, listed, member_file, member_status, renew,
     rotation,
 };
 use crate::node::{Node, Topic};
 use crate::peer::JoinHandler;
-use crate::pki::exposed_key;
+use crate::pki::GuardedFiles;
 use crate::replica::Seed;
 
 /// Wait between two checks of this node's record as a signer.
@@ -37,8 +37,8 @@ pub struct EnrollOptions {
     pub authority: Option<AuthorityOptions>,
     /// The file with the trusted roots.
     pub roots: PathBuf,
-    /// The file with this node's private key.
-    pub key: PathBuf,
+    /// The files that other users must not get at.
+    pub guarded: GuardedFiles,
     /// The file with this node's certificate and key, if the daemon renews them.
     pub renewed: Option<PathBuf>,
     /// The members that the configuration file lists.
@@ -148,12 +148,7 @@ impl Enrolment {
         let found = find::<RotationRecord>(node, ROTATION).map(|found| found.record);
         let waiting = found.as_ref().map(|it| rotation::waiting(node, &status, it));
         let waiting = waiting.unwrap_or_default();
-        let mut signers = list::<SignerRecord>(node, SIGNERS);
-        // A node stays announced until it deletes its own record, but only voters sign.
-        let votes = |name: &String| {
-            status.replica.members.iter().any(|member| member.voter && member.name == *name)
-        };
-        signers.retain(|(name, _)| votes(name));
+        let signers = self.signers();
         let known: BTreeMap<String, NodeRecord> =
             list(node, NODES).into_iter().map(|(name, it)| (name, it.record)).collect();
         let members = status.replica.members.iter().map(|member| member.name.clone());
@@ -171,6 +166,15 @@ impl Enrolment {
             rotation: found.map(|it| (it.phase, it.new_pin)),
             members: names.into_iter().map(member).collect(),
         }
+    }
+
+    /// Returns the voters that have the key of the authority.
+    fn signers(&self) -> Vec<(String, Stored<SignerRecord>)> {
+        let (mut signers, status) = (list(&self.node, SIGNERS), self.node.status());
+        // A node stays announced until it deletes its own record, but only voters sign.
+        let members = &status.replica.members;
+        signers.retain(|(name, _)| members.iter().any(|it| it.voter && it.name == *name));
+        signers
     }
 
     /// Sets the function that answers members that ask for the status of this node. The caller must
@@ -193,10 +197,29 @@ impl Enrolment {
         if let Err(error) = &signer {
             notes.push(("ca_unusable", format!("cannot use the key of the authority: {error}")));
         }
-        notes.extend(exposed_key(&options.key).map(|warning| ("key_exposed", warning)));
+        notes.extend(
+            options.guarded.exposures().into_iter().map(|warning| ("key_exposed", warning)),
+        );
         let status = self.node.status();
         notes.extend(member_file::warning(&options, &status).map(|it| ("member_file", it)));
-        let Ok(Some(signer)) = signer else { return notes };
+        if let Ok(early) =
+            self.node.tls().credentials().not_before().duration_since(SystemTime::now())
+        {
+            let sentence = format!(
+                "by the clock of this host, its certificate is not valid for another {}s; the \
+                 node connects by itself when the clock is right",
+                early.as_secs()
+            );
+            notes.push(("clock_behind", sentence));
+        }
+        let Ok(Some(signer)) = signer else {
+            if options.renewed.is_some() && status.replica.ready && self.signers().is_empty() {
+                let sentence = "no voter has the key of the authority: copy it from your safe \
+                                place to a voter, or run `quorumd new-authority` there";
+                notes.push(("ca_missing", sentence.to_owned()));
+            }
+            return notes;
+        };
         let replica = &status.replica;
         let learns = replica.members.iter().any(|it| it.node == replica.node && !it.voter);
         if learns {

@@ -5,29 +5,32 @@
 
 use std::pin::Pin as Pinned;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use crate::base::{Revision, limits};
+use crate::base::{Revision, Span, limits};
 use crate::enroll::enrolment::LiveOptions;
 use crate::enroll::keyring::{Keyring, Signer};
 use crate::enroll::member_status::StatusSource;
 use crate::enroll::records::{
-    JOINS, JoinRecord, Role, SIGNERS, SignerRecord, TOKENS, TokenRecord, TokenState,
+    JOINS, JoinRecord, NODES, NodeRecord, Role, SIGNERS, SignerRecord, TOKENS, TokenRecord,
+    TokenState,
 };
 use crate::enroll::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
 use crate::node::{Member, Node, NodeStatus};
 use crate::peer::{JoinHandler, JoinRequester};
-use crate::pki::{CheckedRequest, Identity, is_token_id, is_valid_proof};
+use crate::pki::{CheckedRequest, Identity, is_token_id, is_valid_proof, read_pem};
 use crate::replica::MemberStatus;
 use crate::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 
 /// How long a host with a new certificate may take to start and be added.
 const PENDING_MS: u64 = 24 * 60 * 60 * 1_000;
+/// How long after its start a signer renews expired certificates although it has a leader.
+const RETURN_PERIOD: Span = Span::from_secs(24 * 60 * 60);
 /// Number of attempts to find a token that has not been replicated to this node yet.
 const TOKEN_READ_ATTEMPTS: usize = 10;
 /// Wait between two such attempts.
@@ -85,6 +88,9 @@ impl Issuer {
         status: &NodeStatus,
     ) -> Result<JoinAnswer, JoinRefusal> {
         member_of(requester, status)?;
+        if requester.expired.is_some() {
+            return Err(JoinRefusal::NotMember);
+        }
         let source = self.status_source.get().and_then(Weak::upgrade);
         let json = source.ok_or(JoinRefusal::NotReady)?();
         Ok(JoinAnswer::Status { json })
@@ -217,12 +223,31 @@ impl Issuer {
         request: &Bytes,
     ) -> Result<JoinAnswer, JoinRefusal> {
         let request = CheckedRequest::read(request).ok_or(JoinRefusal::Malformed)?;
-        self.wait_until_current().await?;
+        // Voters whose certificates have expired cannot elect a leader before they have new ones.
+        let has_leader = self.node.status().replica.leader.is_some();
+        if has_leader || requester.expired.is_none() {
+            self.wait_until_current().await?;
+        }
         let status = self.node.status();
         let member = member_of(requester, &status)?;
+        if let Some(end) = requester.expired {
+            let is_after_outage = !has_leader || status.uptime < RETURN_PERIOD;
+            if !is_after_outage || self.has_newer_certificate(&member.name, end) {
+                return Err(JoinRefusal::NotMember);
+            }
+            tracing::warn!("{} returns with an expired certificate", member.name);
+        }
         let role = if member.voter { Role::Voter } else { Role::Learner };
         tracing::info!(name = %member.name, "renewing the certificate of a member");
         self.issue(signer, &request, &member.name, role).await
+    }
+
+    /// Returns true if a member has reported a certificate that ends after `end`. Whoever shows the
+    /// older one has a copy, such as a backup of the host.
+    fn has_newer_certificate(&self, name: &str, end: SystemTime) -> bool {
+        let reported = find::<NodeRecord>(&self.node, &format!("{NODES}{name}"));
+        let end_ms = end.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        reported.is_some_and(|it| u128::from(it.record.not_after_ms) > end_ms)
     }
 
     async fn issue(
@@ -237,7 +262,7 @@ impl Issuer {
             JoinRefusal::NoAuthority
         })?;
         let file = self.options.borrow().roots.clone();
-        let roots = tokio::fs::read_to_string(&file).await.map_err(|error| {
+        let roots = read_pem(&file).map_err(|error| {
             tracing::error!(%error, file = %file.display(), "cannot read the trusted roots");
             JoinRefusal::NoAuthority
         })?;

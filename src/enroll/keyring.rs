@@ -40,9 +40,11 @@ impl Signer {
         self.authority.pin()
     }
 
-    /// Returns true if this is the key of a former authority.
+    /// Returns true if this is the key of a former authority. One that was added to the trusted
+    /// roots after the authority in force stands in for its lost key (`quorumd new-authority`).
     pub(super) fn is_outdated(&self, node: &Node) -> bool {
-        pin_in_force(node).is_some_and(|pin| pin != self.pin().to_string())
+        let (own, in_force) = (self.pin(), pin_in_force(node).and_then(|pin| Pin::parse(&pin)));
+        in_force.is_some_and(|pin| pin != own && !node.tls().credentials().trusts_after(own, pin))
     }
 }
 
@@ -159,7 +161,7 @@ mod tests {
         let (_, options) = tokio::sync::watch::channel(std::sync::Arc::new(EnrollOptions {
             authority: Some(options),
             roots: path.join("ca.pem"),
-            key: path.join("node.pem"),
+            guarded: Default::default(),
             renewed: None,
             listed: [].into(),
             member_file: MemberFile::new("blue", "n1", &path, &path),

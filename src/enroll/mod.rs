@@ -21,7 +21,8 @@
 //!
 //! A node whose certificate was made by `init` or `join` requests its next certificate after two
 //! thirds of the current one's life. It uses the same protocol, and authenticates with the current
-//! certificate (`renew.rs`).
+//! certificate (`renew.rs`). After an outage this may have expired: a signer accepts the newest
+//! certificate of a member while it has no leader, and for a day after its own start.
 //!
 //! # Status of other members
 //!

@@ -18,11 +18,10 @@ use tokio::time::sleep;
 use crate::enroll::enrolment::LiveOptions;
 use crate::enroll::keyring::Keyring;
 use crate::enroll::records::{SIGNERS, SignerRecord};
-use crate::enroll::rotation::pin_in_force;
 use crate::enroll::store::list;
 use crate::node::{Node, NodeStatus};
 use crate::pki::{
-    CheckedRequest, Credentials, KeyRequest, Renewal, replace_file, replace_obstacle,
+    CheckedRequest, Credentials, KeyRequest, Renewal, read_pem, replace_file, replace_obstacle,
 };
 use crate::wire::{JoinAnswer, JoinRequest};
 
@@ -65,7 +64,11 @@ async fn renew_if_due(
     roots: &Path,
 ) -> (Renewal, Duration) {
     let (credentials, now) = (node.tls().credentials(), SystemTime::now());
-    if let Ok(left) = due(&credentials, node.status().replica.node.get()).duration_since(now) {
+    let status = node.status();
+    // A signer whose clock was ahead has given itself a certificate that begins in the future.
+    let is_early = now < credentials.not_before() && keyring.signer(node, &status).is_some();
+    if !is_early && let Ok(left) = due(&credentials, status.replica.node.get()).duration_since(now)
+    {
         // An obstacle is reported at once, because the renewal may be two months away.
         return (replace_obstacle(own).map_or(Renewal::Automatic, Renewal::Failed), left);
     }
@@ -108,7 +111,7 @@ pub(super) async fn renew(
         }
         None => ask(node, &status, &key).await?,
     };
-    let trusted = tokio::fs::read_to_string(roots).await.map_err(|error| error.to_string())?;
+    let trusted = read_pem(roots).map_err(|error| error.to_string())?;
     let key = key.key_pem();
     let credentials = Credentials::from_pem(&certificate, &key, &trusted, SystemTime::now());
     let credentials = credentials.map_err(|error| error.to_string())?;
@@ -122,12 +125,11 @@ pub(super) async fn renew(
 /// Asks the voters that can sign, one after the other, and returns the first certificate.
 async fn ask(node: &Node, status: &NodeStatus, key: &KeyRequest) -> Result<String, String> {
     let request = JoinRequest::Renew { request: Bytes::copy_from_slice(key.der()) };
-    let mut signers = list::<SignerRecord>(node, SIGNERS);
-    if let Some(pin) = pin_in_force(node) {
-        signers.retain(|(_, found)| found.record.pin == pin);
-    }
-    let members = status.replica.members.iter();
-    let able = members.filter(|member| signers.iter().any(|(name, _)| *name == member.name));
+    let signers = list::<SignerRecord>(node, SIGNERS);
+    // Without a leader, the records about signers may be outdated.
+    let able = status.replica.members.iter().filter(|member| {
+        status.replica.leader.is_none() || signers.iter().any(|(name, _)| *name == member.name)
+    });
     let mut reasons = Vec::new();
     for member in able.filter(|member| member.voter && member.node != status.replica.node) {
         match node.ask_member(&member.name, &member.address, &request).await {

@@ -12,7 +12,6 @@
 //! be repeated after a crash.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -26,9 +25,9 @@ use crate::enroll::records::{
     SignerRecord,
 };
 use crate::enroll::store::{Change, Stored, find, list, wait_until_current};
-use crate::enroll::{EnrollError, renew};
+use crate::enroll::{EnrollError, renew, tokens};
 use crate::node::{Node, NodeStatus};
-use crate::pki::{Credentials, Pin, is_signed_successor, replace_file};
+use crate::pki::{Credentials, Pin, is_signed_successor, read_pem, replace_file};
 
 /// Wait between two checks of the rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -85,20 +84,20 @@ async fn update_certificates(
     let is_new = |credentials: &Credentials| {
         credentials.issuer().is_some_and(|pin| pin.to_string() == rotation.new_pin)
     };
-    let trusted = read(&options.roots).await?;
+    let trusted = read_pem(&options.roots).map_err(|error| error.to_string())?;
     let pins: Vec<String> = Pin::of_pem(&trusted).iter().map(Pin::to_string).collect();
     let wanted = match rotation.phase {
         Phase::Issue | Phase::Trust if !pins.contains(&rotation.new_pin) => {
             Some(format!("{}\n{}", trusted.trim_end(), rotation.new_pem))
         }
-        Phase::Retire if pins.iter().any(|pin| *pin != rotation.new_pin) => {
+        Phase::Retire if pins.contains(&rotation.old_pin) => {
             is_new(&node.tls().credentials()).then(|| rotation.new_pem.clone())
         }
         _ => None,
     };
     if let Some(wanted) = wanted {
         check_successor(&rotation, &trusted)?;
-        let pair = read(own).await?;
+        let pair = read_pem(own).map_err(|error| error.to_string())?;
         let credentials = Credentials::from_pem(&pair, &pair, &wanted, SystemTime::now());
         let credentials = credentials.map_err(|error| error.to_string())?;
         node.tls().accepts(&credentials).map_err(|error| error.to_string())?;
@@ -128,11 +127,6 @@ fn check_successor(rotation: &RotationRecord, trusted_pem: &str) -> Result<(), S
             .to_owned());
     }
     Ok(())
-}
-
-async fn read(path: &Path) -> Result<String, String> {
-    let read = tokio::fs::read_to_string(path).await;
-    read.map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
 /// Keeps the record `_ca/nodes/<name>` up to date. Does nothing in a cluster without an authority
@@ -166,6 +160,9 @@ async fn start_next_phase(node: &Node, keyring: &Keyring) -> Result<(), String> 
     };
     if rotation.by != status.name {
         return Ok(());
+    }
+    if rotation.phase == Phase::Issue {
+        tokens::revoke_before(node, revision).await.map_err(|error| error.to_string())?;
     }
     if !waiting(node, &status, &rotation).is_empty() && !rotation.force {
         return Ok(());
@@ -218,11 +215,18 @@ pub(super) fn waiting(
 pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollError> {
     wait_until_current(node).await?;
     let status = node.status();
-    if find::<RotationRecord>(node, ROTATION).is_some() {
+    let signer = keyring.signer(node, &status);
+    let present = find::<RotationRecord>(node, ROTATION);
+    // A key that stands in for a lost one takes over a rotation that nobody can end any more.
+    let stands_in = |rotation: &RotationRecord| {
+        let pin = signer.as_ref().map(|signer| signer.pin().to_string());
+        pin.is_some_and(|pin| pin != rotation.old_pin && pin != rotation.new_pin)
+    };
+    if present.as_ref().is_some_and(|present| !stands_in(&present.record)) {
         let sentence = "a rotation is already in progress: see `quorumctl ca status`";
         return Err(EnrollError::Unmet(sentence.to_owned()));
     }
-    let Some(signer) = keyring.signer(node, &status) else {
+    let Some(signer) = signer else {
         return Err(EnrollError::Unmet(
             "this node does not hold the key of the authority: run the command on one that does \
              (`quorumctl ca status` lists them)"
@@ -242,7 +246,8 @@ pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollEr
         by: status.name.clone(),
         force: false,
     };
-    let change = Change::default().only_if(ROTATION, Revision(0)).put(ROTATION, &rotation);
+    let revision = present.map_or(Revision(0), |present| present.revision);
+    let change = Change::default().only_if(ROTATION, revision).put(ROTATION, &rotation);
     if !change.submit_to(node).await? {
         let sentence = "another rotation has just started: see `quorumctl ca status`";
         return Err(EnrollError::Unmet(sentence.to_owned()));

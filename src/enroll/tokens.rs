@@ -9,7 +9,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use tokio::time::sleep;
 
 use crate::base::{Revision, Span, limits};
-use crate::enroll::records::{Role, SIGNERS, SignerRecord, TOKENS, TokenRecord, TokenState};
+use crate::enroll::records::{
+    Phase, ROTATION, Role, RotationRecord, SIGNERS, SignerRecord, TOKENS, TokenRecord, TokenState,
+};
 use crate::enroll::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
 use crate::enroll::{EnrollError, issuer};
 use crate::node::{Node, NodeStatus};
@@ -76,7 +78,7 @@ pub async fn create_token(
     let give_up = Instant::now() + SIGNER_TIMEOUT;
     let (status, (pin, addresses)) = loop {
         let status = node.status();
-        match signers(node, &status) {
+        match signers(node, &status, order) {
             Ok(found) => break (status, found),
             Err(error) if Instant::now() >= give_up => return Err(error),
             // A cluster that has just started has no announced signer yet.
@@ -113,7 +115,11 @@ pub async fn create_token(
 
 /// Returns the pin of the current authority, and the addresses for the token: signers first, then
 /// other voters.
-fn signers(node: &Node, status: &NodeStatus) -> Result<(Pin, Vec<String>), EnrollError> {
+fn signers(
+    node: &Node,
+    status: &NodeStatus,
+    order: &NewToken,
+) -> Result<(Pin, Vec<String>), EnrollError> {
     let found = list::<SignerRecord>(node, SIGNERS);
     let members = &status.replica.members;
     let voter = |name: &str| members.iter().find(|member| member.voter && member.name == *name);
@@ -127,7 +133,13 @@ fn signers(node: &Node, status: &NodeStatus) -> Result<(Pin, Vec<String>), Enrol
                 .to_owned(),
         ));
     };
-    if able.clone().any(|(_, other)| other != pin) {
+    // A token for the old authority would be revoked in a moment. But the first phase may wait for
+    // a lost host, and goes on waiting until its replacement has joined.
+    let is_leaving =
+        find::<RotationRecord>(node, ROTATION).is_some_and(|Stored { record, .. }| {
+            record.old_pin == pin.to_string() && !(order.replace && record.phase == Phase::Trust)
+        });
+    if is_leaving || able.clone().any(|(_, other)| other != pin) {
         return Err(EnrollError::Unmet(
             "the authority is being rotated: create the token when `quorumctl ca status` shows \
              that the rotation has ended"
@@ -172,6 +184,17 @@ pub async fn revoke_token(node: &Node, id: &str) -> Result<TokenInfo, EnrollErro
             return Ok(token_info(id.to_owned(), record, now_ms(node)));
         }
     }
+}
+
+/// Revokes the open tokens from before the revision at which a new authority began to sign. They
+/// name the old one, so no host could use them.
+pub(super) async fn revoke_before(node: &Node, revision: Revision) -> Result<(), EnrollError> {
+    for (id, found) in list::<TokenRecord>(node, TOKENS) {
+        if found.record.state == TokenState::Open && found.revision < revision {
+            revoke_token(node, &id).await?;
+        }
+    }
+    Ok(())
 }
 
 fn token_info(id: String, record: TokenRecord, now: u64) -> TokenInfo {

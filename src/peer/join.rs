@@ -4,7 +4,7 @@
 //! The [`JoinHandler`](crate::peer::JoinHandler) decides what the answer is.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::BytesMut;
 use rustls::ClientConfig;
@@ -18,7 +18,7 @@ use crate::base::limits;
 use crate::peer::hello::{HANDSHAKE_TIMEOUT, first_frame};
 use crate::peer::links::Shared;
 use crate::peer::{JoinRequester, PeerError, PeerFault, socket};
-use crate::pki::{ALPN_JOIN, Identity, peer_identity};
+use crate::pki::{ALPN_JOIN, Identity, not_after, peer_identity};
 use crate::wire::{
     HelloRefusal, JoinAnswer, JoinRefusal, JoinRequest, encode_join_answer, encode_join_request,
     read_join_answer, read_join_request,
@@ -96,7 +96,9 @@ pub(super) async fn receive(
     if identity.as_ref().is_some_and(|it| it.cluster() != shared.options.cluster_name) {
         return Err(PeerFault::HelloRefused(HelloRefusal::CertificateCluster).into());
     }
-    let requester = JoinRequester { identity, exporter: exporter(&stream)? };
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let expired = certificate.and_then(not_after).filter(|end| *end < SystemTime::now());
+    let requester = JoinRequester { identity, expired, exporter: exporter(&stream)? };
     let request = first_frame(&mut stream, &mut BytesMut::new(), read_join_request).await?;
     Ok(ReceivedJoinRequest { stream, requester, request })
 }

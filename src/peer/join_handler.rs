@@ -4,6 +4,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::time::SystemTime;
 
 use crate::pki::Identity;
 use crate::wire::{JoinAnswer, JoinRequest};
@@ -14,6 +15,8 @@ pub struct JoinRequester {
     /// The node that the host's certificate names. The certificate is signed by a trusted authority
     /// and is for this cluster. `None` if the host presented no certificate.
     pub identity: Option<Identity>,
+    /// The end of that certificate, if it has expired.
+    pub expired: Option<SystemTime>,
     /// A value that only the two ends of this connection can derive.
     pub exporter: [u8; 32],
 }

@@ -98,10 +98,8 @@ impl Authority {
         let (certificate_path, key_path) =
             (directory.join(CERTIFICATE_FILE), directory.join(KEY_FILE));
         let unusable = |path: &Path, expected| PkiError::Pem { path: path.to_owned(), expected };
-        let certificate_pem = String::from_utf8(files::read(&certificate_path)?)
-            .map_err(|_| unusable(&certificate_path, "certificate"))?;
-        let key_pem = String::from_utf8(files::read(&key_path)?)
-            .map_err(|_| unusable(&key_path, "private key"))?;
+        let certificate_pem = files::read_pem(&certificate_path)?;
+        let key_pem = files::read_pem(&key_path)?;
         let key = KeyPair::from_pem(&key_pem).map_err(|_| unusable(&key_path, "private key"))?;
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(|_| unusable(&certificate_path, "certificate"))?;

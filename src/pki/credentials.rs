@@ -22,8 +22,9 @@ use crate::pki::{Expiry, Identity, Pin, PkiError, files};
 
 /// A node's own certificate chain and key, and the roots that the node trusts.
 ///
-/// - When the credentials were checked, the certificate was valid, signed by one of the roots,
-///   usable in both directions, and for this key.
+/// - When the credentials were checked, the certificate was signed by one of the roots, usable in
+///   both directions, and for this key. It was valid, unless it is from
+///   [`load_undated`](Self::load_undated).
 /// - The certificate names exactly one node.
 #[derive(Clone)]
 pub struct Credentials {
@@ -47,23 +48,43 @@ impl Credentials {
     /// Reads three PEM files: the chain (own certificate first), its key, and one or more trusted
     /// roots.
     ///
-    /// Fails if the credentials could not be used. A key that other users can read is accepted,
-    /// with a warning in the log.
+    /// Fails if the credentials could not be used now.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Self, PkiError> {
+        let credentials = Self::load_undated(certificate, key, authority)?;
+        credentials.check_dates(certificate)?;
+        Ok(credentials)
+    }
+
+    /// Like [`load`](Self::load), but the certificate may have expired, or not be valid yet.
+    pub fn load_undated(
+        certificate: &Path,
+        key: &Path,
+        authority: &Path,
+    ) -> Result<Self, PkiError> {
         let sources = Sources {
             certificate: certificate.to_owned(),
             key: key.to_owned(),
             authority: authority.to_owned(),
         };
         let (certificate_pem, key_pem, authority_pem) =
-            (files::read(certificate)?, files::read(key)?, files::read(authority)?);
-        if let Some(warning) = files::exposed_key(key) {
-            tracing::warn!("{warning}");
-        }
-        check_credentials(&sources, [&certificate_pem, &key_pem, &authority_pem], SystemTime::now())
+            (files::read_pem(certificate)?, files::read_pem(key)?, files::read_pem(authority)?);
+        let texts = [&certificate_pem, &key_pem, &authority_pem].map(String::as_bytes);
+        let now = SystemTime::now();
+        let dates = validity(&certificates(texts[0], certificate)?[0]);
+        let nearest = dates.map_or(now, |(first, last)| now.max(first).min(last));
+        check_credentials(&sources, texts, nearest)
     }
 
-    /// Reads the same from memory, and checks the validity at `now`.
+    /// Fails if the certificate, which was read from `path`, is not valid now.
+    pub fn check_dates(&self, path: &Path) -> Result<(), PkiError> {
+        match SystemTime::now() {
+            now if now < self.not_before => Err(PkiError::NotYetValid { path: path.to_owned() }),
+            now if now > self.not_after => Err(PkiError::Expired { path: path.to_owned() }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads strict PEM from memory, and checks the validity at `now`.
     pub fn from_pem(
         certificate: &str,
         key: &str,
@@ -111,6 +132,12 @@ impl Credentials {
     /// Returns the pins of the trusted roots.
     pub fn trusted(&self) -> BTreeSet<Pin> {
         self.authorities.iter().filter_map(Pin::of).collect()
+    }
+
+    /// Returns true if both roots are trusted, and `later` follows `earlier` in their file.
+    pub fn trusts_after(&self, later: Pin, earlier: Pin) -> bool {
+        let pins = self.authorities.iter().filter_map(Pin::of);
+        pins.skip_while(|pin| *pin != earlier).skip(1).any(|pin| pin == later)
     }
 
     /// Returns the pin of the root that signed the certificate, directly or through its chain.

@@ -23,8 +23,7 @@ pub enum PkiError {
     },
     /// The certificate has expired.
     #[error(
-        "the certificate in {} has expired; issue a new one for this node (quorumd does not run \
-         with an expired certificate, because every peer would refuse it)",
+        "the certificate in {} has expired, and every peer refuses it",
         path.display()
     )]
     Expired {
@@ -38,6 +37,14 @@ pub enum PkiError {
         path: PathBuf,
         /// The error of the operating system.
         source: io::Error,
+    },
+    /// A file is not PEM, or has a damaged block.
+    #[error("{}: {why}", path.display())]
+    Form {
+        /// The file with the mistake.
+        path: PathBuf,
+        /// The cause and its line.
+        why: String,
     },
     /// The certificate does not name a node.
     #[error(

@@ -121,7 +121,7 @@ impl fmt::Display for Expiry {
 
 /// Returns the last moment at which a certificate is valid, or `None` if the certificate is
 /// unreadable or expired before 1970.
-fn not_after(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+pub fn not_after(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let seconds = u64::try_from(parsed.validity().not_after.timestamp()).ok()?;
     UNIX_EPOCH.checked_add(Duration::from_secs(seconds))

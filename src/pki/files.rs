@@ -8,14 +8,16 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use crate::os;
-use crate::pki::PkiError;
+use crate::pki::{PkiError, pem};
 
 /// Largest file that is read, in bytes. A bundle of some dozens of roots is smaller.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Returns the content of a small file.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, PkiError> {
-    read_bounded(path).map_err(|source| PkiError::File { path: path.to_owned(), source })
+/// Returns all certificates and keys of a PEM file, in the strict form that libraries read.
+pub fn read_pem(path: &Path) -> Result<String, PkiError> {
+    let content = read_bounded(path);
+    let content = content.map_err(|source| PkiError::File { path: path.to_owned(), source })?;
+    pem::strict(&content).map_err(|why| PkiError::Form { path: path.to_owned(), why })
 }
 
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
@@ -25,19 +27,6 @@ fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::other("the file is larger than 1 MiB: not a certificate"));
     }
     Ok(content)
-}
-
-/// Returns a warning if users other than the owner and group can access a key file. The daemon
-/// still uses the key: it may already have been copied, and refusing to start would add an outage.
-pub fn exposed_key(key: &Path) -> Option<String> {
-    let mode = std::fs::metadata(key).ok()?.permissions().mode() & 0o777;
-    (mode & 0o027 != 0).then(|| {
-        format!(
-            "the private key {} can be read or changed by other users (mode {mode:04o}); issue a \
-             new one and give it mode 0600",
-            key.display()
-        )
-    })
 }
 
 /// Replaces a file: see [`os::replace_file`].

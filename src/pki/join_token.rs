@@ -23,7 +23,7 @@ use ring::hmac;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
 use crate::base::limits;
-use crate::os::{random_bytes, random_u64};
+use crate::os::{is_invisible, random_bytes, random_u64};
 use crate::pki::identity::is_name;
 use crate::pki::{Pin, TokenFault};
 
@@ -63,9 +63,12 @@ impl JoinToken {
         Self { cluster: cluster.to_owned(), pin, addresses, id, secret: random_bytes() }
     }
 
-    /// Reads the text of a token. White space around it is ignored.
+    /// Reads the text of a token. What copying adds is ignored: white space, line breaks, quotes
+    /// and invisible characters.
     pub fn parse(text: &str) -> Result<Self, TokenFault> {
-        let text = text.trim();
+        let is_added =
+            |it: char| it.is_whitespace() || "\"'".contains(it) || is_invisible(None, it);
+        let text = text.replace(is_added, "");
         let rest = text.strip_prefix(PREFIX).ok_or(TokenFault::Prefix)?;
         if text.len() > TEXT_BYTES_MAX {
             return Err(TokenFault::Form);

@@ -20,7 +20,7 @@ use rustls::{
 };
 
 use crate::base::limits;
-use crate::pki::{Credentials, Identity, PkiError};
+use crate::pki::{Credentials, Identity, Pin, PkiError, not_after};
 
 /// The application protocol of links between members. A connection that did not agree on it is
 /// closed.
@@ -44,7 +44,7 @@ pub struct TlsConfigs {
     /// Settings for dialed links.
     pub client: Arc<ClientConfig>,
     /// Settings for accepted connections of hosts that request a certificate. Only here the other
-    /// side may have no certificate. The roots are sent along with the node's own chain; see
+    /// side may have no certificate. The node's own chain is sent along with its root; see
     /// `pinned.rs`.
     pub join_server: Arc<ServerConfig>,
     /// Settings for dialing a member to request this node's next certificate.
@@ -111,8 +111,10 @@ fn configs(credentials: &Credentials) -> Result<TlsConfigs, Error> {
 fn join_server(credentials: &Credentials) -> Result<ServerConfig, Error> {
     let clients = OptionalClientAuth(ChainVerifier::new(Arc::clone(&credentials.roots))?);
     let CertifiedKey { cert, key, ocsp } = &*credentials.certified;
-    let roots = credentials.authorities.iter().take(limits::JOIN_CHAIN_MAX - cert.len());
-    let chain = cert.iter().chain(roots).cloned().collect();
+    // Only this root, because members that ask for a renewal refuse a long chain.
+    let issuer = credentials.issuer();
+    let root = credentials.authorities.iter().find(|root| Pin::of(root) == issuer);
+    let chain = cert.iter().chain(root).cloned().collect();
     let own = CertifiedKey { cert: chain, key: Arc::clone(key), ocsp: ocsp.clone() };
     let mut server = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])?
@@ -125,7 +127,8 @@ fn join_server(credentials: &Credentials) -> Result<ServerConfig, Error> {
     Ok(server)
 }
 
-/// Like [`ChainVerifier`], but a client may have no certificate.
+/// Like [`ChainVerifier`], but a client may have no certificate, or an expired one that it wants
+/// to renew. `peer/` tells the join handler which it is.
 #[derive(Debug)]
 struct OptionalClientAuth(ChainVerifier);
 
@@ -144,7 +147,9 @@ impl ClientCertVerifier for OptionalClientAuth {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.0.verify_client_cert(end_entity, intermediates, now)
+        let end = not_after(end_entity).and_then(|end| end.duration_since(UNIX_EPOCH).ok());
+        let last_valid = end.map_or(now, |end| now.min(UnixTime::since_unix_epoch(end)));
+        self.0.verify_client_cert(end_entity, intermediates, last_valid)
     }
 
     fn verify_tls12_signature(

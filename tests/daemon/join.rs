@@ -2,6 +2,7 @@
 //! tests how certificates are renewed and how the authority is replaced.
 
 pub mod hosts;
+mod messages;
 mod recoveries;
 
 use std::fs;
@@ -369,6 +370,7 @@ fn authority_rotation_waits_for_a_stopped_member_and_fails_no_write() {
     let ctl = |node: &Node, arguments: &[&str]| {
         quorumctl(&node.socket).arg("ca").args(arguments).output().unwrap()
     };
+    let early = hosts.token(0, &[]);
     // Only the node that has the key of the authority can replace the authority.
     let refused = ctl(&hosts.nodes[1], &["rotate"]);
     assert!(said(&refused).contains("does not hold the key"), "{}", said(&refused));
@@ -386,6 +388,8 @@ fn authority_rotation_waits_for_a_stopped_member_and_fails_no_write() {
         (waited_for(&ca(&hosts.nodes[1])) == ["web4"]).then_some(())
     });
     assert_eq!(ca(&hosts.nodes[1])["phase"], "trust");
+    let doomed = post(&hosts.nodes[1].socket, "/v1/tokens", "{}").text();
+    assert!(doomed.contains("the authority is being rotated"), "{doomed}");
     load.until_more_by(&[0, 1, 2], 5);
     hosts.nodes[learner].run();
     hosts.nodes[learner].until_ready();
@@ -409,6 +413,9 @@ fn authority_rotation_waits_for_a_stopped_member_and_fails_no_write() {
         );
     }
     assert!(!hosts.nodes[0].home.join("etc/ca/next").exists());
+    let (id, tokens) = (JoinToken::parse(&early).unwrap().id, hosts.tokens(0));
+    let early = tokens.as_array().unwrap().iter().find(|token| token["id"] == id);
+    assert_eq!(early.unwrap()["state"], "revoked");
     // All nodes restart with their new files, and a host joins under the new authority.
     for node in 0..4 {
         hosts.nodes[node].stop();

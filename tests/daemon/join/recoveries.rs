@@ -3,13 +3,19 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
 
-use crate::harness::{Node, quorumctl, quorumd, repository, wait_until};
-use crate::join::hosts::{Hosts, configure, said, until_problem};
+use quorumd::pki::{Authority, Credentials, Validity};
+
+use crate::harness::{DAY, Node, Port, quorumctl, quorumd, repository, wait_for, wait_until};
+use crate::join::hosts::{Hosts, configure, problem, said, until_problem};
 
 /// Returns three voters that have the key `kept`, and remember each other.
 fn three_voters() -> Hosts {
-    let mut hosts = Hosts::init(&[]);
+    grown(Hosts::init(&[]))
+}
+
+fn grown(mut hosts: Hosts) -> Hosts {
     hosts.join_new_host("web2", true);
     hosts.join_new_host("web3", true);
     hosts.nodes[0].put("kept", "v").expect(201);
@@ -145,5 +151,135 @@ fn backup_is_restored_after_all_hosts_lost_their_data() {
     fs::remove_file(file).unwrap();
     add_others(&mut hosts, 0);
     run(&hosts.nodes[0], &format!("{} --yes", documented("quorumctl backup restore today.backup")));
+    until_whole(&mut hosts);
+}
+
+#[test]
+fn first_host_is_lost_with_the_only_key_of_the_authority() {
+    let mut hosts = three_voters();
+    // From its first rotation on, the cluster has a record of its authority.
+    rotate(&hosts.nodes[0]);
+    lose_data(&mut hosts.nodes[0]);
+    fs::remove_dir_all(hosts.nodes.remove(0).home.clone()).unwrap();
+    let [web2, web3] = &hosts.nodes[..] else { panic!("two hosts are left") };
+    web2.until_readable();
+    run(web2, documented("quorumctl members remove web1"));
+    until_problem(web3, "ca_missing", "quorumd new-authority");
+    let doctor = said(&quorumctl(&web3.socket).arg("doctor").output().unwrap());
+    assert!(doctor.contains("no voter has the key of the authority"), "{doctor}");
+
+    let steps = run(web2, documented("quorumd new-authority"));
+    let copy = steps.lines().find(|line| line.contains("ssh HOST")).unwrap();
+    let copy = copy.replace("ssh HOST", "sh -c").replacen("/web2/", "/web3/", 1);
+    assert!(std::process::Command::new("sh").args(["-c", &copy]).status().unwrap().success());
+    run(web2, documented("quorumctl reload"));
+    rotate(web2);
+    for node in [web2, web3] {
+        assert_eq!(credentials(node).trusted().len(), 1, "the lost authority is still trusted");
+        assert_eq!(problem(node, "ca_missing"), None);
+    }
+    hosts.join_new_host("web1", true);
+    until_whole(&mut hosts);
+}
+
+fn rotate(node: &Node) {
+    run(node, documented("quorumctl ca rotate"));
+    wait_until("the rotation ends", || node.get("/v1/ca").json()["phase"].is_null().then_some(()));
+}
+
+fn credentials(node: &Node) -> Credentials {
+    let own = node.home.join("etc/tls/node.pem");
+    Credentials::load_undated(&own, &own, &own.with_file_name("ca.pem")).unwrap()
+}
+
+#[test]
+fn first_host_is_lost_and_its_authority_comes_from_the_safe_place() {
+    let mut hosts = three_voters();
+    lose_data(&mut hosts.nodes[0]);
+    fs::rename(hosts.nodes[0].home.join("etc/ca"), hosts.nodes[1].home.join("etc/ca")).unwrap();
+    fs::remove_dir_all(hosts.nodes[0].home.join("etc")).unwrap();
+    configure(&hosts.nodes[1], "data_dir:", &format!("{}\ndata_dir:", documented("ca: {dir: ca}")));
+    run(&hosts.nodes[1], documented("quorumctl reload"));
+    hosts.nodes[1].until_readable();
+    let token = hosts.token(1, &["--role", "voter", "--replace", "web1"]);
+    let output = hosts.join(0, &token, &["--voter"]);
+    assert!(output.status.success(), "{}", said(&output));
+    hosts.time(0);
+    hosts.nodes[0].run();
+    until_whole(&mut hosts);
+}
+
+#[test]
+fn hosts_that_were_off_for_longer_than_their_certificates_live_return_by_themselves() {
+    let mut hosts = grown(Hosts::init(&["--certificate-life", "8s"]));
+    hosts.nodes.iter_mut().for_each(Node::kill);
+    configure(&hosts.nodes[0], "\"8s\"", "\"90d\"");
+    let last = hosts
+        .nodes
+        .iter()
+        .map(|node| {
+            credentials(node).not_after().duration_since(SystemTime::now()).unwrap_or_default()
+        })
+        .max();
+    wait_for(last.unwrap() + Duration::from_secs(1), "all certificates have expired");
+    let file = hosts.nodes[2].home.join("etc/tls/node.pem");
+    let expired = fs::read(&file).unwrap();
+    hosts.nodes[2].run();
+    until_problem(&hosts.nodes[2], "certificate_expires", "web1: the peer cannot be reached");
+    hosts.nodes[1].run();
+    hosts.nodes[0].run();
+    until_whole(&mut hosts);
+
+    // A copy of the expired certificate is worthless once the member has reported a newer one.
+    let end = credentials(&hosts.nodes[2]).not_after().duration_since(SystemTime::UNIX_EPOCH);
+    let end_ms = end.unwrap().as_secs() * 1_000;
+    wait_until("the new certificate is known", || {
+        (hosts.nodes[0].get("/v1/ca").json()["members"][2]["not_after_ms"] == end_ms).then_some(())
+    });
+    hosts.nodes[2].stop();
+    fs::write(&file, &expired).unwrap();
+    hosts.nodes[2].run();
+    until_problem(&hosts.nodes[2], "certificate_expires", "let it join again");
+    assert_eq!(fs::read(&file).unwrap(), expired);
+}
+
+#[test]
+fn daemon_waits_until_its_clock_reaches_its_certificate() {
+    let mut hosts = Hosts::init(&[]);
+    hosts.join_new_host("web2", false);
+    let authority = Authority::load(&hosts.nodes[0].home.join("etc/ca")).unwrap();
+    let node = &mut hosts.nodes[1];
+    let certify = |node: &Node, early: Duration| {
+        let not_before = SystemTime::now() + early;
+        let issued = authority.issue("web2", Validity { not_before, not_after: not_before + DAY });
+        let pair = issued.map(|it| it.certificate_pem + &it.key_pem).unwrap();
+        quorumd::os::replace_file(&node.home.join("etc/tls/node.pem"), 0o600, pair).unwrap();
+    };
+    certify(node, DAY);
+    until_problem(node, "reload_failed", "is not valid yet");
+    node.stop();
+    node.run();
+    until_problem(node, "clock_behind", "connects by itself");
+    node.stop();
+    certify(node, Duration::from_secs(2));
+    node.run();
+    node.until_ready();
+}
+
+#[test]
+fn host_changes_its_address() {
+    let mut hosts = three_voters();
+    let node = &mut hosts.nodes[1];
+    node.stop();
+    let old = std::mem::replace(&mut node.port, Port::reserve());
+    let new = node.port.address.to_string();
+    configure(node, &old.address.to_string(), &new);
+    node.run();
+    node.until_ready();
+    let command = documented("quorumctl members set --voters web1,web2=10.0.0.9:7400,web3");
+    run(&hosts.nodes[0], &command.replace("10.0.0.9:7400", &new));
+    wait_until("another host remembers the new address", || {
+        fs::read_to_string(member_file(&hosts.nodes[2])).unwrap().contains(&new).then_some(())
+    });
     until_whole(&mut hosts);
 }

@@ -1,0 +1,53 @@
+//! Finds files that give power over a node, and are open to other users.
+//!
+//! The daemon still uses them: the harm may be done, and refusing to start would add an outage.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// The files of a node that other users must not get at.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GuardedFiles {
+    /// Private keys, which they must neither read nor change.
+    pub keys: Vec<PathBuf>,
+    /// Files that they must not change.
+    pub others: Vec<PathBuf>,
+}
+
+impl GuardedFiles {
+    /// Returns a warning for each of the files, and of their directories, that is too open.
+    pub fn exposures(&self) -> Vec<String> {
+        let directories = self.keys.iter().chain(&self.others).filter_map(|file| file.parent());
+        let others = self.others.iter().filter(|file| !self.keys.contains(file));
+        let others: BTreeSet<&Path> = others.map(PathBuf::as_path).chain(directories).collect();
+        let keys = self.keys.iter().filter_map(|key| open_key(key));
+        keys.chain(others.into_iter().filter_map(changeable)).collect()
+    }
+}
+
+fn open_key(key: &Path) -> Option<String> {
+    let mode = key.metadata().ok()?.mode() & 0o777;
+    (mode & 0o027 != 0).then(|| {
+        format!(
+            "the private key {0} can be read or changed by other users (mode {mode:04o}): run \
+             `chmod 600 {0}`, and replace the key if somebody may have copied it",
+            key.display()
+        )
+    })
+}
+
+fn changeable(path: &Path) -> Option<String> {
+    let found = path.metadata().ok()?;
+    let mode = found.mode() & 0o7777;
+    // A group with the number of the owner is, by convention, the owner's alone.
+    let strangers = if found.gid() == found.uid() { 0o002 } else { 0o022 };
+    // In a sticky directory, nobody can replace the files of others.
+    let is_sticky = found.is_dir() && mode & 0o1000 != 0;
+    (mode & strangers != 0 && !is_sticky).then(|| {
+        format!(
+            "{0} can be changed by other users (mode {mode:04o}): run `chmod go-w {0}`",
+            path.display()
+        )
+    })
+}

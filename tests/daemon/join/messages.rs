@@ -1,0 +1,138 @@
+//! Tests what `quorumd join`, `quorumd check`, `quorumctl members` and `quorumctl doctor` say to an
+//! operator, and what they ask on a terminal.
+
+use std::fs::{self, Permissions};
+use std::io::Write as _;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use crate::harness::{Node, Process, has, is_root, program, quorumctl, quorumd, wait_until};
+use crate::join::hosts::{Hosts, said, until_problem};
+
+/// Runs one of our programs on a terminal, and types `keys` after it has shown `question`. Returns
+/// whether it succeeded, and all that the terminal showed.
+fn on_terminal(node: &Node, line: &str, question: &str, keys: &str) -> (bool, String) {
+    let (name, arguments) = line.split_once(' ').unwrap();
+    let screen = node.home.join("screen");
+    let mut command = Command::new("script");
+    command.args(["-qec", &format!("\"$PROGRAM\" {arguments}"), "/dev/null"]);
+    command.env("PROGRAM", program(name)).env("QUORUMD_SOCKET", &node.socket);
+    command.stdin(Stdio::piped()).stdout(fs::File::create(&screen).unwrap());
+    let mut process = Process::spawn(&mut command);
+    let shown = || fs::read_to_string(&screen).unwrap();
+    wait_until("the program asks", || shown().contains(question).then_some(()));
+    process.0.stdin.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
+    (process.until_ended().success(), shown())
+}
+
+fn check(node: &Node) -> Output {
+    quorumd().args(["check", "--config"]).arg(&node.config).output().unwrap()
+}
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+#[test]
+fn join_takes_a_token_as_people_paste_it() {
+    let mut hosts = Hosts::init(&[]);
+    let (two, token) = (hosts.host("web2"), hosts.token(0, &[]));
+    let mailed = format!("\u{feff}\"{}\r\n  {}\"\u{a0}\r\n", &token[..72], &token[72..]);
+    let output = hosts.join(two, &mailed, &[]);
+    assert!(output.status.success(), "{}", said(&output));
+    assert!(said(&output).contains(&format!("Asking {}", hosts.nodes[0].port.address)));
+    if !has(&["script"]) {
+        return;
+    }
+    let (three, token) = (hosts.host("web3"), hosts.token(0, &[]));
+    let line = format!("quorumd join --token-file - {}", hosts.host_options(three).join(" "));
+    let typed = |keys: &str| on_terminal(&hosts.nodes[three], &line, "Paste the join token", keys);
+    let (joined, shown) = typed("qd1\x03");
+    assert!(!joined && shown.contains("interrupted"), "{shown}");
+    let (joined, shown) = typed(&format!("x\x7f{token}\r"));
+    assert!(joined && !shown.contains("qd1."), "{shown}");
+}
+
+#[test]
+fn removing_voters_names_the_consequence_and_the_removed_host_knows() {
+    let mut hosts = Hosts::init(&[]);
+    hosts.join_new_host("web2", true);
+    hosts.join_new_host("web3", true);
+    let [web1, _, web3] = &hosts.nodes[..] else { panic!("there are three hosts") };
+    let checked = said(&check(web3));
+    assert!(!checked.contains("warning"), "about the file that `quorumd join` wrote: {checked}");
+    wait_until("web3 is added", || {
+        (web1.get("/v1/members").json()["joint"] == false).then_some(())
+    });
+    let output = quorumctl(&web1.socket).args(["members", "remove", "web3"]).output().unwrap();
+    let warned = said(&output);
+    assert!(output.status.success() && warned.contains("only the voters web1 and"), "{warned}");
+    until_problem(web3, "removed", "");
+    let doctor = quorumctl(&web3.socket).arg("doctor").output().unwrap();
+    assert_eq!(doctor.status.code(), Some(4));
+    assert!(said(&doctor).contains("web3: this node was removed"), "{}", said(&doctor));
+    if !has(&["script"]) {
+        return;
+    }
+    for (keys, members) in [("\r", 2), ("y\r", 1)] {
+        let (changed, shown) = on_terminal(web1, "quorumctl members remove web2", "[y/N]", keys);
+        assert!(shown.contains("web1 as the only voter"), "{shown}");
+        assert_eq!((changed, hosts.members(0).len()), (members == 1, members), "{shown}");
+    }
+}
+
+#[test]
+fn every_file_that_gives_power_is_reported_if_it_is_open() {
+    let mut hosts = Hosts::init(&[]);
+    let node = &hosts.nodes[0];
+    for (file, open) in [
+        ("etc", 0o777),
+        ("etc/ca", 0o777),
+        ("etc/ca/ca.key", 0o644),
+        ("etc/quorumd.yaml", 0o666),
+        ("etc/tls/ca.pem", 0o646),
+        ("etc/tls/node.pem", 0o604),
+        ("data", 0o777),
+    ] {
+        let path = node.home.join(file);
+        let (before, words) =
+            (path.metadata().unwrap().mode(), format!("{} can be", path.display()));
+        set_mode(&path, open);
+        until_problem(node, "key_exposed", &words);
+        let checked = said(&check(node));
+        assert!(checked.contains(&words) && checked.lines().count() == 2, "{checked}");
+        set_mode(&path, before);
+    }
+    for umask in ["000", "077"] {
+        let host = hosts.host(umask);
+        let mut init = Command::new("sh");
+        init.args(["-c", "umask $0; exec \"$@\"", umask]).arg(program("quorumd")).arg("init");
+        assert!(init.args(hosts.host_options(host)).output().unwrap().status.success());
+        let mode = |file| hosts.nodes[host].home.join(file).metadata().unwrap().mode() & 0o777;
+        assert_eq!(["etc", "etc/quorumd.yaml", "etc/ca"].map(mode), [0o755, 0o644, 0o700]);
+    }
+}
+
+#[test]
+fn root_checks_the_files_as_the_user_of_the_daemon() {
+    if !is_root() {
+        return;
+    }
+    let home = crate::harness::test_directory();
+    set_mode(home.path(), 0o755);
+    let node = Node::new("web1", home.path());
+    let mut init = quorumd();
+    init.args(["init", "--name", "web1", "--listen", "127.0.0.1:1", "--user", "nobody"]);
+    init.arg("--config-dir").arg(home.path().join("etc")).arg("--data-dir").arg(&node.data);
+    assert!(init.output().unwrap().status.success());
+    assert!(check(&node).status.success(), "{}", said(&check(&node)));
+    chown(home.path().join("etc/tls/node.pem"), Some(0), Some(0)).unwrap();
+    let output = check(&node);
+    assert_eq!(output.status.code(), Some(2));
+    let said = said(&output);
+    assert!(
+        said.contains("node.pem: Permission denied") && said.contains("as user nobody"),
+        "{said}"
+    );
+}
