@@ -14,7 +14,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Cluster coordination as a sidecar: one daemon per host.
 #[derive(Parser)]
-#[command(name = "quorumd", version)]
+#[command(name = "quorumd", version = quorumd::cli::VERSION)]
 enum Command {
     /// Run one node in the foreground
     Run {
