@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use crate::files::{Service, configure, once};
-use crate::harness::{Cluster, Node, Options, wait_until};
+use crate::harness::{Cluster, Node, Options, quorumd, wait_until};
 use crate::http::{ask, get};
 
 /// Starts a node whose directory `drop` is published under the prefix `in/`.
@@ -152,6 +152,31 @@ fn ten_thousand_files_are_published_in_batches_and_only_once() {
     fs::write(drop.join("file-7"), "new").unwrap();
     until_key(node, "in/file-7", Some("new"));
     assert_eq!(revision(node), before + 1, "one changed file is one write");
+}
+
+#[test]
+fn published_keys_are_known_again_after_a_recovery() {
+    let mut cluster = Cluster::start();
+    let (node, drop) = (&cluster.nodes[0], cluster.nodes[0].home.join("drop"));
+    fs::create_dir(&drop).unwrap();
+    configure(node, "publish: {drop: {directory: drop, prefix: in/, on_conflict: key_wins}}");
+    for name in ["changed", "gone"] {
+        fs::write(drop.join(name), "1").unwrap();
+    }
+    assert_eq!(once(node).0, 0);
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    let arguments = ["recover", "--force-new-cluster", "--yes", "--config"];
+    let recovered = quorumd().args(arguments).arg(&cluster.nodes[0].config).output().unwrap();
+    assert!(recovered.status.success(), "{recovered:?}");
+    cluster.restart_node(0);
+    fs::write(drop.join("changed"), "2").unwrap();
+    fs::remove_file(drop.join("gone")).unwrap();
+    let node = &cluster.nodes[0];
+    assert_eq!(once(node).0, 0);
+    until_key(node, "in/changed", Some("2"));
+    until_key(node, "in/gone", None);
 }
 
 #[test]
