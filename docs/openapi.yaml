@@ -1609,7 +1609,9 @@ components:
       required: [allowed, rule, applies, subject]
       properties:
         allowed:
-          description: True if the present access rules allow the request.
+          description: >-
+            True if a rule allows the request, and its name is not reserved for the daemons or for
+            other nodes.
           type: boolean
         rule:
           description: The name of the first rule that allows the request. Null if there is none.

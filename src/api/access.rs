@@ -15,6 +15,7 @@ use super::answer::{StoreVersion, json};
 use super::body;
 use super::context::{ApiRequest, Context};
 use super::problem::ApiError;
+use super::reservation;
 use super::stream::Body;
 
 /// `GET /v1/access`
@@ -55,7 +56,7 @@ pub(super) async fn check(context: &Context, ask: ApiRequest) -> Result<Response
     let decision = context.host.access().decide(subject, &wanted);
     let facts = subject.facts();
     let answer = AccessCheckAnswer {
-        allowed: decision.allowed_by.is_some(),
+        allowed: decision.allowed_by.is_some() && reservation::is_free(context, &wanted),
         rule: decision.allowed_by,
         applies: decision.applies,
         subject: AccessSubject {

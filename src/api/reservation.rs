@@ -6,7 +6,11 @@
 use bytes::Bytes;
 
 use crate::api::types::Reservation;
-use crate::base::{KeyRange, NamePattern, limits};
+use crate::base::{KeyRange, NamePattern, Token, limits};
+use crate::host::RequiredRight;
+use crate::os::without_byte_order_mark;
+use crate::replica::{Origin, Reservations};
+use crate::state::{Condition, Operation, QueueKind, QueueName, Selection};
 
 use super::context::Context;
 use super::problem::ApiError;
@@ -31,13 +35,42 @@ pub(super) fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
     }
 }
 
+/// Returns false if no caller on this node can use a right, because its name is reserved for the
+/// daemons or for other nodes. Asks the leader's rule about an operation that needs this right.
+pub(super) fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
+    let delete = |selection| Operation::Delete { selection, condition: Condition::None };
+    let release = |kind, name: &Bytes| {
+        let queue = QueueName { kind, name: name.clone() };
+        Operation::Release { queue, token: Token(0), by: None }
+    };
+    let operation = match wanted {
+        RequiredRight::Lease | RequiredRight::Read(_) => return true,
+        RequiredRight::Admin => Operation::AbortRestore { id: 0 },
+        RequiredRight::Campaign(name) => release(QueueKind::Election, name),
+        RequiredRight::Lock(name) => release(QueueKind::Lock, name),
+        RequiredRight::Write(KeyRange::Key(key)) if check_key(context, key).is_ok() => {
+            delete(Selection::Key(key.clone()))
+        }
+        RequiredRight::Write(KeyRange::Prefix(prefix)) if !prefix.starts_with(b"_") => {
+            delete(Selection::Prefix(prefix.clone()))
+        }
+        RequiredRight::Write(_) => return false,
+    };
+    let status = context.node.status();
+    let (node, term) = (status.replica.node, status.replica.term);
+    let votes = status.replica.members.iter().any(|member| member.node == node && member.voter);
+    let origin = Origin { node, name: Some(&status.name), votes, leads: false, term };
+    let view = context.node.view();
+    Reservations::read(&view.machine).allow(origin, &operation, &view.machine)
+}
+
 /// Returns a reservation in the form that is stored, from the JSON that a caller sent.
 pub(super) fn canonical(context: &Context, value: &[u8]) -> Result<Bytes, ApiError> {
     let max = limits::RESERVATION_BYTES_MAX;
     if value.len() > max {
         return Err(ApiError::too_large("a reservation", max, "bytes"));
     }
-    let reservation: Reservation = serde_json::from_slice(value)
+    let reservation: Reservation = serde_json::from_slice(without_byte_order_mark(value))
         .map_err(|error| ApiError::invalid(format!("the reservation is invalid: {error}")))?;
     let Reservation { nodes, write, lock, campaign, admin } = &reservation;
     let mut parsed = Vec::new();

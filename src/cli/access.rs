@@ -87,7 +87,7 @@ impl Check {
         let question = self.question();
         let request = self.request()?;
         let answer = session.client.check_access(&request).await?;
-        session.output.print(&answer, verdict(&question, &answer))?;
+        session.output.print(&answer, verdict(&question, &request, &answer))?;
         Ok(if answer.allowed { SUCCESS } else { CONDITION_FAILED })
     }
 
@@ -152,7 +152,7 @@ fn groups_of(user: &User) -> Vec<u32> {
     groups.into_iter().chain([user.gid]).map(Gid::as_raw).collect()
 }
 
-fn verdict(question: &str, answer: &AccessCheckAnswer) -> String {
+fn verdict(question: &str, request: &AccessCheckRequest, answer: &AccessCheckAnswer) -> String {
     let AccessSubject { uid, gids, unit, cgroup } = &answer.subject;
     let listed = |list: Vec<String>| match list.is_empty() {
         true => "none".to_owned(),
@@ -163,12 +163,28 @@ fn verdict(question: &str, answer: &AccessCheckAnswer) -> String {
     let who = format!("user {uid} (groups: {groups}{})", place.unwrap_or_default());
     let about = listed(answer.applies.clone());
     match &answer.rule {
+        Some(rule) if !answer.allowed => format!(
+            "no: {who} may not {question}: the rule {rule} allows it, but {}\n\
+             rules that apply: {about}",
+            obstacle(request)
+        ),
         Some(rule) => {
             format!("yes: {who} may {question}, by the rule {rule}\nrules that apply: {about}")
         }
         None => {
             format!("no: {who} may not {question}: no rule allows it\nrules that apply: {about}")
         }
+    }
+}
+
+/// Returns why a request is refused although a rule allows it.
+fn obstacle(request: &AccessCheckRequest) -> &'static str {
+    match request.name.as_deref() {
+        None => "only voters change the cluster, or the hosts that a reservation names",
+        Some(name) if request.right == AccessRight::Write && name.starts_with('_') => {
+            "keys that begin with \"_\" are reserved"
+        }
+        Some(_) => "the name is invalid or reserved for other hosts: see `quorumctl list _access/`",
     }
 }
 

@@ -360,6 +360,8 @@ fn refusals_are_logged_rarely_and_without_secrets() {
 fn quorumctl_access_shows_which_rule_decides() {
     let cluster = open_cluster(RULES);
     let socket = cluster.socket(0);
+    reserve(socket, "ours", r#"{"nodes": ["n1"], "write": ["ours/*"]}"#);
+    reserve(socket, "theirs", r#"{"nodes": ["n2"], "write": ["theirs/*"], "lock": ["l"]}"#);
     let ctl = |arguments: &[&str]| {
         let output = quorumctl(socket).arg("access").args(arguments).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -378,6 +380,15 @@ fn quorumctl_access_shows_which_rule_decides() {
         (&["check", "write", "anything"], 0, "by the rule"),
         (&["check", "--user", "root", "admin"], 0, "by the rule root"),
         (&["check", "--uid", "4200", "--gid", "4300", "write", "a"], 0, "by the rule both"),
+        (&["check", "write", "_tokens/x"], 4, "are reserved"),
+        (&["check", "write", "--prefix", "_access/"], 4, "are reserved"),
+        (&["check", "write", "_access/a"], 0, "by the rule"),
+        (&["check", "write", "ours/x"], 0, "by the rule"),
+        (&["check", "read", "theirs/x"], 0, "by the rule"),
+        (&["check", "write", "theirs/x"], 4, "reserved for other hosts"),
+        (&["check", "write", "--prefix", "the"], 4, "reserved for other hosts"),
+        (&["check", "lock", "l"], 4, "reserved for other hosts"),
+        (&["check", "campaign", "l"], 0, "by the rule"),
         (&["list"], 0, "q-web-*.service"),
     ] {
         let (code, text, errors) = ctl(arguments);

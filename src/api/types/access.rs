@@ -47,7 +47,8 @@ pub struct AccessCheckRequest {
 /// The answer to `POST /v1/access/check`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessCheckAnswer {
-    /// True if the present access rules allow the request.
+    /// True if a rule allows the request, and its name is not reserved for the daemons or for other
+    /// nodes.
     pub allowed: bool,
     /// The name of the first rule that allows the request. Null if there is none.
     pub rule: Option<String>,
