@@ -10,8 +10,6 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
 
 use crate::api::types::RestoreAnswer;
 use crate::base::{Epoch, Revision, Span, WallMillis, limits};
@@ -25,7 +23,7 @@ use crate::state::{
 use crate::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
 
 use super::answer::{StoreVersion, json, stamp};
-use super::body;
+use super::body::RequestBody;
 use super::context::{ApiRequest, Context};
 use super::kv::read_page;
 use super::problem::ApiError;
@@ -154,7 +152,7 @@ pub(super) async fn restore(
 /// A backup that a client sends.
 struct Upload {
     context: Arc<Context>,
-    body: Incoming,
+    body: RequestBody,
     reader: BackupReader,
 }
 
@@ -162,13 +160,7 @@ impl Upload {
     /// Restores the backup. Returns the number of its keys, and the revision of the restored store.
     async fn restore(mut self, timeout: Span) -> Result<(u64, Revision), ApiError> {
         let id = random_u64();
-        let (keys, epoch) = match self.stage(id, timeout).await {
-            Ok(staged) => staged,
-            Err(error) => {
-                body::discard(self.body).await;
-                return Err(error);
-            }
-        };
+        let (keys, epoch) = self.stage(id, timeout).await?;
         let finish = Operation::FinishRestore { id, keys, epoch };
         let outcome = self.context.node.submit(finish, None, timeout).await?;
         match self.context.accepted_outcome(outcome)? {

@@ -4,26 +4,60 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use hyper::body::{Body, Incoming};
+use hyper::body::{Body, Frame, Incoming};
 use serde::de::DeserializeOwned;
 
 use crate::base::limits;
+use crate::os::without_byte_order_mark;
 
 use super::problem::ApiError;
 
-/// Largest number of bytes that are read from a refused body and dropped.
-const DISCARDED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Longest time for reading a refused body.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest time for reading the body of a refused request.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The body of a request. If it is dropped before its end, a task reads and discards the rest,
+/// because many clients read no answer before they have sent everything, and would report a broken
+/// pipe instead of the reason for the refusal.
+pub(super) struct RequestBody {
+    /// `None` after the end.
+    rest: Option<Incoming>,
+}
+
+impl RequestBody {
+    pub(super) fn new(body: Incoming) -> Self {
+        Self { rest: Some(body).filter(|body| !body.is_end_stream()) }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.rest.is_none()
+    }
+
+    /// Returns the next part, or `None` at the end. Cancel-safe.
+    pub(super) async fn frame(&mut self) -> Option<hyper::Result<Frame<Bytes>>> {
+        let frame = self.rest.as_mut()?.frame().await;
+        if !matches!(frame, Some(Ok(_))) {
+            self.rest = None;
+        }
+        frame
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        if let Some(mut rest) = self.rest.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let discard = async move { while let Some(Ok(_)) = rest.frame().await {} };
+            runtime.spawn(async { tokio::time::timeout(DISCARD_TIMEOUT, discard).await });
+        }
+    }
+}
 
 /// Reads a body of at most `max` bytes. `what` is the name of the body in error messages.
-pub(super) async fn read(body: Incoming, max: usize, what: &str) -> Result<Bytes, ApiError> {
-    if body.size_hint().lower() > max as u64 {
-        discard(body).await;
+pub(super) async fn read(body: RequestBody, max: usize, what: &str) -> Result<Bytes, ApiError> {
+    let Some(rest) = &body.rest else { return Ok(Bytes::new()) };
+    if rest.size_hint().lower() > max as u64 {
         return Err(ApiError::too_large(what, max, "bytes"));
-    }
-    if body.is_end_stream() {
-        return Ok(Bytes::new());
     }
     let limit = Duration::from_micros(limits::BODY_TIMEOUT.as_micros());
     match tokio::time::timeout(limit, collect(body, max, what)).await {
@@ -35,7 +69,7 @@ pub(super) async fn read(body: Incoming, max: usize, what: &str) -> Result<Bytes
     }
 }
 
-async fn collect(mut body: Incoming, max: usize, what: &str) -> Result<Bytes, ApiError> {
+async fn collect(mut body: RequestBody, max: usize, what: &str) -> Result<Bytes, ApiError> {
     let mut first = Bytes::new();
     let mut whole: Option<BytesMut> = None;
     while let Some(frame) = body.frame().await {
@@ -44,7 +78,6 @@ async fn collect(mut body: Incoming, max: usize, what: &str) -> Result<Bytes, Ap
         let Ok(data) = frame.into_data() else { continue };
         let so_far = whole.as_ref().map_or(first.len(), BytesMut::len);
         if so_far + data.len() > max {
-            discard(body).await;
             return Err(ApiError::too_large(what, max, "bytes"));
         }
         match &mut whole {
@@ -61,29 +94,14 @@ async fn collect(mut body: Incoming, max: usize, what: &str) -> Result<Bytes, Ap
     Ok(whole.map_or(first, BytesMut::freeze))
 }
 
-/// Reads the rest of a body that is too large, up to a limit, and drops it. Many clients read no
-/// answer before they have sent the whole body. If the socket closes earlier, they report a
-/// connection error instead of the answer.
-pub(super) async fn discard(mut body: Incoming) {
-    let rest = async {
-        let mut left = DISCARDED_BYTES_MAX;
-        while let Some(Ok(frame)) = body.frame().await {
-            let length = frame.data_ref().map_or(0, Bytes::len);
-            match left.checked_sub(length) {
-                Some(less) => left = less,
-                None => return,
-            }
-        }
-    };
-    // The answer is the same if the rest of the body was not read in time.
-    let _ = tokio::time::timeout(DISCARD_TIMEOUT, rest).await;
-}
-
 /// Reads a JSON body. An empty body counts as `{}`. The `Content-Type` is ignored, because curl
 /// sends the media type of forms by default.
-pub(super) async fn json<T: DeserializeOwned>(body: Incoming, max: usize) -> Result<T, ApiError> {
+pub(super) async fn json<T: DeserializeOwned>(
+    body: RequestBody,
+    max: usize,
+) -> Result<T, ApiError> {
     let text = read(body, max, "the request").await?;
-    let text = if text.is_empty() { b"{}".as_slice() } else { &text };
+    let text = if text.is_empty() { b"{}".as_slice() } else { without_byte_order_mark(&text) };
     // serde also accepts a list with the fields in the order of the Rust type. That order may
     // change, so clients must not depend on it.
     if text.trim_ascii_start().starts_with(b"[") {

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Response, StatusCode};
-use hyper::body::Incoming;
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -20,6 +19,7 @@ use crate::replica::View;
 use crate::state::{IdempotencyKey, Mode, Outcome, QueueEntry, QueueKind, QueueName};
 
 use super::answer::{StoreVersion, json};
+use super::body::RequestBody;
 use super::bound::ReleaseGuards;
 use super::metrics::RequestMetrics;
 use super::params::{self, Freshness, Params, lease_id, path_bytes};
@@ -75,7 +75,7 @@ pub(super) struct ApiRequest {
     /// The caller as the access rules see it. All requests of a connection share it.
     pub(super) subject: Arc<Subject>,
     pub(super) parts: Parts,
-    pub(super) body: Incoming,
+    pub(super) body: RequestBody,
     /// The part of the path that names a key, a queue, a lease or a token, still percent-encoded.
     pub(super) rest: String,
 }

@@ -177,7 +177,7 @@ async fn call(
     route: &Route,
 ) -> Result<Response<Body>, ApiError> {
     let takes_body = matches!(route.method, Method::POST | Method::PUT);
-    if !takes_body && !hyper::body::Body::is_end_stream(&ask.body) {
+    if !takes_body && !ask.body.is_empty() {
         return Err(ApiError::invalid(format!("a {} request has no body", ask.parts.method)));
     }
     if route.access == Access::Administrator {

@@ -29,6 +29,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::base::limits;
 use crate::host::{Caller, Host, Subject, is_reserved_file};
 
+use super::body::RequestBody;
 use super::cluster;
 use super::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
 use super::context::{ApiRequest, Context, Options};
@@ -305,7 +306,9 @@ where
                 return Ok(());
             }
             socket.write_all(refusal(detail).as_bytes()).await?;
-            socket.shutdown().await
+            socket.shutdown().await?;
+            // A client that is still sending reads the answer only afterwards.
+            tokio::io::copy(&mut socket, &mut tokio::io::sink()).await.map(drop)
         };
         let _ = tokio::time::timeout(REFUSAL_TIMEOUT, send_refusal).await;
         drop(permit);
@@ -333,7 +336,7 @@ async fn run<S>(
         let (caller, subject) = (caller.clone(), subject.clone());
         async move {
             activity.enter(Phase::Request);
-            let (parts, body) = request.into_parts();
+            let (parts, body) = request.map(RequestBody::new).into_parts();
             let mut response = match entrance.check(&parts) {
                 Err(failure) => failure.into_response(),
                 Ok(()) => {

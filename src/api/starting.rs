@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -21,6 +20,7 @@ use crate::base::{Epoch, Revision, limits};
 use crate::node::{StartPhase, StartStatus, Starting};
 
 use super::answer::{StoreVersion, json};
+use super::body::RequestBody;
 use super::health;
 use super::kv::duration;
 use super::problem::ApiError;
@@ -68,7 +68,7 @@ pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> I
 }
 
 async fn serve(stream: UnixStream, starting: Starting) {
-    let answered = |request: Request<_>| answer(&request, &starting.status());
+    let answered = |request: Request<_>| answer(&request.map(RequestBody::new), &starting.status());
     let service = service_fn(|request| std::future::ready(Ok::<_, Infallible>(answered(request))));
     // An error concerns only the connection of this caller.
     let _ = http1::Builder::new()
@@ -79,7 +79,7 @@ async fn serve(stream: UnixStream, starting: Starting) {
         .await;
 }
 
-fn answer(request: &Request<Incoming>, starting: &StartStatus) -> Response<Body> {
+fn answer(request: &Request<RequestBody>, starting: &StartStatus) -> Response<Body> {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     match request.uri().path() {
         "/healthz" => return health::alive(),

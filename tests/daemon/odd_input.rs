@@ -2,12 +2,15 @@
 //! message names the cause and its line.
 
 use std::fs;
+use std::io::{BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::files::{configure, once};
 use crate::harness::{Cluster, Node, Options, quorumctl, quorumd};
+use crate::http::{ask, read_answer, request};
 
 /// Gives a content to the program that reads it, and returns the value or the message.
 type Reader = fn(&Node, &[u8]) -> Result<String, String>;
@@ -67,6 +70,7 @@ const CASES: &[(Reader, &[u8], Result<&str, &str>)] = &[
     (token, b"TOKEN\xe2\x80\x8b",                     Err("the character '\\u{200b}'")),
     (transaction, b"\xef\xbb\xbf{}\r\n",              Ok("then, revision")),
     (transaction, b"\xff\xfe{\0}\0",                  Err("line 1: the text is UTF-16")),
+    (json_body, b"\xef\xbb\xbf{}\r\n",                Ok("\"succeeded\":true")),
     (put, b"-5",                                      Ok("<-5>")),
     (put, b"--verbose",                               Ok("<--verbose>")),
     (put, b"-- --timeout=30s",                        Ok("<--timeout=30s>")),
@@ -92,6 +96,22 @@ fn odd_files_and_values_are_read_as_meant_or_refused_with_their_cause() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn a_client_that_sends_everything_before_it_reads_learns_why_it_was_refused() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    for (line, mebibytes, code) in [
+        ("PUT /v1/kv/_tokens/x", 1, "forbidden"),
+        ("PUT /v1/kv/a?lease=1f&unknown=1", 1, "invalid_request"),
+        ("PUT /v1/nothing", 1, "no_such_route"),
+        ("PUT /v1/backup", 1, "invalid_request"),
+        ("PUT /v1/kv/a", 18, "too_large"),
+    ] {
+        let mut stream = UnixStream::connect(cluster.socket(0)).unwrap();
+        stream.write_all(&request(line, &[], &vec![0; mebibytes << 20])).expect(line);
+        assert_eq!(read_answer(&mut BufReader::new(stream), false).unwrap().code(), code, "{line}");
+    }
 }
 
 /// The beginning of `quorumd.yaml`. The value is the configuration with its warnings.
@@ -136,6 +156,11 @@ fn token(node: &Node, content: &[u8]) -> Result<String, String> {
 fn transaction(node: &Node, content: &[u8]) -> Result<String, String> {
     save(node, content);
     run(quorumctl(&node.socket).arg("txn").arg(node.home.join("input")))
+}
+
+fn json_body(node: &Node, content: &[u8]) -> Result<String, String> {
+    let answer = ask(&node.socket, "POST /v1/txn", &[], content);
+    if answer.status == 200 { Ok(answer.text()) } else { Err(answer.text()) }
 }
 
 /// The arguments after `quorumctl put KEY`, without any input.

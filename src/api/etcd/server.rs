@@ -26,7 +26,7 @@ use tonic::server::{Grpc, StreamingService, UnaryService};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::api::body;
+use crate::api::body::{self, RequestBody};
 use crate::api::connection::{Activity, Phase};
 use crate::api::context::Context;
 use crate::api::loopback::is_from_web_page;
@@ -80,7 +80,7 @@ impl Client {
     /// Receives the body of a request.
     async fn receive(&self, body: Incoming) -> Result<Bytes, Fault> {
         let _permit = self.receiving.acquire().await;
-        Ok(body::read(body, MESSAGE_BYTES_MAX, "the request").await?)
+        Ok(body::read(RequestBody::new(body), MESSAGE_BYTES_MAX, "the request").await?)
     }
 }
 
