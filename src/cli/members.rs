@@ -338,7 +338,7 @@ async fn follow(
             MembersMessage::Joint { waits: None, .. } => "switching to the new members".to_owned(),
             MembersMessage::Unknown => continue,
         };
-        if output == Output::Text && line != last_line {
+        if output == Output::Text && line != last_line && !line.is_empty() {
             print_note(&line);
             last_line = line;
         }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use std::io::IsTerminal as _;
+
 use super::command::Session;
 use super::exit::{Failure, SUCCESS};
 use super::members::members_table;
@@ -17,6 +19,10 @@ pub(super) async fn status(session: &Session) -> Result<u8, Failure> {
 pub(super) async fn reload(session: &Session) -> Result<u8, Failure> {
     let answer = session.client.reload().await?;
     let text = match answer.changed.as_slice() {
+        // The daemon usually notices a changed file before a person has typed this command.
+        [] if std::io::stdout().is_terminal() => {
+            "the daemon already uses the present files".to_owned()
+        }
         [] => "nothing has changed".to_owned(),
         changed => format!("changed: {}", changed.join(", ")),
     };

@@ -22,6 +22,8 @@ use crate::replica::Seed;
 
 /// Longest time between two comparisons of the file with the members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// For so long after `quorumd init`, a host without the file may be before its first start.
+const FIRST_START_WITHIN: Duration = Duration::from_secs(60 * 60);
 
 /// The places of one node's file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +95,7 @@ impl MemberFile {
     /// Returns the membership that the file records. A damaged file counts as one.
     fn membership(&self) -> Option<Past> {
         let newest_first = self.writable().into_iter().chain(self.places());
-        newest_first.filter(|path| path.exists()).find_map(|path| {
+        newest_first.filter(|path| path.exists() && !says_new(path)).find_map(|path| {
             let content = match read(path) {
                 Some(it) if it.cluster != self.cluster || it.cluster_id.is_none() => return None,
                 content => content.unwrap_or_default(),
@@ -110,15 +112,32 @@ fn read(path: &Path) -> Option<Content> {
     decode(&fs::read(path).ok()?)
 }
 
+/// Returns true if an operator has allowed a new cluster. Removing the file is not enough for that,
+/// because hosts of earlier versions have none either.
+fn says_new(path: &Path) -> bool {
+    fs::read(path).is_ok_and(|text| text.trim_ascii() == b"new")
+}
+
 /// Returns what this host knows about earlier clusters.
 pub fn past(options: &EnrollOptions) -> Past {
     let file = &options.member_file;
-    file.membership().unwrap_or_else(|| match file.writable() {
-        None => Past::Unknown,
-        // `quorumd init` writes the file, so it was removed, or an earlier version made the host.
-        Some(path) if options.renewed.is_some() && !path.exists() => Past::Unknown,
-        Some(_) => Past::New,
-    })
+    if let Some(membership) = file.membership() {
+        return membership;
+    }
+    if options.listed.len() > 1 {
+        // The others know, and no cluster is founded without them.
+        return Past::New;
+    }
+    // `quorumd init` writes the file, so it was lost, or an earlier version made the host.
+    if options.renewed.is_some() && !file.places().any(|path| path.exists()) {
+        let file = file.beside_certificate.clone();
+        let made = options.roots.metadata().and_then(|found| found.modified());
+        return match made.ok().and_then(|made| made.elapsed().ok()) {
+            Some(age) if age < FIRST_START_WITHIN => Past::Unrecorded { file },
+            _ => Past::Member { file, members: BTreeMap::new() },
+        };
+    }
+    if file.writable().is_some() { Past::New } else { Past::Unknown }
 }
 
 /// Returns a warning if the node could found a second cluster after the loss of its data.

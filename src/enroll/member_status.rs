@@ -15,7 +15,15 @@ pub(super) async fn ask(node: &Node, name: &str, address: &str) -> Result<Bytes,
     match node.ask_member(name, address, &JoinRequest::Status).await {
         Ok(JoinAnswer::Status { json }) => Ok(json),
         Ok(JoinAnswer::Refused(JoinRefusal::NotReady)) => {
-            Err("the daemon there is still starting, or is stopping".to_owned())
+            let (there, status) = (node.introduce(name, address).await, node.status());
+            let members = &status.replica.members;
+            Err(match there {
+                Ok(there) if members.iter().all(|member| member.node != there.node) => format!(
+                    "the daemon there has lost its data: run `quorumctl members replace {name}` on \
+                     a voter"
+                ),
+                _ => "the daemon there is still starting, or is stopping".to_owned(),
+            })
         }
         Ok(JoinAnswer::Refused(JoinRefusal::NotMember)) => {
             Err("the node there does not know this node as a member".to_owned())

@@ -37,10 +37,16 @@ pub enum Past {
         /// The members that it knew last.
         members: BTreeMap<String, Seed>,
     },
-    /// It has never been a member.
+    /// It may take part in the founding of a cluster.
     New,
-    /// It may have been a member, and has no record of it.
+    /// It lists only itself, and could not have recorded a membership.
     Unknown,
+    /// It lists only itself, and `quorumd init` of a version without the file has just made it.
+    /// Any other host with a certificate proves a past, because only a running cluster issues one.
+    Unrecorded {
+        /// The file that is missing.
+        file: PathBuf,
+    },
 }
 
 /// A blank node that looks for its cluster.
@@ -73,12 +79,14 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     match newcomer.starting.past {
         Past::Member { .. } => bootstrap.forbid_founding(),
         // Nobody can be asked, but the members of a cluster that this node has founded dial it.
-        Past::Unknown if newcomer.seeds.len() == 1 => {
+        Past::Unknown | Past::Unrecorded { .. } => {
             newcomer.starting.waits(StartPhase::Listening);
             let dialed = newcomer.peer_auth.hellos_changed.notified();
-            let _ = tokio::time::timeout(duration(LISTEN), dialed).await;
+            if tokio::time::timeout(duration(LISTEN), dialed).await.is_ok() {
+                bootstrap.forbid_founding();
+            }
         }
-        Past::New | Past::Unknown => {}
+        Past::New => {}
     }
     let mut pause = ROUND;
     loop {
@@ -129,14 +137,18 @@ async fn ask_all(
 }
 
 impl BlankNode<'_> {
+    /// Returns the members that this host knew before it lost its data.
+    fn remembered(&self) -> impl Iterator<Item = (&String, &Seed)> {
+        match &self.starting.past {
+            Past::Member { members, .. } => members.iter(),
+            Past::New | Past::Unknown | Past::Unrecorded { .. } => Default::default(),
+        }
+    }
+
     /// Returns the names and addresses of the `wanted` nodes, and of the voters that this host knew
     /// last. A name can have two addresses, because either source may be the outdated one.
     fn contacts(&self, wanted: &[String]) -> BTreeSet<(String, String)> {
-        let remembered = match &self.starting.past {
-            Past::Member { members, .. } => Some(members),
-            Past::New | Past::Unknown => None,
-        };
-        let all = self.seeds.iter().chain(remembered.into_iter().flatten());
+        let all = self.seeds.iter().chain(self.remembered());
         all.filter(|(name, seed)| **name != self.name && (seed.voter || wanted.contains(name)))
             .map(|(name, seed)| (name.clone(), seed.address.clone()))
             .collect()
@@ -151,11 +163,11 @@ impl BlankNode<'_> {
         if let Some(by) = bootstrap.dialed_by()
             && !self.contacts(&bootstrap.waiting_for()).iter().any(|(other, _)| other == by)
         {
-            return Ok(StartPhase::AddressMissing { name, by: by.clone() });
+            return Ok(StartPhase::AddressMissing { by: by.clone() });
         }
         match (&self.starting.past, round.refused) {
             // Other blank nodes refuse a former member, and so may a stranger at an old address.
-            (Past::Member { file, .. }, refused)
+            (Past::Member { file, .. } | Past::Unrecorded { file }, refused)
                 if !matches!(refused, Some((_, HelloRefusal::Format))) =>
             {
                 Ok(StartPhase::DataLost { name, file: file.clone() })
@@ -171,7 +183,9 @@ impl BlankNode<'_> {
         let command = if replaces {
             format!("quorumctl members replace {name}")
         } else {
-            format!("quorumctl members add {name}={}", self.seeds[name].address)
+            let has_voted = self.remembered().any(|(other, seed)| other == name && seed.voter);
+            let role = if has_voted { " --voter" } else { "" };
+            format!("quorumctl members add {name}={}{role}", self.seeds[name].address)
         };
         StartPhase::WaitingToBeAdded { by, replaces, command }
     }

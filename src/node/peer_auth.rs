@@ -23,8 +23,7 @@ pub(super) struct NodePeerAuth {
     hellos: Mutex<BTreeMap<String, Claim>>,
     /// Notified only about news, because blank nodes would otherwise wake each other without end.
     pub(super) hellos_changed: Notify,
-    /// True if the host has been a member before this start.
-    was_member: bool,
+    past: Past,
     /// The last rejection by each peer that has not accepted this node since. Contains only reasons
     /// that must be repeated before they count.
     refusals: Mutex<BTreeMap<String, HelloRefusal>>,
@@ -57,7 +56,7 @@ impl NodePeerAuth {
             has_replica: AtomicBool::new(false),
             hellos: Mutex::default(),
             hellos_changed: Notify::new(),
-            was_member: matches!(past, Past::Member { .. }),
+            past: past.clone(),
             refusals: Mutex::default(),
             voters_before,
             reports,
@@ -80,12 +79,16 @@ impl NodePeerAuth {
     /// Returns the answer of this node while it is blank, and notes who has asked.
     fn answer_as_blank(&self, hello: &Hello, answer: HelloAnswer) -> HelloAnswer {
         let from_member = matches!(hello.claim.state, ClaimedState::Member { .. });
-        if self.was_member && !from_member {
-            return HelloAnswer::Refused(HelloRefusal::NotReady);
-        }
+        let not_ready = HelloAnswer::Refused(HelloRefusal::NotReady);
+        let (counts, answer) = match self.past {
+            _ if from_member => (true, answer),
+            Past::New => (matches!(answer, HelloAnswer::Blank { .. }), answer),
+            Past::Member { .. } | Past::Unknown => (false, not_ready),
+            Past::Unrecorded { .. } => (true, not_ready),
+        };
         let mut hellos = lock(&self.hellos);
         let has_room = hellos.len() < limits::MEMBERS_MAX || hellos.contains_key(&hello.name);
-        if has_room && (from_member || matches!(answer, HelloAnswer::Blank { .. })) {
+        if has_room && counts {
             let before = hellos.insert(hello.name.clone(), hello.claim.clone());
             if before.as_ref() != Some(&hello.claim) {
                 self.hellos_changed.notify_one();

@@ -168,7 +168,9 @@ fn first_known_peers(options: &Options, past: &Past, log: &RecoveredLog) -> Know
     let members_digest = match past {
         // No configuration has an empty list, so no founder counts this node as one of its own.
         Past::Member { .. } => Bootstrap::members_digest(&BTreeMap::new()),
-        Past::New | Past::Unknown => Bootstrap::members_digest(&options.seeds),
+        Past::New | Past::Unknown | Past::Unrecorded { .. } => {
+            Bootstrap::members_digest(&options.seeds)
+        }
     };
     let claim = |state| Claim {
         node: log.identity.node,

@@ -32,8 +32,6 @@ pub struct StartStatus {
 pub enum StartPhase {
     /// A member of a running cluster dials the blank node, which has no address to ask it.
     AddressMissing {
-        /// The name of this node.
-        name: String,
         /// The name of that member.
         by: String,
     },
@@ -69,15 +67,15 @@ impl StartPhase {
     /// Returns one sentence that describes the phase to people.
     pub fn sentence(&self) -> String {
         match self {
-            Self::AddressMissing { name, by } => format!(
+            Self::AddressMissing { by } => format!(
                 "waiting to be added: {by} is a member of a running cluster that expects this \
-                 node; add {by} and its address to `members` in the configuration, restart this \
-                 daemon, and run on a voter: quorumctl members replace {name}"
+                 node; add {by} and its address to `members` in the configuration, and restart \
+                 this daemon"
             ),
             Self::DataLost { name, file } => format!(
-                "waiting to be added: the data directory is empty, but this host was a member of \
-                 a cluster, and no other member answers; if the cluster is lost for good, remove \
-                 {} and restart this daemon to begin an empty one; otherwise start the other \
+                "waiting to be added: the data directory is empty, but this host is not new, and \
+                 no member of its cluster answers; if the cluster is lost for good, run `echo new \
+                 > {}` and restart this daemon to begin an empty one; otherwise start the other \
                  members, and run on a voter: quorumctl members replace {name}",
                 file.display()
             ),

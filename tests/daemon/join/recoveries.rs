@@ -88,12 +88,14 @@ fn first_host_that_lost_its_data_founds_no_second_cluster() {
     wait_until("the file exists", || member_file(&hosts.nodes[0]).exists().then_some(()));
     lose_data(&mut hosts.nodes[0]);
     hosts.nodes[0].run();
-    let command = printed_command(&hosts.nodes[0], "no other member answers");
+    let command = printed_command(&hosts.nodes[0], "no member of its cluster answers");
     hosts.nodes[0].put("second", "v").expect(503);
     hosts.nodes[1].run();
     hosts.nodes[2].run();
     assert_eq!(printed_command(&hosts.nodes[0], "another data directory"), command);
     hosts.nodes[1].until_readable();
+    let doctor = said(&quorumctl(&hosts.nodes[1].socket).arg("doctor").output().unwrap());
+    assert!(doctor.contains(&command), "{doctor}");
     run(&hosts.nodes[1], &command);
     until_whole(&mut hosts);
 }
@@ -104,15 +106,39 @@ fn first_host_without_its_member_file_hears_the_running_cluster() {
     lose_data(&mut hosts.nodes[0]);
     fs::remove_file(member_file(&hosts.nodes[0])).unwrap();
     hosts.nodes[0].run();
-    let command = printed_command(&hosts.nodes[0], "add web2 and its address to `members`");
+    until_problem(&hosts.nodes[0], "waiting_to_be_added", "add web2 and its address to `members`");
     hosts.nodes[0].stop();
     let listed = format!("members:\n  web2: \"{}\"\n", hosts.nodes[1].port.address);
     configure(&hosts.nodes[0], "members:\n", &listed);
     hosts.nodes[0].run();
-    hosts.nodes[0].until_waiting();
+    let command = printed_command(&hosts.nodes[0], "another data directory");
     hosts.nodes[1].until_readable();
     run(&hosts.nodes[1], &command);
     until_whole(&mut hosts);
+}
+
+#[test]
+fn first_host_of_an_earlier_version_is_not_new_if_it_is_old_or_another_host_exists() {
+    let mut hosts = Hosts::init(&[]);
+    hosts.join_new_host("web2", false);
+    for node in hosts.nodes.iter_mut().rev() {
+        lose_data(node);
+        fs::remove_file(member_file(node)).unwrap();
+    }
+    hosts.nodes[1].run();
+    until_problem(&hosts.nodes[1], "starting", "waiting for web1");
+    hosts.nodes[0].run();
+    printed_command(&hosts.nodes[0], "this host is not new");
+    hosts.nodes.iter_mut().for_each(Node::kill);
+    let roots = fs::File::open(hosts.nodes[0].home.join("etc/tls/ca.pem")).unwrap();
+    roots.set_modified(SystemTime::now() - DAY).unwrap();
+    hosts.nodes[0].run();
+    printed_command(&hosts.nodes[0], "this host is not new");
+    // With neither, this is the first start after `quorumd init`.
+    hosts.nodes[0].kill();
+    roots.set_modified(SystemTime::now()).unwrap();
+    hosts.nodes[0].run();
+    hosts.nodes[0].until_ready();
 }
 
 /// No configuration file but its own lists the last host.
@@ -135,7 +161,7 @@ fn add_others(hosts: &mut Hosts, first: usize) {
     hosts.nodes[first].until_ready();
     for other in (0..hosts.nodes.len()).filter(|other| *other != first) {
         let command = printed_command(&hosts.nodes[other], "does not know this node");
-        run(&hosts.nodes[first], &format!("{command} --voter"));
+        run(&hosts.nodes[first], &command);
     }
 }
 
@@ -146,9 +172,9 @@ fn backup_is_restored_after_all_hosts_lost_their_data() {
     hosts.nodes.iter_mut().for_each(lose_data);
     hosts.nodes[0].run();
     let file = member_file(&hosts.nodes[0]);
-    printed_command(&hosts.nodes[0], &format!("remove {} and restart", file.display()));
+    printed_command(&hosts.nodes[0], &format!("`echo new > {}` and restart", file.display()));
     hosts.nodes[0].stop();
-    fs::remove_file(file).unwrap();
+    fs::write(file, "new\n").unwrap();
     add_others(&mut hosts, 0);
     run(&hosts.nodes[0], &format!("{} --yes", documented("quorumctl backup restore today.backup")));
     until_whole(&mut hosts);
