@@ -19,7 +19,7 @@ use crate::api;
 use crate::config::{Config, empty_access};
 use crate::enroll::EnrollOptions;
 use crate::file_watch::FileWatch;
-use crate::host::{AccessRules, Host, ReloadReport, ReloadRequest};
+use crate::host::{AccessRules, Host, ReloadReport, ReloadRequest, check_open_files};
 use crate::pki::{Credentials, LiveTls};
 use crate::telemetry::LogControl;
 
@@ -241,6 +241,10 @@ impl Reloader {
         if dates(&credentials) != dates(&self.tls.credentials()) {
             mistakes
                 .extend(credentials.check_dates(&config.tls.cert).err().map(|it| it.to_string()));
+        }
+        // The daemon starts with a limit that is too high, which must not block other changes.
+        if config.limits.connections > self.config.limits.connections {
+            mistakes.extend(check_open_files(config.limits.connections).err());
         }
         if !mistakes.is_empty() {
             return Err(mistakes.join("\n"));

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::harness::{Cluster, Options, has, in_namespaces, wait_until};
-use crate::http::{Stream, read_answer, request, send, try_ask};
+use crate::http::{Stream, post, read_answer, request, send, try_ask};
 
 fn one_node(more: &str) -> Options {
     Options { size: Some(1), more: more.to_owned(), ..Options::default() }
@@ -50,6 +50,17 @@ fn at_the_limit_of_open_files_new_callers_are_told_so() {
     assert!(refusal.contains("limit of open files") && !watches.is_empty(), "{refusal}");
     watches.clear();
     until_served(&cluster);
+}
+
+#[test]
+fn a_reload_refuses_more_connections_than_the_open_files_allow() {
+    let cluster = Cluster::with(&one_node("limits: {connections: 100}\n"));
+    limit_open_files(&cluster, 1_000);
+    change_config(&cluster, "connections: 100", "connections: 500");
+    let refusal = post(cluster.socket(0), "/v1/reload", "").text();
+    assert!(refusal.contains("needs 1256 open files"), "{refusal}");
+    change_config(&cluster, "connections: 500", "connections: 300");
+    post(cluster.socket(0), "/v1/reload", "").expect(200);
 }
 
 #[test]
