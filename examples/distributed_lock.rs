@@ -24,7 +24,8 @@ async fn main() -> Result<(), Failure> {
     let mut arguments = std::env::args().skip(1);
     let key = arguments.next().unwrap_or_else(|| "visits".to_owned());
     let mut left: u32 = arguments.next().map_or(Ok(10), |text| text.parse())?;
-    let ttl = std::env::var_os("TTL").map_or(Ok(10), |text| text.to_string_lossy().parse())?;
+    let ttl = std::env::var_os("TTL").map_or(Ok(10), |text| text.to_string_lossy().parse());
+    let ttl = ttl.map_err(|_| "TTL must be a number of seconds")?;
     let options = AcquireOptions {
         ttl: Some(Duration::from_secs(ttl)),
         // This process renews the lease, so that it loses the lock if it is paused.

@@ -2,17 +2,19 @@
 # lock_with_curl.sh. Needs bash 5.1, curl 7.76, jq and setpriv (util-linux).
 #
 # QUORUMD_SOCKET names the daemon's socket. TTL is the time to live of the lease in seconds. The
-# command continues while the daemon is away for up to a third of it.
+# command continues while the daemon is away for up to a third of it. It runs in the background, so
+# it gets the standard input of the script only if that is no terminal.
 
 socket=${QUORUMD_SOCKET:-/run/quorumd/quorumd.sock}
 ttl=${TTL:-10}
-# A tenth of TTL is the time for a request, between two renewals, and between SIGTERM and SIGKILL.
+[[ $ttl =~ ^[1-9][0-9]*$ ]] || { echo "TTL=$ttl is no number of seconds, such as 10" >&2 && exit 2; }
+# A tenth of TTL is the time between two renewals, and between SIGTERM and SIGKILL.
 tenth=$((ttl / 10)).$((ttl % 10)) tenth_ms=$((ttl * 100))
 curl=(curl --silent --fail-with-body --path-as-is --noproxy '*' --unix-socket "$socket")
 lease= stream= command= watcher=
 
 ask() { # METHOD PATH [OPTION…]
-    "${curl[@]}" --max-time "$tenth" -X "$1" "http://quorumd/v1/$2" "${@:3}"
+    "${curl[@]}" --max-time "$(((ttl + 2) / 3))" -X "$1" "http://quorumd/v1/$2" "${@:3}"
 }
 
 # Sets `now` to the milliseconds since the host booted, which also count while it sleeps.
@@ -30,12 +32,16 @@ field() { # NAME JSON
 # Renews the lease, and sets `until` to the time until which nobody else can hold. Fails if the
 # command must stop. If the daemon does not answer, its last answer is still valid.
 renew() {
-    local answer valid_for_ms code
+    local answer valid_for_ms code limit
     read_clock # The answer may be old when it is read, so its time counts from here.
-    if answer=$(ask POST "leases/$lease/keepalive") && answer=$(ask GET "leases/$lease"); then
+    # The two requests share all the time that is not needed to stop the command.
+    limit=$((until > now + 5 * tenth_ms ? (until - now - 3 * tenth_ms) / 2 : tenth_ms))
+    printf -v limit %d.%03d $((limit / 1000)) $((limit % 1000))
+    if answer=$(ask POST "leases/$lease/keepalive" --max-time "$limit" --fail-early \
+        --next "${curl[@]:1}" --max-time "$limit" "http://quorumd/v1/leases/$lease"); then
         # The only key of the lease is its place, which is gone if somebody has released the token.
         [[ $answer == *'"key":'* ]] || return 1
-        field valid_for_ms "$answer" && [ "$valid_for_ms" != null ] && until=$((now + valid_for_ms))
+        field valid_for_ms "$answer" && until=$((now + valid_for_ms))
     elif field code "$answer" && [ "$code" = lease_not_found ]; then
         return 1
     fi
@@ -96,9 +102,14 @@ run() { # COMMAND…
     # The place belongs to the lease, so the stream is no longer needed.
     kill "$stream" 2>/dev/null
     stream= until=0
-    renew || { echo "the lease could not be renewed" >&2 && return 5; }
+    local attempts=5
+    until renew; do
+        ((--attempts)) || { echo "the lease could not be renewed" >&2 && return 5; }
+        sleep "$tenth"
+    done
+    [ ! -t 0 ] || exec </dev/null
     set -m # Each job gets a process group of its own.
-    QUORUMD_TOKEN=$token setpriv --pdeathsig KILL -- "$@" </dev/null 3<&- &
+    QUORUMD_TOKEN=$token setpriv --pdeathsig KILL -- "$@" <&0 3<&- &
     command=$!
     watch &>/dev/null &
     watcher=$!

@@ -15,7 +15,11 @@ const socketPath = process.env.QUORUMD_SOCKET ?? '/run/quorumd/quorumd.sock';
 const [name = 'reports', me = `pid-${process.pid}`] = process.argv.slice(2);
 const election = `/v1/elections/${encodeURIComponent(name)}`;
 const TTL = Number(process.env.TTL ?? 10);
-const STEP = 1; // The longest time, in seconds, that one step of the work takes. At most TTL / 3.
+const STEP = 1; // The longest time, in seconds, that one step of the work takes.
+if (!Number.isInteger(TTL) || TTL < 3 * STEP) {
+  console.error(`TTL=${process.env.TTL} must be a number of seconds, and at least ${3 * STEP}`);
+  process.exit(1);
+}
 
 class Lost extends Error {} // The lease, or its place in the election, has ended.
 class Refused extends Error {} // Trying again would not help.
@@ -89,17 +93,19 @@ async function lead(lease, token) {
       if (error instanceof Lost || error instanceof Refused) throw error;
     }
     if (now() + STEP > until) throw new Lost('the lease could not be renewed in time');
-    await work(token);
+    if (!(await work(token))) throw new Lost('the database has refused the token');
   }
 }
 
 // One step. This process can be paused in the middle of it, so register the token with your
 // database before you read, and send it with each write: docs/guarantees.md#fencing-tokens.
+// Returns false if the database refuses the token.
 async function work(token) {
   const time = () => (Date.now() / 1000).toFixed(3);
   const begin = time();
   await sleep(STEP * 250);
   console.log(`${me} worked from ${begin} to ${time()} with token ${token}`);
+  return true;
 }
 
 while (!stop.signal.aborted) {

@@ -18,8 +18,10 @@ import time
 import urllib.parse
 
 SOCKET = os.environ.get("QUORUMD_SOCKET", "/run/quorumd/quorumd.sock")
-TTL = int(os.environ.get("TTL", 10))
-STEP = 1  # The longest time, in seconds, that one step of the work takes. At most a third of TTL.
+STEP = 1  # The longest time, in seconds, that one step of the work takes.
+TTL = os.environ.get("TTL", "10")
+if not TTL.isdecimal() or (TTL := int(TTL)) < 3 * STEP:
+    sys.exit(f"TTL={TTL} must be a number of seconds, and at least {3 * STEP}")
 NO_ANSWER = (OSError, http.client.HTTPException, ValueError)
 
 
@@ -94,15 +96,18 @@ def lead(election, me, lease, token):
             until = renewed
         if now() + STEP > until:
             raise Lost("the lease could not be renewed in time")
-        work(me, token)
+        if not work(me, token):
+            raise Lost("the database has refused the token")
 
 
 def work(me, token):
     """One step. This process can be paused in the middle of it, so register the token with your
-    database before you read, and send it with each write: docs/guarantees.md#fencing-tokens."""
+    database before you read, and send it with each write: docs/guarantees.md#fencing-tokens.
+    Returns False if the database refuses the token."""
     begin = time.time()
     time.sleep(STEP / 4)
     print(f"{me} worked from {begin:.3f} to {time.time():.3f} with token {token}", flush=True)
+    return True
 
 
 def main(name="reports", me=f"pid-{os.getpid()}"):

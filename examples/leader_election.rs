@@ -15,7 +15,7 @@ use quorumd::client::{CampaignOptions, Client, Code, Condition, Error, Hold, Tur
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
-/// The longest time that one step of the work takes. At most a third of the time to live.
+/// The longest time that one step of the work takes.
 const STEP: Duration = Duration::from_secs(1);
 
 #[tokio::main]
@@ -23,10 +23,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
     let election = arguments.next().unwrap_or_else(|| "reports".to_owned());
     let me = arguments.next().unwrap_or_else(|| format!("pid-{}", std::process::id()));
-    let ttl = std::env::var_os("TTL").map_or(Ok(10), |text| text.to_string_lossy().parse())?;
+    let ttl = std::env::var_os("TTL").map_or(Ok(10), |text| text.to_string_lossy().parse());
+    let ttl = ttl.ok().map(Duration::from_secs).filter(|ttl| *ttl >= 3 * STEP);
+    let ttl =
+        ttl.ok_or(format!("TTL must be a number of seconds, and at least {}", 3 * STEP.as_secs()))?;
     let options = CampaignOptions {
         value: me.clone().into(),
-        ttl: Some(Duration::from_secs(ttl)),
+        ttl: Some(ttl),
         // This process renews the lease. With `false` the daemon does, so that a killed process is
         // replaced at once, and a paused one never.
         outlives_process: true,
@@ -85,15 +88,19 @@ async fn lead(me: &str, leadership: &Hold) {
     while !matches!(leadership.state().condition, Condition::Lost(_))
         && leadership.valid_until().remaining() > STEP
     {
-        work(me, leadership.token()).await;
+        if !work(me, leadership.token()).await {
+            return;
+        }
     }
 }
 
 /// One step. This process can be paused in the middle of it, so register the token with your
 /// database before you read, and send it with each write, as `distributed_lock.rs` does.
-async fn work(me: &str, token: u64) {
+/// Returns false if the database refuses the token.
+async fn work(me: &str, token: u64) -> bool {
     let time = || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
     let begin = time();
     sleep(STEP / 4).await;
     println!("{me} worked from {begin:.3} to {:.3} with token {token}", time());
+    true
 }

@@ -8,7 +8,8 @@
 #   quorumctl elect reports --value alice --restart -- ./worker
 #
 # The command gets a fencing token in QUORUMD_TOKEN. It should register the token with its database
-# before it reads, and send it with each write: docs/guarantees.md#fencing-tokens.
+# before it reads, and send it with each write: docs/guarantees.md#fencing-tokens. If the database
+# refuses the token, the command should exit: it is then started again with a new one.
 set -u
 . "$(dirname "$(readlink -f "$0")")/hold.bash" || exit
 : "${3:?usage: leader_election.sh ELECTION NAME COMMAND…}"

@@ -58,6 +58,24 @@ for order in set(itertools.permutations([41, 57] * 3)):
 }
 
 #[test]
+fn shell_lock_passes_its_input_on_and_refuses_a_wrong_ttl() {
+    if !has(&["bash", "curl", "jq", "setpriv"]) {
+        return;
+    }
+    let cluster = Cluster::start();
+    for (ttl, code, said) in [("10", 0, "hello"), ("10s", 2, "TTL=10s is no number")] {
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", r#"echo hello | bash "$0" .. cat 2>&1"#])
+            .arg(example("lock_with_curl.sh"));
+        let output =
+            shell.env("QUORUMD_SOCKET", cluster.socket(0)).env("TTL", ttl).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(output.stdout.starts_with(said.as_bytes()), "{output:?}");
+    }
+}
+
+#[test]
 fn cron_example_runs_a_job_once_for_all_hosts() {
     let cluster = Cluster::start();
     let quorumctl = program("quorumctl");

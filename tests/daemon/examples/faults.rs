@@ -259,7 +259,7 @@ impl Scene {
             assert!(overlaps.len() <= allowed, "{file}: a later holder worked in {overlaps:?}");
             steps.sort_by(|one, other| one.begin.total_cmp(&other.begin));
             let gap = steps.windows(2).map(|two| two[1].begin - two[0].begin).fold(0.0, f64::max);
-            println!("{fault:?}, {file}: at most {gap:.1} s from one step to the next");
+            println!("  {file}: at most {gap:.1} s from one step to the next");
         }
     }
 
@@ -278,9 +278,7 @@ impl Scene {
 }
 
 fn check(fault: Fault) {
-    if !has(&["python3", "node", "bash", "curl", "jq", "setpriv"]) {
-        return;
-    }
+    println!("{fault:?}");
     let mut scene = Scene::start();
     scene.until_queued(2);
     scene.suffer(fault);
@@ -290,27 +288,14 @@ fn check(fault: Fault) {
     scene.check_times(fault);
 }
 
+/// One test, because each fault has some forty processes, and two at once starve a small machine.
 #[test]
-fn one_copy_works_while_a_daemon_restarts() {
-    check(Fault::DaemonRestarts);
-}
-
-#[test]
-fn one_copy_works_while_a_daemon_is_stopped() {
-    check(Fault::DaemonIsStopped);
-}
-
-#[test]
-fn one_copy_works_while_a_daemon_is_killed() {
-    check(Fault::DaemonIsKilled);
-}
-
-#[test]
-fn one_copy_works_while_another_is_stopped() {
-    check(Fault::CopyIsStopped);
-}
-
-#[test]
-fn one_copy_works_while_another_is_killed() {
-    check(Fault::CopyIsKilled);
+fn one_copy_works_while_a_daemon_or_another_copy_fails() {
+    if has(&["python3", "node", "bash", "curl", "jq", "setpriv"]) {
+        check(Fault::DaemonRestarts);
+        check(Fault::DaemonIsStopped);
+        check(Fault::DaemonIsKilled);
+        check(Fault::CopyIsStopped);
+        check(Fault::CopyIsKilled);
+    }
 }
