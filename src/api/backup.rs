@@ -18,7 +18,8 @@ use crate::node::{Clock, Consistency};
 use crate::os::random_u64;
 use crate::replica::RequestError;
 use crate::state::{
-    BackupRecord, EpochStart, Operation, Outcome, RangeContent, RangeQuery, Record, Selection,
+    BackupRecord, EpochStart, IdempotencyKey, Operation, Outcome, RangeContent, RangeQuery, Record,
+    Selection,
 };
 use crate::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
 
@@ -140,9 +141,10 @@ pub(super) async fn restore(
     ask: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
     let timeout = ask.params(&[])?.timeout()?;
+    let idempotency = ask.idempotency()?;
     let upload = Upload { context: context.clone(), body: ask.body, reader: Default::default() };
     // A task of its own gives up the restore in the log, even if the caller disconnects.
-    let restored = tokio::spawn(upload.restore(timeout)).await;
+    let restored = tokio::spawn(upload.restore(idempotency, timeout)).await;
     let (keys, revision) = restored.map_err(|_| ApiError::shutting_down())??;
     let store_version = context.stamp(revision);
     let answer = RestoreAnswer { keys, revision: revision.get(), epoch: store_version.epoch.get() };
@@ -158,11 +160,19 @@ struct Upload {
 
 impl Upload {
     /// Restores the backup. Returns the number of its keys, and the revision of the restored store.
-    async fn restore(mut self, timeout: Span) -> Result<(u64, Revision), ApiError> {
+    async fn restore(
+        mut self,
+        idempotency: Option<IdempotencyKey>,
+        timeout: Span,
+    ) -> Result<(u64, Revision), ApiError> {
         let id = random_u64();
         let (keys, epoch) = self.stage(id, timeout).await?;
         let finish = Operation::FinishRestore { id, keys, epoch };
-        let outcome = self.context.node.submit(finish, None, timeout).await?;
+        let outcome = self.context.node.submit(finish, idempotency.clone(), timeout).await?;
+        if idempotency.is_some() {
+            // A retry gets the first answer, and leaves its keys behind.
+            let _ = self.submit(Operation::AbortRestore { id }, timeout).await;
+        }
         match self.context.accepted_outcome(outcome)? {
             Outcome::Done { revision } => Ok((keys, revision)),
             _ => Err(RequestError::OutcomeUnknown.into()),
@@ -207,7 +217,7 @@ impl Upload {
         if machine.format() >= 2 {
             return Ok(Some(start));
         }
-        let next_revision = machine.revision().get() + limits::EPOCH_REVISIONS;
+        let next_revision = machine.revision().get() + limits::RESTORE_REVISIONS;
         if header.epoch > machine.epoch() || header.revision.get() >= next_revision {
             return Err(ApiError::conflict(
                 "the backup is ahead of this cluster, which can continue from it only when all \

@@ -43,13 +43,16 @@ pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<B
     let timeout = params.timeout()?;
     let permit = context.permit(&ask.subject, vec![read_key(&key)])?;
     let deadline = Instant::now() + duration(timeout);
-    context.wait_until_fresh(params.consistency()?, timeout).await?;
+    let freshness = params.consistency()?;
+    context.wait_until_fresh(freshness, timeout).await?;
     let as_json = accepts(&ask.parts.headers, "application/json");
     let (mut record, mut store_version) = read(context, &key, at)?;
     if let Some(after) = wait_after {
-        let changed =
-            changed_after(context, &permit, &key, record.as_ref(), after, store_version, deadline);
-        let changed = changed.await;
+        // The cluster has not reached this revision, so the caller has it from an earlier cluster.
+        let is_foreign = after > store_version.revision && !freshness.local;
+        let present = record.as_ref();
+        let changed = is_foreign
+            || changed_after(context, &permit, &key, present, after, store_version, deadline).await;
         context.check(&permit)?;
         (record, store_version) = read(context, &key, None)?;
         if !changed {

@@ -239,7 +239,7 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
         let detail = "no leader is known: writes and linearizable reads wait, local reads work";
         note("no_leader", detail.to_owned());
     }
-    if !status.replica.ready {
+    if !status.replica.ready && !status.replica.falls_behind {
         note("not_ready", "this node has not caught up since it started".to_owned());
     }
     if let Some(waits) = change_waits(status) {

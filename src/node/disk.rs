@@ -70,14 +70,15 @@ pub(super) async fn run(
         gauges.free_bytes.store(bytes, Ordering::Relaxed);
         gauges.raft_bytes.store(size(&log_path), Ordering::Relaxed);
         gauges.state_bytes.store(size(&data_dir.join("state.redb")), Ordering::Relaxed);
-        let (is_low, tell_low) = low.look(bytes);
+        // The spare space is a part of the reserve.
+        let spare = spare_bytes(&log_path);
+        let (is_low, tell_low) = low.look(bytes + spare.min(spare_wanted));
         if is_low != low.reached {
             log(is_low, bytes, reserve);
         }
         if !tell_low || mailbox.send_event(Event::DiskLow { low: is_low }) {
             low.reached = is_low;
         }
-        let spare = spare_bytes(&log_path);
         if spare < spare_wanted / 2 && bytes >= reserve / 2 + 2 * spare_wanted {
             // Without it, as on ZFS, the node only stops earlier on a full disk.
             let _ = allocate_ahead(&log_path, spare_wanted);

@@ -172,6 +172,8 @@ impl PeerProgress {
         match &mut self.state {
             // The member still lacks entries that the log no longer holds.
             PeerProgressState::Snapshot { .. } if index < start => {}
+            // A late answer from before the snapshot, which would cause another one.
+            PeerProgressState::Probe { .. } if index < start && self.catching_up.is_some() => {}
             // Entries of a probe after `index` were not accepted, so they are sent again. After a
             // snapshot, `index` may be lower than expected: the member may have installed an older
             // one (etcd#10308).

@@ -99,9 +99,10 @@ impl Admission {
             return Err(ForwardRefusal::Forbidden);
         }
         let now = self.clock.steady(machine.wall(), pressure.now);
-        // A backup replaces the present keys, so each of the two has the whole quota.
+        // A backup replaces the present keys, so each of the two has the whole quota. It gets an
+        // eighth more, because the last writes to a full store have exceeded the quota.
         let stored_bytes = match command.operation {
-            Operation::RestoreKeys { .. } => machine.staged_bytes(now),
+            Operation::RestoreKeys { .. } => machine.staged_bytes(now) / 9 * 8,
             _ => machine.history_bytes(),
         };
         if stored_bytes >= pressure.store_bytes_max && adds_data(&command.operation) {

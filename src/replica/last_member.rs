@@ -309,7 +309,7 @@ mod tests {
         let view = replica.shared_view();
         let view = view.read().expect("no writer panicked");
         assert_eq!(view.machine.epoch(), start.epoch);
-        assert_eq!(view.machine.revision(), Revision(1_000_000_011));
+        assert_eq!(view.machine.revision(), Revision(10_000_011));
         assert!(view.machine.get(b"k10", None).unwrap().is_some(), "uncommitted entries are kept");
         crate::state::check(&view.machine);
         assert_eq!(replica.status().members.len(), 1);

@@ -8,7 +8,7 @@
 //!   second after that of the epoch before.
 //! - **Leases** are numbered from 512 times the epoch, which leaves 500 million for each second.
 //! - **Revisions**, and tokens with them, jump by [`EPOCH_REVISIONS`](limits::EPOCH_REVISIONS), and
-//!   at least to 100,000 for each second since 2026, which no earlier history can have reached. A
+//!   at least to the microseconds since 2026, which no earlier history can have reached. A
 //!   new cluster continues nothing, and begins with revision 1.
 //!
 //! In format 1, epochs count from 1, and leases from 0.
@@ -22,7 +22,7 @@ use super::machine::Effects;
 const RANDOM_BITS: u32 = 20;
 const RANDOM_MASK: u64 = (1 << RANDOM_BITS) - 1;
 const LEASES_PER_EPOCH: u64 = 512;
-const REVISIONS_PER_SECOND: u64 = 100_000;
+const REVISIONS_PER_SECOND: u64 = 1_000_000;
 /// The beginning of 2026, in seconds since 1970.
 const REVISIONS_SINCE: u64 = 1_767_225_600;
 

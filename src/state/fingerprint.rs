@@ -40,6 +40,7 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         // Callers revoke one lease at a time.
         Operation::RevokeLeases { leases, .. } => kind(8).lease(leases.last().copied()),
         Operation::Txn(txn) => transaction(kind(9), txn),
+        Operation::FinishRestore { keys, .. } => kind(10).word(*keys),
         // These never carry an idempotency key.
         Operation::AbortRestore { .. }
         | Operation::AdoptLeases { .. }
@@ -48,7 +49,6 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         | Operation::BindLease { .. }
         | Operation::CancelWait { .. }
         | Operation::ExpireLeases { .. }
-        | Operation::FinishRestore { .. }
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::RestoreKeys { .. }
@@ -58,12 +58,14 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
 }
 
 fn new_lease(hash: Hash, lease: &NewLease) -> Hash {
-    hash.word(lease.ttl.as_micros()).word(match lease.bind {
-        Bind::Connection => 1,
-        Bind::Node => 2,
-        Bind::None => 3,
-        Bind::Process => 4,
-    })
+    let hash = hash.word(lease.ttl.as_micros());
+    match lease.bind {
+        Bind::Connection => hash.word(1),
+        Bind::Node => hash.word(2),
+        Bind::None => hash.word(3),
+        // Another process would hold by a lease that ends with the first one.
+        Bind::Process => hash.word(4).word(lease.pid.unwrap_or(0).into()),
+    }
 }
 
 fn keys(hash: Hash, selection: &Selection) -> Hash {

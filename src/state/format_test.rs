@@ -83,6 +83,28 @@ fn retry_may_come_from_another_process_or_follow_the_last_part() {
 }
 
 #[test]
+fn lease_that_ends_with_one_process_is_not_repeated_for_another() {
+    let grant = |pid| {
+        let (ttl, info) = (Span::from_secs(5), String::new());
+        Operation::GrantLease(NewLease {
+            ttl,
+            bind: Bind::Process,
+            pid: Some(pid),
+            uid: 0,
+            info,
+            process: None,
+        })
+    };
+    let mut machine = new_store();
+    let first = apply_as(&mut machine, Some("a"), None, grant(1));
+    assert_eq!(apply_as(&mut machine, Some("a"), None, grant(1)), first);
+    assert_eq!(
+        apply_as(&mut machine, Some("a"), None, grant(2)),
+        Refusal::IdempotencyKeyReused.into()
+    );
+}
+
+#[test]
 fn holds_show_the_wall_clock_and_keep_their_order_when_it_goes_back() {
     let mut machine = new_store();
     for wall in [9_000_000, 5_000] {
@@ -109,10 +131,7 @@ fn recovery_drops_a_long_history_and_an_unfinished_restore() {
     }
     apply(&mut machine, Operation::BeginRestoreAt { id: 1, revision: Revision(0) });
     apply(&mut machine, Operation::StartEpoch { start: Some(EpochStart::draw(WallMillis(0), 3)) });
-    assert_eq!(
-        (machine.revision(), machine.epoch()),
-        (Revision(1_000_000_301), Epoch(8 << 20 | 3))
-    );
+    assert_eq!((machine.revision(), machine.epoch()), (Revision(10_000_301), Epoch(8 << 20 | 3)));
     assert_eq!(machine.history_bytes(), machine.live_bytes());
     let finish = Operation::FinishRestore { id: 1, keys: 0, epoch: None };
     assert_eq!(apply(&mut machine, finish), Refusal::RestoreEnded.into());

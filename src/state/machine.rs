@@ -198,7 +198,9 @@ impl StateMachine {
             Operation::AbortRestore { id } => self.abort_restore(*id),
             Operation::Acquire(acquire) => self.acquire(request, acquire, effects),
             Operation::AdoptLeases { leases } => self.adopt(request, leases, effects),
-            Operation::BeginRestore { id } => self.begin_restore(*id, Revision(0)),
+            Operation::BeginRestore { id } => {
+                self.begin_restore(*id, Revision(self.revision.get() + limits::RESTORE_REVISIONS))
+            }
             Operation::BeginRestoreAt { id, revision } => self.begin_restore(*id, *revision),
             Operation::BindLease { lease, process } => self.bind(request, *lease, process),
             Operation::CancelWait { queue, token } => self.cancel_wait(queue, *token, effects),

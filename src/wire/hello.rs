@@ -141,7 +141,7 @@ pub enum HelloRefusal {
     #[error(
         "the refused node's data directory belongs to another cluster: restore the one of this \
          cluster, or start the node with an empty one and run `quorumctl members replace NAME` on \
-         a voter"
+         a voter (after `quorumd recover`: `members add`)"
     )]
     ClusterIdentity,
     /// A member has this name, but another data directory: it was wiped or exchanged.

@@ -93,7 +93,8 @@ fn writes_are_refused_below_the_reserve() {
     };
     let cluster = Cluster::with(&options);
     cluster.nodes[0].put("kept", "x").expect(201);
-    disk.fill(12 << 20);
+    // With the 4 MiB that each log has taken ahead, 12 MiB are left.
+    disk.fill(8 << 20);
     for node in &cluster.nodes {
         let refused = wait_until("a write is refused", || {
             // The nodes check their disks at different times. Until all have done so, a write may

@@ -64,10 +64,26 @@ fn backup_in_a_new_cluster_continues_above_the_old_one() {
     restore(old);
     restore(old);
     let before = numbers(old);
+    new.put("color", "blue").expect(201);
+    new.get(&format!("/v1/kv/color?wait_after={}", before.1)).expect(200);
     restore(new);
     assert_fresh(&before, &numbers(new));
     let watch = format!("/v1/watch?prefix=&from={}&epoch={}", before.1, before.2);
     assert_eq!(new.get(&watch).code(), "compacted");
+}
+
+#[test]
+fn retried_restore_keeps_what_was_written_since() {
+    let cluster = single("");
+    let node = &cluster.nodes[0];
+    let file = node.get("/v1/backup").body;
+    let restore = || {
+        ask(&node.socket, "PUT /v1/backup", &[("Idempotency-Key", "a")], &file).expect(200).json()
+    };
+    let first = restore();
+    node.put("since", "1").expect(201);
+    assert_eq!(restore(), first);
+    node.get("/v1/kv/since").expect(200);
 }
 
 #[test]

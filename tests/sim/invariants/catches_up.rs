@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorumd::base::{Index, NodeId, Term};
-use quorumd::raft::Raft;
+use quorumd::raft::{ProgressState, Raft};
 
 /// The members that catch up, by the term of the leader that has sent their snapshot.
 #[derive(Debug, Default)]
@@ -16,7 +16,8 @@ pub struct CatchesUp {
 impl CatchesUp {
     /// Records that a member has installed the snapshot at `index`, which `leader` is sending.
     pub fn installed(&mut self, member: NodeId, index: Index, leader: &Raft) {
-        if leader.first_index() <= index.next() {
+        let waits = leader.progress(member).is_some_and(|it| it.state == ProgressState::Snapshot);
+        if waits && leader.first_index() <= index.next() {
             self.members.insert((leader.term(), member), (index, leader.commit()));
         }
     }
