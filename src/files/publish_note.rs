@@ -56,12 +56,12 @@ impl Note {
     pub(super) fn enter(&mut self, cluster: HexId, epoch: u64, keys: &BTreeMap<String, KeyNow>) {
         let only_lacks_epoch = self.cluster == cluster && self.epoch.is_none();
         (self.cluster, self.epoch) = (cluster, Some(epoch));
-        if only_lacks_epoch {
-            return;
-        }
         for name in self.files.keys().cloned().collect::<Vec<_>>() {
-            // A key that is missing now was lost, and not deleted by another client.
-            self.set(name, Written::default());
+            // After a new epoch, a missing key was lost. After a mere upgrade, another client has
+            // deleted it, which the note must still show.
+            if !only_lacks_epoch || keys.contains_key(&name) {
+                self.set(name, Written::default());
+            }
         }
         for (name, KeyNow { hash, revision }) in keys {
             if self.earlier.get(name).is_some_and(|earlier| earlier.hashes.contains(hash)) {
@@ -121,12 +121,13 @@ mod tests {
     #[test]
     fn a_note_without_an_epoch_is_read_and_follows_into_another_cluster() {
         let text = r#"{"cluster":"1f","prefix":"in/","directory":[1,2],
-            "files":{"a":{"hash":"x","revision":5},"b":{"hash":"y","revision":6}}}"#;
+            "files":{"a":{"hash":"x","revision":5},"b":{"hash":"y","revision":6},
+            "c":{"hash":"z","revision":4}}}"#;
         let key = |hash: &str| KeyNow { hash: hash.to_owned(), revision: 6 };
         let keys = BTreeMap::from([("a".to_owned(), key("x")), ("b".to_owned(), key("theirs"))]);
         for (cluster, expect) in [
-            (0x1f, [written("x", 5), written("y", 6)]),
-            (0x20, [written("x", 6), Written::default()]),
+            (0x1f, [written("x", 6), Written::default(), written("z", 4)]),
+            (0x20, [written("x", 6), Written::default(), Written::default()]),
         ] {
             let mut note: Note = serde_json::from_str(text).unwrap();
             note.enter(HexId(cluster), 7, &keys);
