@@ -13,6 +13,7 @@ use super::command::{Session, duration};
 use super::exit::{CANNOT_RUN, COMMAND_NOT_FOUND, Failure, SUCCESS};
 use super::output::{bytes_of, escaped, place_line, print_note};
 use crate::client::{BarrierOptions, BarrierState, BarrierView, WriteOptions};
+use crate::os::script_fault;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -133,7 +134,8 @@ fn replace_process(
         io::ErrorKind::NotFound => COMMAND_NOT_FOUND,
         _ => CANNOT_RUN,
     };
-    Failure::new(status, format!("cannot run {}: {error}", program.to_string_lossy()))
+    let reason = script_fault(program).unwrap_or_else(|| error.to_string());
+    Failure::new(status, format!("cannot run {}: {reason}", program.to_string_lossy()))
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
