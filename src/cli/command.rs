@@ -230,11 +230,18 @@ pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8
             let error = definition().try_get_matches_from(&arguments).err().unwrap_or(error);
             // This fails only if the output is closed.
             let _ = error.print();
-            return if error.use_stderr() { USAGE } else { status_of_help(&arguments) };
+            if error.use_stderr() {
+                return USAGE;
+            }
+            // No script must believe that `put KEY --help` has stored this value.
+            let failure = in_place_of_value(&arguments).map(Put::value_is_option);
+            return failure.map_or(SUCCESS, |failure| tell(Output::Text, &failure));
         }
     };
-    if let Command::Put(put) = &mut line.command {
-        put.set_last_argument(arguments.last());
+    if let Command::Put(put) = &mut line.command
+        && !put.has_value()
+    {
+        put.in_place_of_value = in_place_of_value(&arguments).cloned();
     }
     let output = line.output;
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -247,15 +254,16 @@ pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8
     }
 }
 
-/// Returns the exit status after the help or the version was printed. `put KEY --help` fails, so
-/// that no script believes that it has stored this value.
-fn status_of_help(arguments: &[OsString]) -> u8 {
-    let parse = |end| Some((CommandLine::try_parse_from(&arguments[..end]).ok()?.command, end));
-    let Some((Command::Put(mut put), end)) = (1..arguments.len()).rev().find_map(parse) else {
-        return SUCCESS;
+/// Returns the argument after `put KEY` if it is a whole option by itself, as `put KEY "$value"`
+/// can produce one. An option in two arguments, such as `--lease ID`, was meant as an option.
+fn in_place_of_value(arguments: &[OsString]) -> Option<&OsString> {
+    let parse = |end| CommandLine::try_parse_from(&arguments[..end]).map(|line| line.command);
+    let at = (1..arguments.len()).find(|end| matches!(parse(*end), Ok(Command::Put(_))))?;
+    let is_option = match parse(at + 1) {
+        Ok(command) => matches!(command, Command::Put(put) if !put.has_value()),
+        Err(error) => !error.use_stderr(),
     };
-    put.set_last_argument(arguments.get(end));
-    put.check_value_is_no_option().map_or_else(|failure| tell(Output::Text, &failure), |()| SUCCESS)
+    is_option.then(|| &arguments[at])
 }
 
 fn tell(output: Output, failure: &Failure) -> u8 {

@@ -53,28 +53,24 @@ pub(super) struct Put {
     if_absent: bool,
     #[command(flatten)]
     write_args: WriteArgs,
-    /// The last argument, if it follows the key where the value is missing.
+    /// The option that follows the key, if it may have been meant as the value.
     #[arg(skip)]
-    in_place_of_value: Option<OsString>,
+    pub(super) in_place_of_value: Option<OsString>,
 }
 
 impl Put {
-    /// Notes the last argument of the command line: `put KEY "$value"` with a value that looks like
-    /// an option is parsed as a command without a value.
-    pub(super) fn set_last_argument(&mut self, last: Option<&OsString>) {
-        self.in_place_of_value =
-            last.filter(|last| self.value.is_none() && **last != self.key).cloned();
+    pub(super) fn has_value(&self) -> bool {
+        self.value.is_some()
     }
 
-    /// Fails if an option stands where the value was expected.
-    pub(super) fn check_value_is_no_option(&self) -> Result<(), Failure> {
-        let Some(last) = &self.in_place_of_value else { return Ok(()) };
+    /// Returns the failure for an option that stands where the value was expected.
+    pub(super) fn value_is_option(option: &OsString) -> Failure {
         let message = format!(
             "nothing was stored: \"{}\" was read as an option, and there is no value. Write \
              `put KEY -- VALUE` if it begins with a dash, and `put KEY \"\"` for an empty one",
-            escaped(&bytes_of(last))
+            escaped(&bytes_of(option))
         );
-        Err(Failure::new(USAGE, message))
+        Failure::new(USAGE, message)
     }
 
     pub(super) async fn run(self, session: &Session) -> Result<u8, Failure> {
@@ -82,8 +78,8 @@ impl Put {
             Some(value) => bytes_of(value),
             None => standard_input()?.into(),
         };
-        if value.is_empty() {
-            self.check_value_is_no_option()?;
+        if let Some(option) = self.in_place_of_value.as_ref().filter(|_| value.is_empty()) {
+            return Err(Self::value_is_option(option));
         }
         let condition = match (self.if_revision, self.if_absent) {
             (Some(revision), _) => PutCondition::Revision(revision),

@@ -75,6 +75,7 @@ const CASES: &[(Reader, &[u8], Result<&str, &str>)] = &[
     (put, b"--verbose",                               Ok("<--verbose>")),
     (put, b"-- --timeout=30s",                        Ok("<--timeout=30s>")),
     (put, b"- --timeout=30s",                         Ok("<>")),
+    (put, b"--timeout 30s",                           Ok("<>")),
     (put, b"",                                        Ok("<>")),
     (put, b"--timeout=30s",                           Err("\"--timeout=30s\" was read as an")),
     (put, b"--output=json",                           Err("was read as an option")),
