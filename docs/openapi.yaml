@@ -1450,7 +1450,7 @@ components:
       scheme: bearer
       description: >-
         The content of the file in the setting `http.token_file`. Only the loopback port requires
-        the token. The header `Host` must be `localhost`, `127.0.0.1` or `[::1]` with the port.
+        the token. The header `Host` must be `localhost` or a loopback address with the port.
         Requests from web pages are refused.
 
   parameters:

@@ -5,6 +5,8 @@
 //! The token keeps out other users. The other two checks keep out web pages whose host name
 //! resolves to the loopback address (DNS rebinding, CVE-2018-1099 of etcd).
 
+use std::net::Ipv4Addr;
+
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, HOST, ORIGIN};
 use http::request::Parts;
@@ -16,14 +18,13 @@ use super::problem::ApiError;
 #[derive(Clone)]
 pub(super) struct LoopbackAuth {
     token: watch::Receiver<String>,
-    hosts: [String; 3],
+    port: u16,
 }
 
 impl LoopbackAuth {
     /// Creates the checks for a port. `token` always has the current token.
     pub(super) fn new(port: u16, token: watch::Receiver<String>) -> Self {
-        let hosts = ["localhost", "127.0.0.1", "[::1]"].map(|host| format!("{host}:{port}"));
-        Self { token, hosts }
+        Self { token, port }
     }
 
     /// Refuses a request without a valid token or local `Host`, and a request from a web page.
@@ -31,12 +32,15 @@ impl LoopbackAuth {
         if is_from_web_page(&parts.headers) {
             return Err(ApiError::forbidden("web pages may not use this port"));
         }
-        let known = |host: &str| self.hosts.iter().any(|known| host.eq_ignore_ascii_case(known));
+        let known = |host: &str| {
+            host.rsplit_once(':')
+                .is_some_and(|(name, port)| is_loopback_name(name) && port.parse() == Ok(self.port))
+        };
         let mut hosts = parts.headers.get_all(HOST).iter();
         let host = hosts.next().and_then(|host| host.to_str().ok());
         let authority = parts.uri.authority().is_none_or(|authority| known(authority.as_str()));
         if !host.is_some_and(known) || hosts.next().is_some() || !authority {
-            let detail = format!("\"Host\" must be one of {}", self.hosts.join(", "));
+            let detail = format!("\"Host\" must be localhost:{} or a loopback address", self.port);
             return Err(ApiError::forbidden(detail));
         }
         let mut given = parts.headers.get_all(AUTHORIZATION).iter();
@@ -52,6 +56,13 @@ impl LoopbackAuth {
             )),
         }
     }
+}
+
+/// Returns true for the names of this host that no DNS server can give to a web page.
+pub(super) fn is_loopback_name(name: &str) -> bool {
+    name.eq_ignore_ascii_case("localhost")
+        || name == "[::1]"
+        || name.parse().is_ok_and(|address: Ipv4Addr| address.is_loopback())
 }
 
 /// Returns true if a browser sent the request for a web page.

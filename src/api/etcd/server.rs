@@ -29,10 +29,10 @@ use tonic_prost::ProstCodec;
 use crate::api::body::{self, RequestBody};
 use crate::api::connection::{Activity, Phase};
 use crate::api::context::Context;
-use crate::api::loopback::is_from_web_page;
+use crate::api::loopback::{is_from_web_page, is_loopback_name};
 use crate::api::permit::{AccessPermit, Requester};
 use crate::base::{Revision, Span, limits};
-use crate::host::{Caller, RequiredRight, Subject};
+use crate::host::{Caller, Denied, RequiredRight, Subject};
 use crate::node::Consistency;
 use crate::state::{Operation, Outcome};
 
@@ -252,7 +252,8 @@ pub(in crate::api) async fn serve_connection<S>(
     // The database of users may be slow.
     let known = tokio::task::spawn_blocking(move || context.host.access().has_rule_for(&subject));
     if !known.await.unwrap_or(false) {
-        tracing::debug!(uid = client.caller.uid, "no access rule matches the user of a connection");
+        let (uid, what) = (client.caller.uid, "use the port for etcd");
+        contexts.borrow().host.log_refusal(&Denied { uid, what, name: None, rule: None }, None);
         return;
     }
     let service = service_fn(|request: Request<Incoming>| {
@@ -318,7 +319,7 @@ async fn answer(
 fn is_from_program(headers: &HeaderMap) -> bool {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
-    let is_local = ["127.0.0.1", "localhost", "[::1]", ""].contains(&name);
+    let is_local = name.is_empty() || is_loopback_name(name);
     is_local && !is_from_web_page(headers)
 }
 
