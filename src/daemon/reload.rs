@@ -60,6 +60,14 @@ enum Cause {
     Signal,
 }
 
+/// Whether somebody has said that the files are complete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Intent {
+    Requested,
+    /// The files have merely changed, and may be half written.
+    Unknown,
+}
+
 impl Reloader {
     /// Creates the state of a daemon that was started with these values. From now on SIGHUP does
     /// not end the process. A SIGHUP that arrives before [`run`](Self::run) is called is handled
@@ -171,7 +179,7 @@ impl Reloader {
         self.checked_contents = contents;
         // Do not log the same reasons again.
         let before = self.refused.clone();
-        match self.check_and_apply(host).await {
+        match self.check_and_apply(host, Intent::Unknown).await {
             Err(reasons) if before.as_ref() == Some(&reasons) => {
                 tracing::debug!(reasons, "the files are still invalid");
             }
@@ -185,7 +193,7 @@ impl Reloader {
         let paths = self.paths();
         self.checked_contents = blocking(move || contents(&paths)).await;
         let before = self.refused.is_some();
-        let result = self.check_and_apply(host).await;
+        let result = self.check_and_apply(host, Intent::Requested).await;
         self.log_result(&result, before);
         if result.as_ref().is_ok_and(Vec::is_empty) && !before {
             tracing::info!("reloaded: nothing has changed");
@@ -208,13 +216,17 @@ impl Reloader {
     }
 
     /// Checks the files and applies them, or remembers why it could not.
-    async fn check_and_apply(&mut self, host: &Host) -> Result<Vec<String>, String> {
+    async fn check_and_apply(
+        &mut self,
+        host: &Host,
+        intent: Intent,
+    ) -> Result<Vec<String>, String> {
         let path = self.path.clone();
         let checked_files = blocking(move || check::check_files(&path)).await;
         let result = match checked_files {
             None => Err("a bug prevented the check of the files: see the log".to_owned()),
             Some(Err(failure)) => Err(format!("{:#}", failure.error)),
-            Some(Ok(checked_files)) => self.apply(host, checked_files),
+            Some(Ok(checked_files)) => self.apply(host, checked_files, intent),
         };
         self.refused = result.as_ref().err().cloned();
         host.set_reload_refused(self.refused.clone());
@@ -222,7 +234,12 @@ impl Reloader {
     }
 
     /// Applies the new files. Changes nothing if it returns an error.
-    fn apply(&mut self, host: &Host, checked_files: CheckedFiles) -> Result<Vec<String>, String> {
+    fn apply(
+        &mut self,
+        host: &Host,
+        checked_files: CheckedFiles,
+        intent: Intent,
+    ) -> Result<Vec<String>, String> {
         let CheckedFiles { config, credentials, token, warnings } = checked_files;
         let empty_access = empty_access(&warnings);
         let mut mistakes: Vec<String> = needs_restart(&self.config, &config)
@@ -234,8 +251,13 @@ impl Reloader {
             })
             .collect();
         mistakes.extend(self.tls.accepts(&credentials).err().map(|error| error.to_string()));
-        // Commenting out the last rule must not open the store.
-        mistakes.extend(empty_access.clone().filter(|_| self.config.access.is_some()));
+        // Neither a comment before the last rule nor a half-written file must open the store.
+        if self.config.access.is_some() && config.access.is_none() {
+            let gone = "`access` is gone, which lets the group of the socket use all keys: run \
+                        `quorumctl reload` if you mean that";
+            let unconfirmed = (intent == Intent::Unknown).then(|| gone.to_owned());
+            mistakes.extend(empty_access.clone().or(unconfirmed));
+        }
         // A daemon may have started with a certificate that is not valid, but never changes to one.
         let dates = |it: &Credentials| (it.not_before(), it.not_after());
         if dates(&credentials) != dates(&self.tls.credentials()) {

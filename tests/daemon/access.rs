@@ -601,6 +601,9 @@ fn access_rules_apply_on_the_port_for_etcd_clients() {
         assert_eq!(send(uid, &[], path, body), status, "user {uid}, {path} {body}");
     }
 
+    assert!(cluster.nodes[0].log().contains("use the port for etcd"), "user {OTHER} is not logged");
+    assert_eq!(send(0, &["-H", "Host: 127.0.2.1:2379"], "v3/kv/range", app), "200");
+
     // A browser that runs as a permitted user must not let web pages use the port.
     for header in ["Origin: http://example.org", "Host: example.org:2379", "Sec-Fetch-Site: none"] {
         for media_type in ["Content-Type: text/plain", "Content-Type: application/grpc"] {
@@ -629,4 +632,16 @@ fn an_empty_section_starts_with_a_problem_and_never_replaces_rules() {
     assert!(!has_problem());
     assert!(reload(&empty).expect(412).text().contains("`access` has no rules"));
     assert!(node.get("/v1/access").text().contains("\"web\""));
+}
+
+#[test]
+fn rules_outlast_a_half_written_file_until_a_reload_is_requested() {
+    let cluster = open_cluster(RULES);
+    let node = &cluster.nodes[0];
+    let has_rules = || node.get("/v1/access").text().contains("\"web\"");
+    fs::write(&node.config, fs::read_to_string(&node.config).unwrap().replace(RULES, "")).unwrap();
+    wait_until("the file is refused", || node.log().contains("`access` is gone").then_some(()));
+    assert!(has_rules());
+    post(&node.socket, "/v1/reload", "").expect(200);
+    assert!(!has_rules());
 }
