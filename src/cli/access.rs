@@ -159,7 +159,7 @@ fn verdict(question: &str, request: &AccessCheckRequest, answer: &AccessCheckAns
         false => list.join(", "),
     };
     let groups = listed(gids.iter().map(u32::to_string).collect());
-    let place = unit.as_ref().or(cgroup.as_ref()).map(|place| format!(", {place}"));
+    let place = unit.as_ref().or(cgroup.as_ref()).map(|place| format!("; in {place}"));
     let who = format!("user {uid} (groups: {groups}{})", place.unwrap_or_default());
     let about = listed(answer.applies.clone());
     match &answer.rule {

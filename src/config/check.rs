@@ -210,9 +210,10 @@ fn check_socket(file: &File, directory: &Path, report: &mut Report) -> Socket {
     }
     let mode = file.socket_mode.clone().or(options::SOCKET_MODE);
     if let Some((at, _)) = file.socket_mode.given().filter(|(_, mode)| *mode & 0o007 != 0) {
-        report
-            .warnings
-            .push((at, "`socket.mode` lets every user of this host change the whole store".into()));
+        report.warnings.push((
+            at,
+            "`socket.mode` lets every user of this host connect and read the status".into(),
+        ));
     }
     Socket { path, mode, group: file.socket_group.given().map(|(_, group)| group.clone()) }
 }

@@ -147,8 +147,7 @@ fn each_value_is_checked_by_itself() {
         "history: [1]\nsocket:\n  path:",
         &[
             "f:6:10: `history` must be a section with keys; found a list",
-            "f:8:8: `socket.path` must be the path of a file; found nothing; remove the key for \
-             the default",
+            "f:8:8: `socket.path` must be the path of a file; found nothing",
         ],
     );
     check(
@@ -267,7 +266,7 @@ fn unwise_settings_cause_warnings() {
         said,
         [
             "f:3:10: 2 voters tolerate no more failures than 1: use an odd number of voters",
-            "f:6:16: `socket.mode` lets every user of this host change the whole store",
+            "f:6:16: `socket.mode` lets every user of this host connect and read the status",
         ]
     );
 }

@@ -1,6 +1,7 @@
 //! Reads the configuration file of `quorumctl files`. Every mistake is reported with its line.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
@@ -31,7 +32,12 @@ const STATE_DIRECTORY: &str = "/var/lib/quorumd-files";
 /// Reads the configuration file. Relative paths in the file are relative to its directory.
 pub fn load(path: &Path) -> Result<Options, String> {
     let (options, warnings) = yaml::load(path, read).map_err(|error| error.to_string())?;
-    Ok(Options { warnings: warnings.iter().map(ToString::to_string).collect(), ..options })
+    let mut warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
+    if path.metadata().is_ok_and(|file| file.is_file() && file.mode() & 0o002 != 0) {
+        let path = path.display();
+        warnings.push(format!("every user can add commands to {path}: run `chmod o-w {path}`"));
+    }
+    Ok(Options { warnings, ..options })
 }
 
 /// Reads the configuration file, and looks at the users, groups, scripts and templates in it.

@@ -234,9 +234,8 @@ pub fn read_text<T>(
 }
 
 pub fn mistake<T>(path: &str, node: &Node, expected: &str, report: &mut Report) -> Setting<T> {
-    let hint = if node.value == Value::Null { "; remove the key for the default" } else { "" };
     let found = found(&node.value);
-    report.mistakes.push((node.at, format!("`{path}` must be {expected}; found {found}{hint}")));
+    report.mistakes.push((node.at, format!("`{path}` must be {expected}; found {found}")));
     Setting::Bad
 }
 

@@ -455,3 +455,13 @@ fn all_templates_share_one_instance_of_inotify() {
     let open = open.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
     assert_eq!(open.filter(|target| target.as_os_str() == "anon_inode:inotify").count(), 1);
 }
+
+#[test]
+fn a_configuration_that_every_user_can_change_is_reported() {
+    let cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
+    let node = &cluster.nodes[0];
+    configure(node, ONE);
+    fs::set_permissions(node.home.join("files.yaml"), fs::Permissions::from_mode(0o666)).unwrap();
+    let checked = command(node).arg("--check").output().unwrap();
+    assert!(String::from_utf8_lossy(&checked.stderr).contains("chmod o-w"), "{checked:?}");
+}
