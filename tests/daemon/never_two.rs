@@ -64,6 +64,7 @@ fn hand_over(
     command.args([verb, "x", "--ttl", ttl, "--", "sh", "-c", COMMAND, "sh", processes]);
     let mut holder = Process::spawn(command.current_dir(&directory).stderr(Stdio::null()));
     let pids: Vec<u32> = wait_until("the command runs", || {
+        assert_eq!(holder.0.try_wait().unwrap(), None, "quorumctl has ended before the fault");
         let text = fs::read_to_string(directory.path().join("pids")).ok()?;
         Some(text.split_whitespace().map(|pid| pid.parse().unwrap()).collect())
     });

@@ -6,10 +6,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, getsid};
 
-use crate::harness::{Cluster, Process, quorumctl, signal, test_directory, wait_until};
+use crate::harness::{
+    Cluster, Process, program, quorumctl, signal, test_directory, wait_for, wait_until,
+};
 use crate::http::{Stream, ask, get};
 use crate::started::runs;
 
@@ -179,4 +182,45 @@ fn waiters_get_new_leases_but_can_be_sent_away() {
     assert!(!bare.until_ended().success());
     drop(holder);
     assert!(running.until_ended().success());
+}
+
+/// With `--restart`, a job that counted as lost would run a second time.
+#[test]
+fn command_that_succeeds_in_time_under_a_stopped_quorumctl_is_not_lost() {
+    let cluster = Cluster::start();
+    let directory = test_directory();
+    let mut command = quorumctl(cluster.socket(0));
+    command.args(["lock", "l", "--ttl", "5s", "--", "sh", "-c", &script(directory.path())]);
+    let (mut holder, _) = spawn_with_stderr(command, directory.path());
+    pid_in(directory.path());
+    let waiter = Stream::open(cluster.socket(1), "POST /v1/locks/l", &[], b"{}");
+    waiter.until("state", "waiting");
+    signal(holder.0.id(), Signal::STOP);
+    fs::write(directory.path().join("go"), "").unwrap();
+    waiter.until("state", "held");
+    wait_for(Duration::from_secs(5), "the deadlines of quorumctl pass");
+    signal(holder.0.id(), Signal::CONT);
+    assert_eq!(holder.until_ended().code(), Some(0));
+}
+
+/// A shell that becomes `quorumctl` leaves its children to it, such as the writer of its log.
+#[test]
+fn loss_spares_inherited_children_and_the_guard_has_no_terminal() {
+    let cluster = Cluster::start();
+    let directory = test_directory();
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"sleep 60 & echo $! >child; exec "$@""#, "sh"]).arg(program("quorumctl"));
+    let script = format!("trap '' TERM; echo $PPID >guard; {}", script(directory.path()));
+    shell.args(["lock", "l", "--", "sh", "-c", &script]).current_dir(&directory);
+    shell.env("QUORUMD_SOCKET", cluster.socket(0)).stdout(Stdio::null());
+    let (mut holder, _) = spawn_with_stderr(shell, directory.path());
+    let number = |file| wait_until(file, || lines(&directory.path().join(file)).first().copied());
+    let guard = Pid::from_raw(number("guard").try_into().unwrap());
+    assert_eq!(getsid(guard).ok(), guard, "a terminal could stop the guard");
+    let release = format!("DELETE /v1/locks/l?token={}", number("log"));
+    ask(cluster.socket(0), &release, &[], b"").expect(200);
+    assert_eq!(holder.until_ended().code(), Some(7));
+    let child = number("child").try_into().unwrap();
+    assert!(runs(child));
+    signal(child, Signal::KILL);
 }

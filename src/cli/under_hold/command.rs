@@ -96,7 +96,7 @@ impl Work for CommandTask<'_> {
         self.supervised.terminate()
     }
 
-    fn kill(&mut self) -> io::Result<()> {
+    fn kill(&mut self) -> io::Result<bool> {
         self.supervised.kill()
     }
 

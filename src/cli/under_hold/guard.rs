@@ -13,14 +13,14 @@ use std::process::{Child, Command, Stdio};
 use clap::Args;
 use rustix::process::{
     Pid, Signal, getpid, getppid, kill_process, kill_process_group, set_child_subreaper,
-    set_parent_process_death_signal, setsid,
+    set_parent_process_death_signal, setpgid, setsid,
 };
 use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::keep::{Keeper, Work, revoke};
 use super::orders::{OrderReceiver, StartOrder};
-use super::processes::{Descendants, is_stopped, reap};
+use super::processes::{Descendants, group_of, is_stopped, reap};
 use super::stopping::{KILL_AGAIN_AFTER, StopTime};
 use super::supervise::OwnProgram;
 use crate::cli::exit::{CANNOT_RUN, COMMAND_NOT_FOUND, Failure, HOLD_LOST};
@@ -52,6 +52,7 @@ impl GuardArgs {
     /// after all its descendants have ended too.
     pub(in crate::cli) async fn guard(self, own: &OwnProgram) -> Result<u8, Failure> {
         set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
+        leave_terminal();
         let mut orders = OrderReceiver::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
         let begin = orders.begin().await;
         let (lease, socket) = orders.lease.take().unzip();
@@ -142,7 +143,8 @@ impl Guarded<'_> {
             self.kill()?;
             return self.ended().await;
         };
-        Ok(keeper.keep(keeper.client.adopt_hold(note), self).await?.status)
+        let ended = keeper.keep(keeper.client.adopt_hold(note), self).await?;
+        Ok(if ended.is_lost { HOLD_LOST } else { ended.status })
     }
 
     /// Sends the signal that is due to the processes that a search has found.
@@ -187,18 +189,18 @@ impl Work for Guarded<'_> {
     fn signal(&mut self, signal: Signal) -> io::Result<()> {
         match self.command {
             CommandState::Running(pid) => forward_signal(signal, pid),
-            CommandState::Ended(_) => Descendants::find()?.signal(&[signal]),
+            CommandState::Ended(_) => Descendants::of(getpid())?.signal(&[signal]),
         }
         Ok(())
     }
 
     fn terminate(&mut self) -> io::Result<()> {
-        self.search = Some(spawn_blocking(Descendants::find));
+        self.search = Some(spawn_blocking(|| Descendants::of(getpid())));
         Ok(())
     }
 
     /// Kills all that it can without a search, which usually leaves nothing to search for.
-    fn kill(&mut self) -> io::Result<()> {
+    fn kill(&mut self) -> io::Result<bool> {
         if self.sweep_at.is_none() {
             if let CommandState::Running(pid) = self.command {
                 forward_signal(Signal::KILL, pid);
@@ -206,7 +208,7 @@ impl Work for Guarded<'_> {
             self.found.signal(&[Signal::KILL]);
             self.sweep_at = Some(BootInstant::now() + KILL_AGAIN_AFTER);
         }
-        Ok(())
+        Ok(true)
     }
 
     async fn ended(&mut self) -> io::Result<u8> {
@@ -222,11 +224,21 @@ impl Work for Guarded<'_> {
                 _ = self.children.recv() => {}
                 () = self.orders.next(), if !self.orders.is_closed => {}
                 () = reached(self.sweep_at), if !is_searching => {
-                    self.search = Some(spawn_blocking(Descendants::find));
+                    self.search = Some(spawn_blocking(|| Descendants::of(getpid())));
                 }
                 Some(found) = async { Some(self.search.as_mut()?.await) } => self.stop(found??),
             }
         }
+    }
+}
+
+/// Moves this process into its own session. With `stty tostop`, the terminal would stop it at its
+/// first message, just when it must take over.
+fn leave_terminal() {
+    // The leader of a process group cannot create a session, so it leaves its group first.
+    if setpgid(None, getppid().and_then(group_of)).is_ok() {
+        // This fails if the parent has ended, or its group is outside of the pid namespace.
+        let _ = setsid();
     }
 }
 

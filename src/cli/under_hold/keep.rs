@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::hold::reason_of;
 use super::stopping::{Step, StopTime, Stopping};
+use crate::cli::exit::SUCCESS;
 use crate::cli::notices::Notices;
 use crate::cli::signals::Signals;
 use crate::client::{BootInstant, Client, Condition, HexId, Hold, HoldState, Loss, WriteOptions};
@@ -28,8 +29,8 @@ pub(super) trait Work {
     /// Asks the work to stop, because the hold is lost or about to end.
     fn terminate(&mut self) -> io::Result<()>;
 
-    /// Kills what is left. It is called again and again until the work has ended.
-    fn kill(&mut self) -> io::Result<()>;
+    /// Kills what is left, and returns false if that was nothing. It is called again and again.
+    fn kill(&mut self) -> io::Result<bool>;
 
     /// Waits until nothing of the work runs, and returns its exit status. This future may be
     /// dropped at any time.
@@ -67,23 +68,21 @@ impl Keeper<'_> {
     async fn until_ended(&mut self, hold: &mut Hold, work: &mut impl Work) -> io::Result<Ended> {
         let mut stopping = Stopping::new(hold.ttl(), hold.valid_until(), work.stop_time());
         let mut condition = Condition::Held;
-        loop {
+        let status = loop {
             stopping.set_stop_time(work.stop_time());
             match stopping.step(BootInstant::now()) {
                 Some(Step::Terminate) => work.terminate()?,
-                Some(Step::Kill) => {
-                    work.kill()?;
-                    self.notices.print_note("killing what is left with SIGKILL");
+                Some(step @ (Step::Kill | Step::KillAgain)) => {
+                    let was_left = work.kill()?;
+                    if was_left && step == Step::Kill {
+                        self.notices.print_note("killing what is left with SIGKILL");
+                    }
                 }
-                Some(Step::KillAgain) => work.kill()?,
                 None => {}
             }
             tokio::select! {
                 biased;
-                status = work.ended() => {
-                    let is_lost = stopping.is_due(BootInstant::now());
-                    return Ok(Ended { status: status?, is_lost });
-                }
+                status = work.ended() => break status?,
                 () = stopping.next_deadline(BootInstant::now()).reached() => {}
                 signal = self.signals.next() => work.signal(signal)?,
                 state = hold.changed() => {
@@ -98,7 +97,16 @@ impl Keeper<'_> {
                     }
                 }
             }
-        }
+            // If this process was stopped for a while, the work may have ended long before.
+            tokio::select! {
+                biased;
+                status = work.ended() => break status?,
+                () = std::future::ready(()) => {}
+            }
+        };
+        // A guard reports success only for a command that has ended in time.
+        let is_late = status != SUCCESS && stopping.is_due(BootInstant::now());
+        Ok(Ended { status, is_lost: stopping.has_begun() || is_late })
     }
 
     /// Releases a hold under which nothing runs, also if the daemon restarts at this moment.

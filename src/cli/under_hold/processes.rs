@@ -9,13 +9,14 @@ use std::fs;
 use std::io::{self, Read as _};
 
 use rustix::process::{
-    Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, pidfd_open, pidfd_send_signal, wait,
+    Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, pidfd_open, pidfd_send_signal, wait,
 };
 
 /// The properties of a process in /proc/PID/stat (proc_pid_stat(5)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ProcessStat {
     parent: i32,
+    group: i32,
     /// Start time in clock ticks since boot. It distinguishes processes that had the same id.
     start_ticks: u64,
     /// True if the process has ended but was not reaped yet.
@@ -30,10 +31,12 @@ fn parse_stat(text: &str) -> Option<ProcessStat> {
     let mut fields = rest.split_ascii_whitespace();
     let state = fields.next()?;
     let parent = fields.next()?.parse().ok()?;
-    // `starttime` is field 22; after the name come `state` (3) and `ppid` (4).
-    let start_ticks = fields.nth(17)?.parse().ok()?;
+    let group = fields.next()?.parse().ok()?;
+    // `starttime` is field 22; after the name come `state` (3), `ppid` (4) and `pgrp` (5).
+    let start_ticks = fields.nth(16)?.parse().ok()?;
     Some(ProcessStat {
         parent,
+        group,
         start_ticks,
         ended: matches!(state, "Z" | "X" | "x"),
         stopped: state == "T",
@@ -50,6 +53,11 @@ fn read_stat(pid: i32) -> Option<ProcessStat> {
 /// Returns true if a signal has stopped the process.
 pub(super) fn is_stopped(pid: Pid) -> bool {
     read_stat(pid.as_raw_pid()).is_some_and(|stat| stat.stopped)
+}
+
+/// Returns the process group of a process, unless it has no id in this pid namespace.
+pub(super) fn group_of(pid: Pid) -> Option<Pid> {
+    Pid::from_raw(read_stat(pid.as_raw_pid())?.group.max(0))
 }
 
 fn all_processes() -> io::Result<BTreeMap<i32, ProcessStat>> {
@@ -97,20 +105,19 @@ pub(super) fn descendants(root: Pid) -> io::Result<Vec<Pid>> {
         .collect())
 }
 
-/// The descendants of this process at one time. Those that are forked later are missing, so callers
+/// The descendants of a process at one time. Those that are forked later are missing, so callers
 /// search again until none is left.
 #[derive(Debug, Default)]
 pub(super) struct Descendants(Vec<(i32, ProcessStat)>);
 
 impl Descendants {
     /// Reads all processes of the host, which can take a second if it is busy.
-    pub(super) fn find() -> io::Result<Self> {
-        Ok(Self(descendants_of(getpid().as_raw_pid(), &all_processes()?)))
-    }
-
-    pub(super) fn without(mut self, spared: Option<Pid>) -> Self {
-        self.0.retain(|(pid, _)| Pid::from_raw(*pid) != spared);
-        self
+    pub(super) fn of(root: Pid) -> io::Result<Self> {
+        let mut found = descendants_of(root.as_raw_pid(), &all_processes()?);
+        // Those that have left the command's process group come first, because the guard kills
+        // that group with one call. Their groups are younger, and so usually have greater ids.
+        found.sort_by_key(|(_, stat)| std::cmp::Reverse(stat.group));
+        Ok(Self(found))
     }
 
     pub(super) fn have_ended(&self) -> bool {
@@ -198,7 +205,13 @@ mod tests {
         let text = "7 (a) S 3 (b)) R 42 7 7 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 999 1 2 3";
         assert_eq!(
             parse_stat(text),
-            Some(ProcessStat { parent: 42, start_ticks: 999, ended: false, stopped: false })
+            Some(ProcessStat {
+                parent: 42,
+                group: 7,
+                start_ticks: 999,
+                ended: false,
+                stopped: false
+            })
         );
         assert_eq!(parse_stat("7 (a) Z 42"), None);
         assert_eq!(parse_stat(""), None);
@@ -206,7 +219,8 @@ mod tests {
 
     #[test]
     fn descendants_are_found_at_any_depth_and_strangers_are_not() {
-        let stat = |parent| ProcessStat { parent, start_ticks: 1, ended: false, stopped: false };
+        let stat =
+            |parent| ProcessStat { parent, group: 1, start_ticks: 1, ended: false, stopped: false };
         let processes =
             BTreeMap::from([(2, stat(1)), (3, stat(2)), (4, stat(3)), (5, stat(1)), (6, stat(6))]);
         let mut found: Vec<i32> =

@@ -93,9 +93,13 @@ impl Stopping {
         self.kill_by = Some(self.kill_at().min(now + self.margin() / 2));
     }
 
+    pub(super) fn has_begun(&self) -> bool {
+        self.stage != Stage::Running
+    }
+
     /// Returns true if the work must stop, because the hold is lost or about to end.
     pub(super) fn is_due(&self, now: BootInstant) -> bool {
-        self.stage != Stage::Running || now >= self.terminate_at()
+        self.has_begun() || now >= self.terminate_at()
     }
 
     /// Returns the signal that is due at `now`.

@@ -77,8 +77,7 @@ pub(in crate::cli) struct Supervised {
 }
 
 impl Supervised {
-    /// Makes this process a subreaper. It must have no other children than those started here and,
-    /// as process 1 of a container, the orphans that the kernel hands to it.
+    /// Makes this process a subreaper. If a guard is killed, all other children are killed too.
     pub(in crate::cli) fn new(own: OwnProgram) -> io::Result<Self> {
         set_child_subreaper(Some(getpid()))?;
         Ok(Self { own, children: signal(SignalKind::child())?, guard: None })
@@ -146,18 +145,20 @@ impl Supervised {
         if let Some(guard) = &self.guard {
             guard.orders.terminating();
         }
-        Descendants::find()?.without(self.running_guard()).terminate();
+        self.processes()?.terminate();
         Ok(())
     }
 
-    /// Kills the command and every descendant, and the guard once it has no descendants.
-    pub(super) fn kill(&self) -> io::Result<()> {
-        let found = Descendants::find()?.without(self.running_guard());
+    /// Kills the command and every descendant. Returns false if none was left.
+    pub(super) fn kill(&self) -> io::Result<bool> {
+        let found = self.processes()?;
         found.signal(&[Signal::KILL]);
-        if found.have_ended() {
-            self.forward(Signal::KILL);
-        }
-        Ok(())
+        Ok(!found.have_ended())
+    }
+
+    /// Searches below the guard, because this process may have inherited children from a shell.
+    fn processes(&self) -> io::Result<Descendants> {
+        Descendants::of(self.running_guard().unwrap_or_else(getpid))
     }
 
     fn running_guard(&self) -> Option<Pid> {
@@ -180,7 +181,7 @@ impl Supervised {
             }
             // The kernel killed the command together with its guard. The other descendants are now
             // children of this process.
-            Descendants::find()?.signal(&[Signal::KILL]);
+            self.kill()?;
             tokio::time::sleep(KILL_AGAIN_AFTER).await;
         }
     }

@@ -222,9 +222,9 @@ impl Work for UnitTask<'_> {
         Ok(())
     }
 
-    fn kill(&mut self) -> io::Result<()> {
+    fn kill(&mut self) -> io::Result<bool> {
         self.killer.kill(&self.units.with_processes());
-        Ok(())
+        Ok(true)
     }
 
     async fn ended(&mut self) -> io::Result<u8> {
