@@ -190,3 +190,59 @@ backups() {
         --base-time='2027-03-27 12:00:00' "$calendar" | grep 'Next elapse: Sun 2027-03-28' >/dev/null
     shown "its timer elapses in the night in which summer time begins"
 }
+
+many_leases() {
+    local count=2500
+    cat >"$RUN/shared/lease-holders" <<'SCRIPT'
+for _ in $(seq "$1"); do
+    sleep 1000 >/dev/null &
+    printf '%s\n' next unix-socket=/run/quorumd/quorumd.sock url=http://q/v1/leases \
+        "data={\"ttl\":\"5min\",\"bind\":\"process\",\"pid\":$!}"
+done | tail -n +2 | curl --no-progress-meter --parallel --config - >/dev/null
+SCRIPT
+    inside web1 systemd-run --quiet --unit=lease-holders --service-type=oneshot --remain-after-exit \
+        --property=TasksMax=infinity bash /shared/lease-holders $count
+    is $count bound_leases
+    inside web1 systemctl restart quorumd.service
+    until_so 20 "web1 is ready again" ready web1
+    is $count bound_leases
+    inside web1 systemctl stop lease-holders
+    until_so 60 "the leases end with their processes" is 0 bound_leases
+    shown "the daemon restarts while $count processes hold leases, and follows them afterwards"
+}
+bound_leases() {
+    inside web1 quorumctl lease list -o json | { grep -o '"bind":"process"' || true; } | wc -l
+}
+
+messages() {
+    inside web3 systemctl stop quorumd.socket quorumd.service
+    until_so 20 "the journal says which peer is missing, and why" \
+        eval "journal web1 -u quorumd | grep 'no link to peer.*web3.*reason='"
+    ! inside web3 curl -s --noproxy '*' http://web1:7400 >/dev/null || failed "the peer port speaks HTTP"
+    until_so 20 "the journal says who was refused, and why" \
+        eval "journal web1 -u quorumd | grep 'refused.*$NET.13' | grep reason="
+    inside web3 systemctl start quorumd.service
+    until_so 20 "web3 is ready" ready web3
+    shown "journalctl shows who and why"
+}
+
+# The machines share the clock of this host, so libfaketime changes that of one daemon.
+slow_clock() {
+    local pid
+    cp /usr/lib/*/faketime/libfaketimeMT.so.1 "$RUN/shared/faketime.so"
+    echo -1d >"$RUN/shared/clock"
+    MACHINES=web2 put_file quorumd.service.d/clock.conf '[Service]' \
+        'Environment=LD_PRELOAD=/shared/faketime.so FAKETIME_TIMESTAMP_FILE=/shared/clock' \
+        'Environment=FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1'
+    inside web2 systemctl daemon-reload
+    inside web2 systemctl restart quorumd.service
+    pid=$(property web2 quorumd.service MainPID)
+    until_so 20 "web2 names its clock" eval "inside web2 quorumctl status -o json | grep clock_behind"
+    echo +0 >"$RUN/shared/clock"
+    until_so 60 "web2 is ready" ready web2
+    is "$pid" "property web2 quorumd.service MainPID"
+    shown "a daemon whose clock is a day slow waits, and is ready when the clock is right"
+    inside web2 systemctl revert --quiet quorumd.service 2>/dev/null
+    inside web2 systemctl restart quorumd.service
+    until_so 20 "web2 is ready" ready web2
+}

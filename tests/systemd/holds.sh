@@ -223,6 +223,8 @@ bind() {
 
 locks() {
     local former lease
+    # The file in /etc replaces this one.
+    put_file /lib/systemd/system/user.service '[Unit]' BindsTo=quorumd-lock@other.service
     bind data user.service After=quorumd-lock@data.service '[Service]' 'ExecStart=/shared/worker %N' \
         EnvironmentFile=/run/quorumd-lock/data/environment
     short_times quorumd-lock@data
