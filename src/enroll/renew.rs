@@ -23,7 +23,7 @@ use crate::node::{Node, NodeStatus};
 use crate::pki::{
     CheckedRequest, Credentials, KeyRequest, Renewal, read_pem, replace_file, replace_obstacle,
 };
-use crate::wire::{JoinAnswer, JoinRequest};
+use crate::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 
 /// Longest wait between two checks of the certificate. Timers notice neither a suspended host nor
 /// a corrected clock, so one long wait could end too late.
@@ -130,12 +130,20 @@ async fn ask(node: &Node, status: &NodeStatus, key: &KeyRequest) -> Result<Strin
     let able = status.replica.members.iter().filter(|member| {
         status.replica.leader.is_none() || signers.iter().any(|(name, _)| *name == member.name)
     });
+    let has_expired = node.tls().credentials().not_after() <= SystemTime::now();
     let mut reasons = Vec::new();
     for member in able.filter(|member| member.voter && member.node != status.replica.node) {
         match node.ask_member(&member.name, &member.address, &request).await {
             Ok(JoinAnswer::Issued(admission)) => return Ok(admission.certificate),
             Ok(JoinAnswer::Ask { .. } | JoinAnswer::Status { .. }) => {
                 reasons.push(format!("{} cannot sign", member.name));
+            }
+            Ok(JoinAnswer::Refused(JoinRefusal::NotMember)) if has_expired => {
+                reasons.push(format!(
+                    "{} renews expired certificates only for a day after its start: run `systemctl \
+                     restart quorumd` there, or join again if this host was removed",
+                    member.name
+                ));
             }
             Ok(JoinAnswer::Refused(refusal)) => reasons.push(format!("{}: {refusal}", member.name)),
             Err(error) => reasons.push(format!("{}: {error}", member.name)),
