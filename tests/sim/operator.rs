@@ -312,6 +312,7 @@ impl Cluster {
         let answer = answer.map(|other| self.send_blank_hello(host, other));
         if let Some(HelloAnswer::Genesis(genesis)) = answer {
             self.log(|| format!("n{} joins at {}", self.nodes[host].id, genesis.index));
+            self.oracle.configs.joined_with.push(genesis.membership.clone());
             self.nodes[host].genesis = Some(genesis);
             self.start(host);
         } else {

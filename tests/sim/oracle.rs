@@ -133,7 +133,12 @@ impl Oracle {
             );
             self.configs.appended(node, entry, raft);
             self.logs.appended(node, previous.unwrap_or_default(), entry);
-            self.committed.appended(node, issued.term_at(entry.index), entry);
+            self.committed.appended(
+                node,
+                issued.hard_state.term,
+                issued.term_at(entry.index),
+                entry,
+            );
             issued.apply(&LogBatch { entries: vec![vec![entry.clone()]], ..LogBatch::default() });
         }
         let rest = LogBatch { begin: None, entries: Vec::new(), ..batch.clone() };
@@ -241,7 +246,7 @@ impl Oracle {
         self.installs += 1;
         let known = self.committed.entry(index).map(|entry| entry.term);
         crate::ensure!(
-            known == Some(term) && self.configs.at(index) == members,
+            known == Some(term) && self.configs.may_be_at(index, members),
             "snapshot_sound",
             "n{node} installs {index}@{term} with {members:?}; committed is {known:?} with {:?}",
             self.configs.at(index)

@@ -67,9 +67,13 @@ impl CommittedKept {
 
     /// Checks an entry that a node appends. `held` is the term of the entry that the node had at
     /// this index. A deposed leader may append other entries where the rest has committed, but a
-    /// node that has a committed entry may not replace it.
-    pub fn appended(&self, node: NodeId, held: Option<Term>, entry: &Entry) {
+    /// node that has a committed entry may not replace it, once it has reached the term in which
+    /// the entry was committed. In an earlier `term` it was not counted for that commit, and may
+    /// still follow a leader that lacks the entry (Raft paper, figure 8).
+    pub fn appended(&self, node: NodeId, term: Term, held: Option<Term>, entry: &Entry) {
         let known = self.entry(entry.index).filter(|known| held == Some(known.term));
+        let known =
+            known.filter(|_| term >= self.committed_in[entry.index.previous().get() as usize]);
         crate::ensure!(
             known.is_none_or(|known| known == entry),
             "committed_kept",

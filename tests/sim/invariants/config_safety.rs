@@ -17,6 +17,8 @@ use quorumd::raft::{Entry, Membership, Payload, Raft, Role};
 #[derive(Debug, Default)]
 pub struct ConfigSafety {
     all: BTreeMap<Index, Membership>,
+    /// The configurations with which hosts have joined.
+    pub joined_with: Vec<Membership>,
     /// Number of committed configurations.
     pub changes: u64,
     /// Number of committed joint configurations.
@@ -42,6 +44,13 @@ impl ConfigSafety {
     /// Returns the configuration that was committed at an index or last before it.
     pub fn at(&self, index: Index) -> &Membership {
         self.all.range(..=index).next_back().expect("a cluster begins with one").1
+    }
+
+    /// Returns true if a log may have these members at an index. Before the first change, a host
+    /// that was added later knows only the committed configuration with which it joined.
+    pub fn may_be_at(&self, index: Index, members: &Membership) -> bool {
+        let is_before_changes = self.all.range(..=index).count() == 1;
+        self.at(index) == members || (is_before_changes && self.joined_with.contains(members))
     }
 
     /// Checks a configuration that a leader appends. Only what this leader knows to be committed
