@@ -140,8 +140,8 @@ async fn ask(node: &Node, status: &NodeStatus, key: &KeyRequest) -> Result<Strin
             }
             Ok(JoinAnswer::Refused(JoinRefusal::NotMember)) if has_expired => {
                 reasons.push(format!(
-                    "{} renews expired certificates only for a day after its start: run `systemctl \
-                     restart quorumd` there, or join again if this host was removed",
+                    "{} renews expired certificates only for a day after its start, so restart it; \
+                     if this node was removed or had a newer certificate, let it join again",
                     member.name
                 ));
             }

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::{JoinHandle, spawn};
 use std::time::Duration;
 
@@ -54,7 +54,11 @@ impl Load {
     pub fn start(sockets: Vec<PathBuf>, per_node: usize) -> Self {
         let acked = sockets.iter().map(|_| AtomicU64::new(0)).collect();
         let shared = Arc::new(Shared { sockets, stop: AtomicBool::new(false), acked });
-        let writers = (0..shared.sockets.len() * per_node)
+        // Later loads on the same cluster must not repeat the names of keys and requests.
+        static WRITERS: AtomicUsize = AtomicUsize::new(0);
+        let count = shared.sockets.len() * per_node;
+        let first = WRITERS.fetch_add(count, Ordering::Relaxed);
+        let writers = (first..first + count)
             .map(|number| {
                 let shared = shared.clone();
                 spawn(move || Writer::new(shared, number).run())
