@@ -34,6 +34,13 @@ pub(super) struct CheckedFiles {
 
 fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
     let (config, warnings) = read(path)?;
+    // First, because the daemon's user may not even look into a directory of the wrong owner.
+    let obstacle = config.tls.renew.then(|| replace_obstacle(&config.tls.cert)).flatten();
+    if let Some(obstacle) = &obstacle {
+        print_line(&format!(
+            "the certificate cannot be renewed (`tls.renew: auto`): {obstacle} (warning)"
+        ));
+    }
     let user = daemon_user::assume(&config, path, user)?;
     let authority = config.authority.as_ref().map(|it| Authority::load(&it.directory));
     let authority = authority.and_then(Result::err).map(|error| error.to_string());
@@ -62,12 +69,6 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
     let now = SystemTime::now();
     // The daemon renews this certificate itself, so its expiry matters only if renewal is
     // impossible.
-    let obstacle = config.tls.renew.then(|| replace_obstacle(&config.tls.cert)).flatten();
-    if let Some(obstacle) = &obstacle {
-        print_line(&format!(
-            "the certificate cannot be renewed (`tls.renew: auto`): {obstacle} (warning)"
-        ));
-    }
     let is_renewed = |kind| kind == ExpiryKind::Own && config.tls.renew;
     for expiry in credentials.expiries().iter().filter(|expiry| expiry.urgency(now) > 0) {
         if !is_renewed(expiry.kind) {

@@ -85,7 +85,8 @@ renewals() {
     # An old version of the package gave this directory to root, and no certificate could be
     # renewed.
     inside web3 chown root:quorumd $etc/tls
-    fix=$(inside web3 quorumd check --config $etc/quorumd.yaml | sed -n 's/.*run `\(.*\)`.*/\1/p')
+    fix=$(inside web3 sh -c "! quorumd check --config $etc/quorumd.yaml" |
+        sed -n 's/.*run `\(.*\)`.*/\1/p')
     [ -n "$fix" ] || failed "quorumd check does not see that tls cannot be written"
     inside web3 sh -c "$fix"
     is quorumd "inside web3 stat -c %U $etc/tls"
