@@ -16,6 +16,7 @@
 //! - [`enroll`]: how a host joins the cluster: tokens, certificates, the change of members
 //! - [`host`]: services for the processes of this host: identity of callers, access rules
 //! - `file_watch`: tells when files may have changed
+//! - [`messages`]: the JSON of the local API
 //! - [`api`]: the local HTTP API
 //! - [`client`]: an asynchronous client of the local API
 //! - [`telemetry`]: logs and metrics
@@ -48,7 +49,7 @@ pub mod api;
 /// Only the JSON of the local API, for the client.
 #[cfg(not(feature = "daemon"))]
 pub mod api {
-    pub mod types;
+    pub use crate::messages as types;
 }
 #[deny(clippy::disallowed_types, clippy::disallowed_methods)]
 pub mod base;
@@ -67,6 +68,7 @@ mod file_watch;
 mod files;
 #[cfg(feature = "daemon")]
 pub mod host;
+pub mod messages;
 #[cfg(feature = "daemon")]
 pub mod node;
 pub mod os;

@@ -5,18 +5,18 @@
 use bytes::Bytes;
 use http::{Response, StatusCode};
 
-use crate::api::types::{
-    AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
-};
 use crate::base::KeyRange;
 use crate::host::{AccessRuleOptions, Facts, RequiredRight, Subject, sees_all_users};
+use crate::messages::{
+    AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
+};
 
-use super::answer::{StoreVersion, json};
-use super::body;
 use super::context::{ApiRequest, Context};
-use super::problem::ApiError;
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 use super::reservation;
-use super::stream::Body;
 
 /// `GET /v1/access`
 pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {

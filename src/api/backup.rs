@@ -11,9 +11,9 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 
-use crate::api::types::RestoreAnswer;
 use crate::base::{Epoch, Revision, Span, WallMillis, limits};
 use crate::host::RequiredRight;
+use crate::messages::RestoreAnswer;
 use crate::node::{Clock, Consistency};
 use crate::os::random_u64;
 use crate::replica::RequestError;
@@ -23,13 +23,13 @@ use crate::state::{
 };
 use crate::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
 
-use super::answer::{StoreVersion, json, stamp};
-use super::body::RequestBody;
 use super::context::{ApiRequest, Context};
+use super::http::answer::{StoreVersion, json, stamp};
+use super::http::body::RequestBody;
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 use super::kv::read_page;
-use super::problem::ApiError;
 use super::status::since_1970;
-use super::stream::Body;
 
 /// Number of records in one list while a backup is collected. A single list of a million records
 /// would be moved again and again while it grows, and the replica would wait for that.

@@ -7,21 +7,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 
-use crate::api::types::{BarrierLeaveAnswer, BarrierRequest, BarrierView, BarriersAnswer};
 use crate::base::limits;
+use crate::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, BarriersAnswer};
 use crate::node::NodeStatus;
 use crate::replica::View;
 use crate::state::{Mode, QueueEntry, QueueKind, QueueName};
 
-use super::answer::json;
-use super::body;
 use super::context::{ApiRequest, Context, place_view};
+use super::http::answer::json;
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 use super::lease::check_info;
 use super::lock::{self, names, requested_queue};
 use super::permit::use_queue;
 use super::place::{self, Head, PlaceRequest};
-use super::problem::ApiError;
-use super::stream::Body;
 
 /// `POST /v1/barriers/{name}`
 pub(super) async fn enter(

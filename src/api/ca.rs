@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use http::{Response, StatusCode};
 
-use crate::api::types::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 use crate::enroll::{CaMember, CaStatus, Enrolment, Phase};
+use crate::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 
-use super::answer::{StoreVersion, json};
-use super::body;
 use super::context::{ApiRequest, Context};
-use super::problem::ApiError;
-use super::stream::Body;
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 
 /// `GET /v1/ca`
 pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {

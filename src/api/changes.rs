@@ -11,8 +11,8 @@ use crate::node::{Subscription, Topic};
 use crate::state::QueueName;
 
 use super::context::Context;
+use super::http::problem::ApiError;
 use super::permit::AccessPermit;
-use super::problem::ApiError;
 
 /// The changes that a waiting request looks at.
 pub(super) struct Changes {

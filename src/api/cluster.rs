@@ -10,19 +10,19 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::api::types::{ClusterAnswer, ClusterMemberView, Incarnation, MemberView, StatusAnswer};
 use crate::base::limits;
 use crate::enroll::{Enrolment, StatusSource};
 use crate::host::Host;
+use crate::messages::{ClusterAnswer, ClusterMemberView, Incarnation, MemberView, StatusAnswer};
 
-use super::answer::{StoreVersion, json};
 use super::ca::enrolment;
 use super::context::{ApiRequest, Context};
+use super::http::answer::{StoreVersion, json};
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 use super::kv::duration;
 use super::members::member_views;
-use super::problem::ApiError;
 use super::status::{since_1970, status_of};
-use super::stream::Body;
 
 /// `GET /v1/cluster`. The members are asked at the same time. If the caller disconnects, the
 /// remaining ones are not asked.
@@ -133,8 +133,8 @@ fn shorten(mut status: StatusAnswer) -> StatusAnswer {
 mod tests {
     use super::{clock_difference, shorten};
     use crate::api::status::starting_view;
-    use crate::api::types::{HealthNote, LinkView};
     use crate::base::limits;
+    use crate::messages::{HealthNote, LinkView};
     use crate::node::Starting;
 
     #[test]

@@ -18,14 +18,14 @@ use crate::node::{Node, NodeStatus};
 use crate::replica::View;
 use crate::state::{IdempotencyKey, Mode, Outcome, QueueEntry, QueueKind, QueueName};
 
-use super::answer::{StoreVersion, json};
-use super::body::RequestBody;
 use super::bound::ReleaseGuards;
+use super::http::answer::{StoreVersion, json};
+use super::http::body::RequestBody;
+use super::http::params::{self, Freshness, Params, lease_id, path_bytes};
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 use super::metrics::RequestMetrics;
-use super::params::{self, Freshness, Params, lease_id, path_bytes};
-use super::problem::ApiError;
-use super::stream::Body;
-use crate::api::types::{HexId, Mode as ModeView, Place};
+use crate::messages::{HexId, Mode as ModeView, Place};
 
 /// Limits of the local API. A request beyond a limit is answered with 413 or 429.
 #[derive(Clone, Debug, PartialEq, Eq)]

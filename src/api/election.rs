@@ -7,10 +7,10 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use tokio::time::Instant;
 
-use crate::api::types::{
+use crate::base::{Revision, Token, limits};
+use crate::messages::{
     CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, ReleaseAnswer,
 };
-use crate::base::{Revision, Token, limits};
 use crate::node::{NodeStatus, Watcher};
 use crate::replica::View;
 use crate::state::{
@@ -18,16 +18,16 @@ use crate::state::{
 };
 use crate::watch::{Delivery, Filter, WatchEnd, WatchRequest};
 
-use super::answer::{StoreVersion, json, stamp};
-use super::body;
 use super::context::{ApiRequest, Context, StreamSlot, place_view};
 use super::history::past_holders;
+use super::http::answer::{StoreVersion, json, stamp};
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::stream::{Body, Framing, MessageSender};
 use super::kv::{duration, idempotency_conflict};
 use super::lock::{names, release_place, token};
 use super::permit::{AccessPermit, Requester, read_queue, use_queue};
 use super::place::{self, Head, PlaceRequest};
-use super::problem::ApiError;
-use super::stream::{Body, Framing, MessageSender};
 
 /// `POST /v1/elections/{name}`
 pub(super) async fn campaign(

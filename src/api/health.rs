@@ -6,8 +6,8 @@ use http::{HeaderValue, Response};
 use crate::replica::{RequestError, UnavailableReason};
 
 use super::context::{ApiRequest, Context};
-use super::problem::ApiError;
-use super::stream::Body;
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 
 /// `GET /healthz`
 pub(super) async fn healthz(

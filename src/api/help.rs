@@ -4,8 +4,8 @@ use http::{HeaderValue, Response};
 
 use super::context::{ApiRequest, Context};
 use super::health;
-use super::problem::ApiError;
-use super::stream::Body;
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 
 const TROUBLESHOOTING: &str = include_str!("../../docs/troubleshooting.md");
 
@@ -26,7 +26,7 @@ fn section(code: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::section;
-    use crate::api::problem::CODES;
+    use crate::api::http::problem::CODES;
 
     #[test]
     fn every_error_code_is_explained() {

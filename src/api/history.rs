@@ -1,6 +1,6 @@
 //! Shows who held a lock or led an election before.
 
-use crate::api::types::{EndReason as EndReasonView, PastHolder, Revoker};
+use crate::messages::{EndReason as EndReasonView, PastHolder, Revoker};
 use crate::node::NodeStatus;
 use crate::replica::View;
 use crate::state::{EndReason, Hold, HoldEnd, QueueName};

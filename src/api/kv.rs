@@ -7,22 +7,22 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use tokio::time::Instant;
 
-use crate::api::types::{DeleteAnswer, HexId, ListAnswer, PutAnswer, Record as RecordView};
 use crate::base::{Revision, Span, limits};
+use crate::messages::{DeleteAnswer, HexId, ListAnswer, PutAnswer, Record as RecordView};
 use crate::state::{
     Condition, Operation, Outcome, Page, PageReader, QueryError, RangeContent, RangeQuery, Record,
     Selection,
 };
 use crate::watch::{Delivery, Filter, WatchRequest};
 
-use super::answer::{StoreVersion, etag, json, stamp};
-use super::body;
 use super::context::{ApiRequest, Context};
-use super::params::{self, IfNoneMatch, accepts};
+use super::http::answer::{StoreVersion, etag, json, stamp};
+use super::http::body;
+use super::http::params::{self, IfNoneMatch, accepts};
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 use super::permit::{AccessPermit, Requester, read_key, read_prefix, write_key, write_prefix};
-use super::problem::ApiError;
 use super::reservation;
-use super::stream::Body;
 
 const CREATE_REVISION: HeaderName = HeaderName::from_static("quorumd-create-revision");
 const MOD_REVISION: HeaderName = HeaderName::from_static("quorumd-mod-revision");

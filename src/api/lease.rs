@@ -8,26 +8,26 @@ use std::sync::Arc;
 use http::{Response, StatusCode};
 use tokio::time::{Duration, Instant};
 
-use crate::api::types::{
+use crate::base::{LeaseId, Revision, Span, limits};
+use crate::host::{Caller, Process, ProcessIdentity, RequiredRight, TargetError};
+use crate::messages::{
     Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, KeyName, LeaseAnswer,
     LeaseMessage, LeaseState, LeaseView, LeasesAnswer, RevokeAnswer,
 };
-use crate::base::{LeaseId, Revision, Span, limits};
-use crate::host::{Caller, Process, ProcessIdentity, RequiredRight, TargetError};
 use crate::node::{Node, NodeStatus};
 use crate::replica::{Promise, PromiseState};
 use crate::state::{Bind, Lease, NewLease, Operation, Outcome};
 
-use super::answer::{StoreVersion, json, stamp};
-use super::body;
 use super::bound::ReleaseGuard;
 use super::changes::Changes;
 use super::context::{ApiRequest, Context, node_name};
+use super::http::answer::{StoreVersion, json, stamp};
+use super::http::body;
+use super::http::params;
+use super::http::problem::ApiError;
+use super::http::stream::{Body, Framing, MessageSender};
 use super::kv::{duration, idempotency_conflict, limit};
-use super::params;
 use super::permit::{AccessPermit, Requester};
-use super::problem::ApiError;
-use super::stream::{Body, Framing, MessageSender};
 
 /// A holder is informed this long before its promise ends, so that the message arrives in time.
 pub(super) const LOST_MESSAGE_MARGIN: Span = Span::from_millis(25);

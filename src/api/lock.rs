@@ -5,23 +5,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 
-use crate::api::types::{AcquireRequest, LockView, LocksAnswer, Mode as ModeView, ReleaseAnswer};
 use crate::base::{Revision, Token};
+use crate::messages::{AcquireRequest, LockView, LocksAnswer, Mode as ModeView, ReleaseAnswer};
 use crate::node::NodeStatus;
 use crate::replica::View;
 use crate::state::{Mode, Operation, Outcome, QueueKind, QueueName, QueueView};
 
-use super::answer::json;
-use super::body;
 use super::context::{ApiRequest, Context, place_view};
 use super::history::past_holders;
+use super::http::answer::json;
+use super::http::body;
+use super::http::params::Params;
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 use super::kv::{idempotency_conflict, limit};
 use super::lease::check_info;
-use super::params::Params;
 use super::permit::{Requester, read_queue, read_queues, use_queue};
 use super::place::{self, Head, PlaceRequest};
-use super::problem::ApiError;
-use super::stream::Body;
 
 /// `POST /v1/locks/{name}`
 pub(super) async fn acquire(

@@ -11,25 +11,25 @@ use std::sync::Arc;
 use http::{Response, StatusCode};
 use tokio::time::{Instant, timeout_at};
 
-use crate::api::types::{
+use crate::base::{Index, NodeId, Span, limits};
+use crate::messages::{
     ChangeDone, ChangePhase, Incarnation, LeaderAnswer, LeaderRequest, MemberAddress, MemberRole,
     MemberView, MembersAnswer, MembersMessage, MembersRequest, NewcomerView, RoleAfterChange,
     WantedMember,
 };
-use crate::base::{Index, NodeId, Span, limits};
 use crate::node::{
     ChangeReport, Goal, Member, MembersAction, MembersRefusal, MembersReply, Membership, Newcomer,
     NodeStatus, Topic, WantedMembers,
 };
 use crate::replica::{MemberStatus, RequestError};
 
-use super::answer::{StoreVersion, json};
-use super::body;
 use super::context::{ApiRequest, Context, node_name};
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::params::accepts;
+use super::http::problem::ApiError;
+use super::http::stream::{Body, Framing, MessageSender};
 use super::kv::duration;
-use super::params::accepts;
-use super::problem::ApiError;
-use super::stream::{Body, Framing, MessageSender};
 
 /// Interval between two checks of a change. Some of its progress is visible only on the leader.
 const POLL_INTERVAL: Span = Span::from_millis(500);

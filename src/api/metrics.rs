@@ -19,9 +19,9 @@ use crate::telemetry::{METRICS_CONTENT_TYPE, render};
 
 use super::context::{ApiRequest, Context};
 use super::health::text;
-use super::problem::ApiError;
-use super::route::Route;
-use super::stream::Body;
+use super::http::problem::ApiError;
+use super::http::route::Route;
+use super::http::stream::Body;
 
 /// The upper bounds of the buckets for the time in a queue, in seconds. Waiting for a day is
 /// ordinary.

@@ -20,19 +20,14 @@
 //! that were bound to the connection.
 //!
 //! `etcd/` answers the same requests in the protocol of etcd, on a port of its own.
-//!
-//! [`types`] is shared with `client/`, which may use nothing else of this folder.
 
 mod access;
-mod answer;
 mod backup;
 mod barrier;
-mod body;
 mod bound;
 mod ca;
 mod changes;
 mod cluster;
-mod connection;
 mod context;
 mod election;
 mod etcd;
@@ -41,39 +36,33 @@ mod help;
 mod history;
 #[cfg(test)]
 mod hostile_test;
+mod http;
 mod kv;
 mod lease;
 #[cfg(test)]
 mod load_test;
 mod lock;
-mod loopback;
 mod members;
 mod metrics;
 #[cfg(test)]
 mod openapi_test;
-mod params;
-#[cfg(test)]
-mod params_test;
 mod permit;
 #[cfg(test)]
 mod permit_test;
 mod place;
 #[cfg(test)]
 mod place_test;
-mod problem;
 mod reservation;
-mod route;
-mod server;
 #[cfg(test)]
 mod socket_test;
-mod starting;
 mod status;
-mod stream;
 mod tokens;
 mod txn;
-pub mod types;
 mod watch;
 
 pub use context::Options;
-pub use server::{Listeners, serve};
-pub use starting::answer_not_ready;
+pub use http::server::{Listeners, serve};
+pub use http::starting::answer_not_ready;
+
+/// Another path to [`crate::messages`], which released programs import.
+pub use crate::messages as types;

@@ -11,7 +11,7 @@ use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use serde::{Serialize, forward_to_deserialize_any};
 use serde_json::Value;
 
-use super::route::{Access, ROUTES};
+use super::http::route::{Access, ROUTES};
 use super::types;
 
 /// Returns the description as JSON.
@@ -47,7 +47,7 @@ fn the_description_has_exactly_the_routes_of_the_daemon() {
             described.insert((without_names(path), method.to_uppercase(), access));
         }
     }
-    let route = |route: &super::route::Route| {
+    let route = |route: &super::http::route::Route| {
         let access = match route.access {
             Access::Administrator => "administrator",
             Access::Anyone => "anyone",
@@ -201,7 +201,7 @@ fn every_json_type_has_a_schema() {
 
     // These types are errors, or parts of other types.
     let without_schema = ["DurationTextError", "Operand", "Target"];
-    let exported = include_str!("types/mod.rs").split_once("pub use").expect("the exports").1;
+    let exported = include_str!("../messages/mod.rs").split_once("pub use").expect("the exports").1;
     let words = exported.split(|letter: char| !letter.is_ascii_alphanumeric());
     for name in words.filter(|word| word.starts_with(|first: char| first.is_ascii_uppercase())) {
         let has_schema = types.contains(name) || without_schema.contains(&name);

@@ -17,7 +17,7 @@ use crate::state::{
 };
 
 use super::context::Context;
-use super::problem::ApiError;
+use super::http::problem::ApiError;
 
 /// The accesses that the rules have allowed to a caller. A stream keeps its permit, and ends when
 /// the rules no longer allow it.

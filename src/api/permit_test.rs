@@ -10,7 +10,7 @@ use crate::host::{AccessRuleOptions, AccessRules, Caller, Facts, Subject};
 use crate::state::{Compare, CompareField, CompareOp, Selection, Txn, TxnOperation};
 
 use super::Options;
-use super::route::{Access, ROUTES, Route};
+use super::http::route::{Access, ROUTES, Route};
 use super::socket_test::{Reply, Server};
 use super::txn::required_access;
 

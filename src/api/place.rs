@@ -10,12 +10,12 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use tokio::time::{Duration, Instant};
 
-use crate::api::types::{
+use crate::base::{LeaseId, Revision, Span, Token, limits};
+use crate::host::{Caller, Process, Subject};
+use crate::messages::{
     BarrierMessage, BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId,
     LeaseState, Place, PlaceMessage,
 };
-use crate::base::{LeaseId, Revision, Span, Token, limits};
-use crate::host::{Caller, Process, Subject};
 use crate::node::Consistency;
 use crate::replica::{Promise, PromiseState, RequestError};
 use crate::state::{
@@ -23,16 +23,16 @@ use crate::state::{
     WaitPolicy,
 };
 
-use super::answer::{StoreVersion, json, stamp};
 use super::bound::ReleaseGuard;
 use super::changes::{Changes, Ending};
 use super::context::{ApiRequest, Context, place_view};
+use super::http::answer::{StoreVersion, json, stamp};
+use super::http::params;
+use super::http::problem::ApiError;
+use super::http::stream::{Body, Framing, MessageSender};
 use super::kv::{duration, idempotency_conflict};
 use super::lease::{self, ENDED, LeaseReport, valid_for, when};
-use super::params;
 use super::permit::{AccessPermit, Requester};
-use super::problem::ApiError;
-use super::stream::{Body, Framing, MessageSender};
 
 /// Shortest time between two `waiting` messages to one caller. The holders of a busy lock change
 /// more often than a person or a program can use.
@@ -617,8 +617,8 @@ pub(super) fn slots(wanted: Option<u32>) -> Result<u32, ApiError> {
 mod tests {
     use tokio::time::{Duration, Instant};
 
-    use crate::api::types::{Applied, LeaseState};
     use crate::base::{Revision, Span};
+    use crate::messages::{Applied, LeaseState};
     use crate::replica::{Promise, PromiseState, RequestError};
 
     use super::{ENDED, Message, Seen, Sent, WAITING_INTERVAL, decide, unconfirmed};

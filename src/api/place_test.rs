@@ -8,7 +8,7 @@ use crate::state::{Bind, NewLease, Operation, Outcome};
 
 use super::Options;
 use super::socket_test::Server;
-use super::types::HexId;
+use crate::messages::HexId;
 
 const STREAM: &[(&str, &str)] = &[("accept", "application/x-ndjson")];
 

@@ -5,15 +5,15 @@
 
 use bytes::Bytes;
 
-use crate::api::types::Reservation;
 use crate::base::{KeyRange, NamePattern, Token, limits};
 use crate::host::RequiredRight;
+use crate::messages::Reservation;
 use crate::os::without_byte_order_mark;
 use crate::replica::{Origin, Reservations};
 use crate::state::{Condition, Operation, QueueKind, QueueName, Selection};
 
 use super::context::Context;
-use super::problem::ApiError;
+use super::http::problem::ApiError;
 
 const PREFIX: &[u8] = b"_access/";
 

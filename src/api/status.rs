@@ -5,21 +5,21 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 
-use crate::api::types::{
+use crate::base::{Epoch, NodeId, Revision, limits};
+use crate::host::Host;
+use crate::messages::{
     CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
     SnapshotView, StatusAnswer, StorageView,
 };
-use crate::base::{Epoch, NodeId, Revision, limits};
-use crate::host::Host;
 use crate::node::{CertificateStatus, NodeStatus, StartPhase, StartStatus};
 use crate::replica::{Role, SnapshotPhase, SnapshotStatus};
 
-use super::answer::{StoreVersion, json};
 use super::context::{ApiRequest, Context, node_name};
+use super::http::answer::{StoreVersion, json};
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 use super::members::{change_waits, member_views};
 use super::permit::read_prefix;
-use super::problem::ApiError;
-use super::stream::Body;
 
 /// `GET /v1/status`
 pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {

@@ -4,19 +4,19 @@
 
 use http::{Response, StatusCode};
 
-use crate::api::types::{
-    DurationText, MemberRole, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
-};
 use crate::base::Span;
 use crate::enroll::{
     EnrollError, NewToken, Role, TokenInfo, TokenState, create_token, list_tokens, revoke_token,
 };
+use crate::messages::{
+    DurationText, MemberRole, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
+};
 
-use super::answer::{StoreVersion, json};
-use super::body;
 use super::context::{ApiRequest, Context};
-use super::problem::ApiError;
-use super::stream::Body;
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 
 /// The life of a token if the request contains none.
 const LIFE_DEFAULT: Span = Span::from_secs(60 * 60);

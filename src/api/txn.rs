@@ -2,12 +2,12 @@
 
 use http::{Response, StatusCode};
 
-use crate::api::types::{
+use crate::base::{LeaseId, Revision, Span};
+use crate::host::RequiredRight;
+use crate::messages::{
     CompactAnswer, CompactRequest, Compare as CompareView, CompareOp as CompareOpView, Field,
     Operand, Target, TxnAnswer, TxnOperation as OperationView, TxnRequest, TxnResult as ResultView,
 };
-use crate::base::{LeaseId, Revision, Span};
-use crate::host::RequiredRight;
 use crate::node::Consistency;
 use crate::replica::RequestError;
 use crate::state::{
@@ -15,14 +15,14 @@ use crate::state::{
     TxnOperation, TxnResult,
 };
 
-use super::answer::json;
-use super::body;
 use super::context::{ApiRequest, Context};
+use super::http::answer::json;
+use super::http::body;
+use super::http::params;
+use super::http::problem::ApiError;
+use super::http::stream::Body;
 use super::kv::{idempotency_conflict, record_view};
-use super::params;
 use super::permit::{Requester, write_key};
-use super::problem::ApiError;
-use super::stream::Body;
 
 /// `POST /v1/txn`
 pub(super) async fn txn(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {

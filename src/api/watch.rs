@@ -10,19 +10,19 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode};
 use tokio::time::Instant;
 
-use crate::api::types::{Record as RecordView, WatchEvent, WatchEventKind, WatchMessage};
 use crate::base::{Epoch, Revision, limits};
+use crate::messages::{Record as RecordView, WatchEvent, WatchEventKind, WatchMessage};
 use crate::node::{Clock, Consistency, Topic, Watcher};
 use crate::state::{EventKind, RevisionEvents};
 use crate::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
 
-use super::answer::{StoreVersion, stamp};
 use super::context::{ApiRequest, Context};
+use super::http::answer::{StoreVersion, stamp};
+use super::http::params::Params;
+use super::http::problem::ApiError;
+use super::http::stream::{Body, Framing, MessageSender};
 use super::kv::{duration, record_view};
-use super::params::Params;
 use super::permit::{AccessPermit, read_key, read_prefix};
-use super::problem::ApiError;
-use super::stream::{Body, Framing, MessageSender};
 
 /// Size of one part of a snapshot. It is small, so that a thousand readers at the same time need
 /// little memory.

@@ -7,9 +7,9 @@ use std::ffi::CString;
 use clap::{Args, Subcommand, ValueEnum};
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 
-use super::command::Session;
 use super::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
 use super::output::table;
+use super::session::Session;
 use crate::client::{
     AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
 };

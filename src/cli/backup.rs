@@ -17,10 +17,10 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
 use self::progress::Progress;
-use super::command::Session;
 use super::exit::{FAILED, Failure, SUCCESS, USAGE};
 use super::node::size;
 use super::output::{escaped, table, time_text};
+use super::session::Session;
 use crate::client::{ReadOptions, RestoreAnswer};
 use crate::os::ReplacedFile;
 use crate::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};

@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 
-use super::command::{Session, duration};
 use super::exit::{CANNOT_RUN, COMMAND_NOT_FOUND, Failure, SUCCESS};
 use super::output::{bytes_of, escaped, place_line, print_note};
+use super::session::{Session, duration};
 use crate::client::{BarrierOptions, BarrierState, BarrierView, WriteOptions};
 use crate::os::script_fault;
 

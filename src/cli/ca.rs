@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 
-use super::command::Session;
 use super::exit::{Failure, SUCCESS, USAGE};
 use super::output::{escaped, table};
+use super::session::Session;
 use crate::client::{CaAnswer, CaMemberView, CaPhase};
 
 #[derive(Debug, Subcommand)]

@@ -1,9 +1,9 @@
 //! `quorumctl status --cluster`: shows one line for each member.
 
-use super::command::Session;
 use super::exit::{Failure, SUCCESS};
 use super::node::{role_name, size};
 use super::output::{escaped, table};
+use super::session::Session;
 use crate::client::{ClusterAnswer, ClusterMemberView, MemberRole, StatusAnswer};
 
 pub(super) async fn cluster_status(session: &Session) -> Result<u8, Failure> {

@@ -5,9 +5,8 @@
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
 use super::access::AccessCommand;
@@ -15,29 +14,24 @@ use super::backup::BackupCommand;
 use super::barrier::Barrier;
 use super::ca::CaCommand;
 use super::cluster::cluster_status;
-use super::debug::DebugArchive;
-use super::doctor::Doctor;
+use super::diagnosis::debug::DebugArchive;
+use super::diagnosis::doctor::Doctor;
 use super::elect::Elect;
 use super::exit::{FAILED, Failure, SUCCESS, USAGE};
 use super::files::Files;
 use super::kv::{Compact, Delete, Get, List, Put, Txn};
 use super::lease::LeaseCommand;
+use super::live::top::top;
+use super::live::ui::Ui;
 use super::lock::Lock;
 use super::members::Members;
 use super::node::{reload, status};
 use super::output::{Output, print_note};
+use super::session::{Session, VERSION};
 use super::token::TokenCommand;
-use super::top::top;
-use super::ui::Ui;
 use super::under_hold::{ExecArgs, GuardArgs, OwnProgram, UnitStop};
-use super::watch::Watch;
-use crate::client::{Client, DurationText, IdempotencyKey, WriteOptions};
-
-/// The version that the programs print. That of a package names its commit (`packaging/version`).
-pub const VERSION: &str = match option_env!("QUORUMD_VERSION") {
-    Some(version) => version,
-    None => env!("CARGO_PKG_VERSION"),
-};
+use super::watch::command::Watch;
+use crate::client::Client;
 
 const EXIT_STATUS: &str = "\
 Exit status: 0 done; 1 error; 2 wrong usage; 3 not found; 4 condition not met, lock not free, \
@@ -160,46 +154,6 @@ pub(super) enum Command {
     Manual { directory: PathBuf },
     /// Print changes of keys as they happen, or run a command for each
     Watch(Watch),
-}
-
-/// The client and the options that all commands use.
-pub(super) struct Session {
-    pub(super) client: Client,
-    pub(super) output: Output,
-    pub(super) own: OwnProgram,
-}
-
-/// The options of all commands that write.
-#[derive(Args, Clone, Debug)]
-pub(super) struct WriteArgs {
-    /// Key that makes the write safe to repeat: it is applied only once
-    #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
-    idempotency_key: Option<IdempotencyKey>,
-    /// How long to retry the write until its outcome is known [default: do not retry]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    retry_for: Option<Duration>,
-    /// Time limit for each attempt [default: 5s]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    timeout: Option<Duration>,
-}
-
-impl WriteArgs {
-    pub(super) fn options(&self) -> WriteOptions {
-        WriteOptions {
-            idempotency_key: self.idempotency_key.clone(),
-            retry_for: self.retry_for,
-            timeout: self.timeout,
-        }
-    }
-}
-
-/// Parses a duration as in the API, such as `1m30s`.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    text.parse::<DurationText>().map(|duration| duration.0).map_err(|error| error.to_string())
-}
-
-fn idempotency_key(text: &str) -> Result<IdempotencyKey, String> {
-    IdempotencyKey::new(text).map_err(|error| error.to_string())
 }
 
 /// Returns the definition of the command line, whose help lists the commands in sections.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 
-use super::command::{Session, duration};
 use super::exit::{Failure, SUCCESS};
 use super::history::history_page;
 use super::output::{bytes_of, escaped, place_line, print_note};
+use super::session::{Session, duration};
 use super::under_hold::{CommandOptions, HoldRequest, UnitOptions, wait_and_hold};
 use crate::client::{
     CampaignOptions, ElectionMessage, ElectionView, ElectionWatch, Error, Place, WriteOptions,

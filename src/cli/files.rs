@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::command::Session;
 use super::exit::{FAILED, Failure, SUCCESS, USAGE};
 use super::output::print_note;
+use super::session::Session;
 use crate::files;
 
 #[derive(Args, Debug)]

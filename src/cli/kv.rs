@@ -7,9 +7,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::command::{Session, WriteArgs};
 use super::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use super::output::{Output, bytes_of, escaped, print_note, print_raw, record_page};
+use super::session::{Session, WriteArgs};
 use crate::client::{
     DeleteOptions, GetOptions, HexId, ListOptions, PutCondition, PutOptions, ReadOptions, Record,
     TxnAnswer, TxnRequest, TxnResult,

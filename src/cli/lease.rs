@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use super::command::{Session, WriteArgs, duration};
 use super::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
 use super::output::{escaped, table};
+use super::session::{Session, WriteArgs, duration};
 use crate::client::{
     Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, ReadOptions,
 };

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::command::{Session, duration};
 use super::exit::{Failure, SUCCESS};
 use super::history::history_page;
 use super::output::{bytes_of, escaped, place_line};
+use super::session::{Session, duration};
 use super::under_hold::{CommandOptions, HoldRequest, UnitOptions, wait_and_hold};
 use crate::client::{AcquireOptions, LockView, Mode, WriteOptions};
 

@@ -8,9 +8,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::{Args, Subcommand};
 
-use super::command::Session;
 use super::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use super::output::{Output, print_note, table};
+use super::session::Session;
 use crate::client::{
     ChangeDone, Error, Incarnation, MemberAddress, MemberRole, MemberView, MembersAnswer,
     MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,

@@ -7,41 +7,33 @@
 //! `under_hold/` runs the commands and units of `lock` and `elect`.
 
 mod access;
-mod archive;
 mod backup;
 mod barrier;
 mod ca;
 mod cluster;
 mod command;
-mod debug;
-mod doctor;
+mod diagnosis;
 mod elect;
 mod exit;
 mod files;
-mod findings;
 mod history;
 mod kv;
 mod lease;
+mod live;
 mod lock;
 mod members;
 mod node;
 mod notices;
 mod output;
-mod overview;
-mod overview_reader;
-mod screen;
+mod session;
 mod signals;
 mod token;
-mod top;
-mod ui;
 mod under_hold;
 mod watch;
-mod watch_cursor;
-mod watch_event;
-mod watch_exec;
 
 #[cfg(test)]
 mod command_test;
 
-pub use command::{VERSION, run};
+pub use command::run;
+pub use session::VERSION;
 pub use under_hold::OwnProgram;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use std::io::IsTerminal as _;
 
-use super::command::Session;
 use super::exit::{Failure, SUCCESS};
 use super::members::members_table;
 use super::output::table;
+use super::session::Session;
 use crate::client::{DurationText, NodeRole, NodeState, StatusAnswer};
 
 pub(super) async fn status(session: &Session) -> Result<u8, Failure> {

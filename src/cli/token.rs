@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
 
-use super::command::{Session, duration};
 use super::exit::{CONDITION_FAILED, Failure, SUCCESS};
 use super::output::{escaped, print_note, table};
+use super::session::{Session, duration};
 use crate::client::{DurationText, MemberRole, TokenPhase, TokenRequest, TokenView};
 
 #[derive(Debug, Subcommand)]

@@ -18,7 +18,7 @@ use super::clock::BootInstant;
 use super::connection::{Answer, Connections, Lines, RequestBody};
 use super::error::Error;
 use super::retry::{REPEAT_WITHIN, Retries};
-use crate::api::types::{Applied, DurationText, Problem};
+use crate::messages::{Applied, DurationText, Problem};
 use crate::os::random_bytes;
 
 /// The bytes of names and values that are percent-encoded in a path or a query.

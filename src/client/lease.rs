@@ -7,7 +7,7 @@ use super::call::{Call, Client, ReadOptions, WriteOptions, message};
 use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
-use crate::api::types::{
+use crate::messages::{
     ElectionMessage, ElectionView, ElectionsAnswer, GrantLeaseRequest, HexId, KeepaliveAnswer,
     LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer, LockView, LocksAnswer, ReleaseAnswer,
     RevokeAnswer,
@@ -74,7 +74,7 @@ impl Client {
         &self,
         request: &GrantLeaseRequest,
     ) -> Result<LeaseEvents, Error> {
-        let bind = Some(crate::api::types::Bind::Connection);
+        let bind = Some(crate::messages::Bind::Connection);
         let request = GrantLeaseRequest { bind, ..request.clone() };
         let call = Call::new(Method::POST, "/v1/leases").json(&request)?;
         Ok(LeaseEvents { lines: self.stream(&call).await? })

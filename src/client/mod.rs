@@ -15,7 +15,7 @@
 //! All futures need a tokio runtime and may be dropped at any time. A write may then have been
 //! applied. Dropping a [`Hold`] releases it, and dropping an [`Acquiring`] leaves the queue.
 //!
-//! The client shares no code with the daemon, except the types of the JSON (`api::types`).
+//! The client shares no code with the daemon, except the types of the JSON (`messages`).
 
 mod access;
 mod acquire;
@@ -40,7 +40,7 @@ mod client_test;
 #[cfg(test)]
 mod scripted_daemon;
 
-pub use crate::api::types::{
+pub use crate::messages::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView,
     AccessSubject, AcquireRequest, Applied, BarrierLeaveAnswer, BarrierView, BarriersAnswer, Bind,
     CampaignRequest, ChangeDone, ChangePhase, Code, CompactAnswer, Compare, CompareOp,
@@ -53,11 +53,11 @@ pub use crate::api::types::{
     RoleAfterChange, StatusAnswer, Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
     WantedMember, WatchEvent, WatchEventKind, WatchMessage,
 };
-pub use crate::api::types::{CaAnswer, CaMemberView, CaPhase};
-pub use crate::api::types::{
+pub use crate::messages::{CaAnswer, CaMemberView, CaPhase};
+pub use crate::messages::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView,
 };
-pub use crate::api::types::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
+pub use crate::messages::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
 pub use acquire::{AcquireOptions, Acquiring, CampaignOptions, Turn};
 pub use backup::Backup;
 pub use barrier::{BarrierOptions, BarrierState, BarrierWait};

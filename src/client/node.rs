@@ -8,7 +8,7 @@ use super::call::message;
 use super::call::{Call, Client, WriteOptions};
 use super::connection::Lines;
 use super::error::Error;
-use crate::api::types::{
+use crate::messages::{
     ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, LeaderAnswer, LeaderRequest,
     MembersAnswer, MembersMessage, MembersRequest, ReloadAnswer, StatusAnswer,
 };

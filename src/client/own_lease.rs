@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::call::{Client, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
 use super::error::Error;
-use crate::api::types::{Bind, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
+use crate::messages::{Bind, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
 
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
 /// daemon keeps a lease over its own restart, so this is longer than any restart.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::clock::BootInstant;
 use super::error::Error;
-use crate::api::types::Applied;
+use crate::messages::Applied;
 
 /// All attempts end within this time from the first one that may have been applied. The cluster
 /// remembers a key for ten minutes, which leaves a minute for an attempt that is delayed.

@@ -7,7 +7,7 @@ use hyper::Method;
 use super::call::{Call, Client, message};
 use super::connection::Lines;
 use super::error::Error;
-use crate::api::types::{Code, Target, WatchMessage};
+use crate::messages::{Code, Target, WatchMessage};
 
 /// Maximum time without a message before the client reconnects. The daemon sends a message at least
 /// every 10 s.

@@ -17,7 +17,7 @@ use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 
-use crate::api::types::DurationText;
+use crate::messages::DurationText;
 use crate::node::Member;
 use crate::os::decode_text;
 use crate::peer::{JoinCall, PeerError, PeerFault};

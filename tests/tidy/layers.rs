@@ -52,6 +52,7 @@ pub const LAYERS: &[Layer] = &[
     impure("host", &["base", "state", "watch", "replica", "node", "enroll"]),
     impure("file_watch", &[]),
     impure("telemetry", &["base", "raft", "replica", "node"]),
+    impure("messages", &["base"]),
     // `api/` reads and writes backups, and gives each restore a random number.
     impure(
         "api",
@@ -67,9 +68,10 @@ pub const LAYERS: &[Layer] = &[
             "enroll",
             "host",
             "telemetry",
+            "messages",
         ],
     ),
-    impure("client", &["os", "api::types"]),
+    impure("client", &["os", "messages"]),
     impure("yaml", &["base", "os"]),
     impure(
         "config",
@@ -107,7 +109,7 @@ pub const LAYERS: &[Layer] = &[
         ],
     ),
     // `cli/` checks the backups that it writes and reads.
-    impure("cli", &["wire::Backup*", "os", "client", "files", "api::types"]),
+    impure("cli", &["wire::Backup*", "os", "client", "files", "messages"]),
     impure(
         "daemon",
         &[
@@ -126,6 +128,7 @@ pub const LAYERS: &[Layer] = &[
             "host",
             "file_watch",
             "telemetry",
+            "messages",
             "api",
             "client",
             "config",
@@ -136,7 +139,7 @@ pub const LAYERS: &[Layer] = &[
 
 /// Modules that other folders may name directly, besides the exports of `mod.rs`.
 const PUBLIC_MODULES: &[(&str, &str)] =
-    &[("base", "limits"), ("base", "mutation"), ("api", "types"), ("yaml", "values")];
+    &[("base", "limits"), ("base", "mutation"), ("yaml", "values")];
 
 /// The folders that programs outside of the library may use.
 const PROGRAMS: &[(&str, &[&str])] = &[("bin", &["cli", "daemon"]), ("examples", &["client"])];
@@ -305,7 +308,7 @@ mod tests {
 
     /// Returns the violations of a file in a small tree of other files.
     fn fires(path: &str, code: &str) -> Vec<String> {
-        let mut sources: Vec<Source> = ["base/ids", "base/limits", "state/keys", "api/types"]
+        let mut sources: Vec<Source> = ["base/ids", "base/limits", "state/keys", "messages/kv"]
             .iter()
             .chain(&["raft/log", "watch/mod", "storage/mod", "api/route"])
             .map(|path| Source::new(&format!("src/{path}.rs"), "//! Empty.\n"))
@@ -371,7 +374,7 @@ mod tests {
 
     #[test]
     fn parts_of_a_folder_can_be_allowed_alone() {
-        assert_silent("src/client/x.rs", "use crate::api::types::Problem;");
+        assert_silent("src/client/x.rs", "use crate::messages::Problem;");
         assert_fires("src/client/x.rs", "use crate::api::Server;", "`client` may not import");
         assert_fires("src/client/x.rs", "use crate::api::route::Route;", "`client` may not import");
         assert_silent("src/config/x.rs", "use crate::raft::Options; use crate::api::ApiOptions;");

@@ -10,8 +10,8 @@ use serde_json::json;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::api::problem::ApiError;
-use crate::api::types::Code as ApiCode;
+use crate::api::http::problem::ApiError;
+use crate::messages::Code as ApiCode;
 use crate::replica::RequestError;
 use crate::state::{Outcome, QueryError, Refusal};
 

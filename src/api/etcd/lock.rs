@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use crate::api::permit::{read_queue, use_queue};
 use crate::api::place::{PlaceRequest, hold};
-use crate::api::types::HexId;
 use crate::base::{LeaseId, Token, limits};
+use crate::messages::HexId;
 use crate::node::{Consistency, Topic};
 use crate::state::{
     Mode, Operation, Outcome, QueueKind, QueueName, Record, parse_queue_key, queue_key,

@@ -26,10 +26,10 @@ use tonic::server::{Grpc, StreamingService, UnaryService};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::api::body::{self, RequestBody};
-use crate::api::connection::{Activity, Phase};
 use crate::api::context::Context;
-use crate::api::loopback::{is_from_web_page, is_loopback_name};
+use crate::api::http::body::{self, RequestBody};
+use crate::api::http::connection::{Activity, Phase};
+use crate::api::http::loopback::{is_from_web_page, is_loopback_name};
 use crate::api::permit::{AccessPermit, Requester};
 use crate::base::{Revision, Span, limits};
 use crate::host::{Caller, Denied, RequiredRight, Subject};

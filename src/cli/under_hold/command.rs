@@ -15,10 +15,10 @@ use super::keep::{Ended, Keeper, Work};
 use super::rounds::{Next, Task};
 use super::stopping::StopTime;
 use super::supervise::Supervised;
-use crate::cli::command::Session;
 use crate::cli::exit::{CANNOT_RUN, Failure, HOLD_LOST, OUTCOME_UNKNOWN, UNAVAILABLE};
 use crate::cli::notices::Notices;
 use crate::cli::output::escaped;
+use crate::cli::session::Session;
 use crate::cli::signals::{Signals, asks_to_end, ends_waiting, status_of};
 use crate::client::{BootInstant, HexId, Hold, Place};
 

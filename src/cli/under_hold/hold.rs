@@ -8,10 +8,10 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::command::{CommandOptions, run_while_holding};
-use crate::cli::command::Session;
 use crate::cli::exit::{Failure, HOLD_LOST, SUCCESS};
 use crate::cli::notices::Notices;
 use crate::cli::output::{escaped, place_line};
+use crate::cli::session::Session;
 use crate::cli::signals::{Signals, ends_waiting, status_of};
 use crate::client::{
     AcquireOptions, Acquiring, CampaignOptions, Client, Condition, Error, Hold, HoldState, Loss,

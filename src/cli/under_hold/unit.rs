@@ -22,9 +22,9 @@ use super::systemctl::{self, Killer};
 use super::unit_group::{Job, UnitGroup};
 use super::unit_notes::Notes;
 use super::watchdog::{Watchdog, notify};
-use crate::cli::command::{Session, duration};
 use crate::cli::exit::{Failure, HOLD_LOST, OUTCOME_UNKNOWN, SUCCESS, UNAVAILABLE};
 use crate::cli::notices::Notices;
+use crate::cli::session::{Session, duration};
 use crate::cli::signals::{Signals, asks_to_end};
 use crate::client::{DurationText, Hold, Place};
 

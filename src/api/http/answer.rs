@@ -1,0 +1,59 @@
+//! Creates JSON answers, and the headers that name the revision and epoch of an answer.
+
+use http::header::{CONTENT_TYPE, ETAG};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use serde::Serialize;
+
+use crate::base::{Epoch, Revision};
+use crate::messages::write_json_line;
+use crate::replica::View;
+
+use super::stream::Body;
+
+/// The header with the store's revision that an answer reflects.
+pub(crate) const REVISION: HeaderName = HeaderName::from_static("quorumd-revision");
+/// The header with the epoch that this revision belongs to.
+pub(crate) const EPOCH: HeaderName = HeaderName::from_static("quorumd-epoch");
+
+/// The version of the store that an answer reflects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoreVersion {
+    pub(crate) revision: Revision,
+    /// The epoch that the revision belongs to.
+    pub(crate) epoch: Epoch,
+}
+
+impl StoreVersion {
+    /// Returns the version of the present state.
+    pub(crate) fn of(view: &View) -> Self {
+        Self { revision: view.machine.revision(), epoch: view.machine.epoch() }
+    }
+}
+
+/// Adds the headers with revision and epoch.
+pub(crate) fn stamp(headers: &mut HeaderMap, stamp: StoreVersion) {
+    headers.insert(REVISION, HeaderValue::from(stamp.revision.get()));
+    headers.insert(EPOCH, HeaderValue::from(stamp.epoch.get()));
+}
+
+/// Returns a JSON answer that reflects the version `store_version`.
+pub(crate) fn json<T: Serialize>(
+    status: StatusCode,
+    value: &T,
+    store_version: StoreVersion,
+) -> Response<Body> {
+    let mut text = Vec::with_capacity(128);
+    write_json_line(&mut text, value).expect("the types of the API can be serialized");
+    let mut response = Response::new(Body::full(text));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    stamp(headers, store_version);
+    response
+}
+
+/// Adds the entity tag of a key that `revision` last changed.
+pub(crate) fn etag(headers: &mut HeaderMap, revision: Revision) {
+    let tag = HeaderValue::from_maybe_shared(bytes::Bytes::from(format!("\"{revision}\"")));
+    headers.insert(ETAG, tag.expect("digits in quotes are a legal header"));
+}

@@ -1,0 +1,298 @@
+//! Tracks the activity of one connection, and detects if the connection is overdue.
+//!
+//! `base/limits.rs` defines the limits. `server.rs` closes connections that are overdue.
+
+use std::fmt::Display;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use hyper::rt::{Read, ReadBufCursor, Write};
+use hyper_util::rt::TokioIo;
+use hyper_util::server::graceful::GracefulConnection;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Notify;
+
+use crate::base::{Span, limits};
+
+/// Longest time for which the peer may leave data unread while the buffer of its socket is full.
+const WRITE_TIMEOUT: Span = Span::from_secs(30);
+/// A connection that has waited for a request for this long can be closed in favour of a new one.
+const SILENT_AFTER: Span = Span::from_secs(1);
+
+/// The present activity of a connection and its start.
+///
+/// The task of the connection writes these fields, with a few relaxed stores for each request. The
+/// server checks them about once a second. So no request needs a timer.
+#[derive(Debug)]
+pub(crate) struct Activity {
+    started: Instant,
+    phase: AtomicU8,
+    since_millis: AtomicU64,
+    /// When a write first found the buffer full, in milliseconds; 0 if no write is blocked.
+    blocked_millis: AtomicU64,
+    closing: AtomicBool,
+    killed: AtomicBool,
+    wake: Notify,
+}
+
+/// The activity of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// Waits for the next request.
+    Idle = 0,
+    /// Receives the head of a request.
+    Head = 1,
+    /// Handles a request. The request has its own timeout.
+    Request = 2,
+    /// Waits for its first request, without a time limit.
+    Unused = 3,
+}
+
+/// A command to the task of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CloseCommand {
+    /// Finish the current request, then close the connection.
+    Close,
+    /// Close the connection immediately.
+    Kill,
+}
+
+impl Activity {
+    /// Creates the activity of a new connection.
+    pub(crate) fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            phase: AtomicU8::new(Phase::Idle as u8),
+            since_millis: AtomicU64::new(0),
+            blocked_millis: AtomicU64::new(0),
+            closing: AtomicBool::new(false),
+            killed: AtomicBool::new(false),
+            wake: Notify::new(),
+        }
+    }
+
+    /// Sets the phase, which starts now.
+    pub(crate) fn enter(&self, phase: Phase) {
+        self.since_millis.store(self.millis(), Ordering::Relaxed);
+        self.phase.store(phase as u8, Ordering::Relaxed);
+    }
+
+    /// Returns true if the connection exceeds a time limit.
+    pub(crate) fn is_overdue(&self) -> bool {
+        let now = self.millis();
+        let blocked = self.blocked_millis.load(Ordering::Relaxed);
+        if blocked > 0 && now.saturating_sub(blocked) > WRITE_TIMEOUT.as_millis() {
+            return true;
+        }
+        let phase = self.phase.load(Ordering::Relaxed);
+        let limit = match phase {
+            phase if phase == Phase::Idle as u8 => limits::IDLE_TIMEOUT,
+            phase if phase == Phase::Head as u8 => limits::HEAD_TIMEOUT,
+            _ => return false,
+        };
+        now.saturating_sub(self.since_millis.load(Ordering::Relaxed)) > limit.as_millis()
+    }
+
+    /// Returns for how many milliseconds the connection has waited for a request, if that is long
+    /// enough to close it in favour of a new one.
+    pub(crate) fn silence(&self) -> Option<u64> {
+        if self.phase.load(Ordering::Relaxed) == Phase::Request as u8
+            || self.blocked_millis.load(Ordering::Relaxed) > 0
+            || self.killed.load(Ordering::Relaxed)
+        {
+            return None;
+        }
+        let silence = self.millis().saturating_sub(self.since_millis.load(Ordering::Relaxed));
+        (silence >= SILENT_AFTER.as_millis()).then_some(silence)
+    }
+
+    /// Sends a command to the task of the connection.
+    pub(crate) fn command(&self, command: CloseCommand) {
+        match command {
+            CloseCommand::Close => self.closing.store(true, Ordering::Relaxed),
+            CloseCommand::Kill => self.killed.store(true, Ordering::Relaxed),
+        }
+        self.wake.notify_one();
+    }
+
+    /// Serves the connection until it ends or a command ends it.
+    pub(crate) async fn serve<C>(&self, connection: C)
+    where
+        C: GracefulConnection<Error: Display>,
+    {
+        let mut connection = pin!(connection);
+        loop {
+            tokio::select! {
+                biased;
+                result = connection.as_mut() => {
+                    if let Err(error) = result {
+                        tracing::debug!(%error, "a connection of a client failed");
+                    }
+                    return;
+                }
+                command = self.next_command() => match command {
+                    CloseCommand::Close => connection.as_mut().graceful_shutdown(),
+                    CloseCommand::Kill => return,
+                },
+            }
+        }
+    }
+
+    /// Waits for the next command.
+    async fn next_command(&self) -> CloseCommand {
+        loop {
+            self.wake.notified().await;
+            if self.killed.load(Ordering::Relaxed) {
+                return CloseCommand::Kill;
+            }
+            if self.closing.swap(false, Ordering::Relaxed) {
+                return CloseCommand::Close;
+            }
+        }
+    }
+
+    fn millis(&self) -> u64 {
+        // Starts at 1, because 0 means "not blocked".
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1)
+    }
+
+    fn record_read(&self) {
+        if self.phase.load(Ordering::Relaxed) == Phase::Idle as u8 {
+            self.enter(Phase::Head);
+        }
+    }
+
+    fn record_write<T>(&self, poll: Poll<T>) -> Poll<T> {
+        let blocked = self.blocked_millis.load(Ordering::Relaxed);
+        match &poll {
+            Poll::Pending if blocked == 0 => {
+                self.blocked_millis.store(self.millis(), Ordering::Relaxed);
+            }
+            Poll::Ready(_) if blocked != 0 => self.blocked_millis.store(0, Ordering::Relaxed),
+            _ => {}
+        }
+        poll
+    }
+}
+
+/// A socket that records reads and writes in an [`Activity`].
+pub(crate) struct MonitoredSocket<S> {
+    io: TokioIo<S>,
+    activity: std::sync::Arc<Activity>,
+    is_vectored: bool,
+}
+
+impl<S> MonitoredSocket<S> {
+    /// Wraps a socket.
+    pub(crate) fn new(socket: S, activity: std::sync::Arc<Activity>) -> Self {
+        Self { io: TokioIo::new(socket), activity, is_vectored: true }
+    }
+
+    /// Makes HTTP/2 copy small messages, so that it sends an answer with one write. Otherwise it
+    /// sends the trailers of gRPC with a second one.
+    pub(crate) fn with_copied_messages(self) -> Self {
+        Self { is_vectored: false, ..self }
+    }
+}
+
+impl<S: AsyncRead + Unpin> Read for MonitoredSocket<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let poll = Pin::new(&mut this.io).poll_read(context, buffer);
+        if poll.is_ready() {
+            this.activity.record_read();
+        }
+        poll
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Write for MonitoredSocket<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let poll = Pin::new(&mut this.io).poll_write(context, buffer);
+        this.activity.record_write(poll)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().io).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().io).poll_shutdown(context)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.is_vectored && self.io.is_write_vectored()
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffers: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let poll = Pin::new(&mut this.io).poll_write_vectored(context, buffers);
+        this.activity.record_write(poll)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+    use std::task::Poll;
+    use std::time::{Duration, Instant};
+
+    use super::{Activity, Phase, WRITE_TIMEOUT};
+    use crate::base::{Span, limits};
+
+    fn aged(phase: Phase, span: Span) -> Activity {
+        let age = Duration::from_micros(span.as_micros());
+        let started = Instant::now().checked_sub(age).expect("the clock started earlier");
+        let activity = Activity { started, ..Activity::new() };
+        activity.phase.store(phase as u8, Ordering::Relaxed);
+        activity.since_millis.store(1, Ordering::Relaxed);
+        activity
+    }
+
+    /// A client that sends its head very slowly (slowloris) is cut off early. An idle connection
+    /// may wait longer, and a request has its own timeout.
+    #[test]
+    fn heads_and_idle_connections_time_out() {
+        let second = Span::from_secs(1);
+        assert!(!aged(Phase::Head, limits::HEAD_TIMEOUT.less(second)).is_overdue());
+        assert!(aged(Phase::Head, limits::HEAD_TIMEOUT + second).is_overdue());
+        assert!(!aged(Phase::Idle, limits::HEAD_TIMEOUT + second).is_overdue());
+        assert!(aged(Phase::Idle, limits::IDLE_TIMEOUT + second).is_overdue());
+        assert!(!aged(Phase::Request, limits::IDLE_TIMEOUT + second).is_overdue());
+    }
+
+    #[test]
+    fn a_peer_that_does_not_read_is_overdue() {
+        let activity = aged(Phase::Request, WRITE_TIMEOUT + Span::from_secs(1));
+        activity.blocked_millis.store(1, Ordering::Relaxed);
+        assert!(activity.is_overdue());
+        let _ = activity.record_write(Poll::Ready(()));
+        assert!(!activity.is_overdue(), "the peer has accepted data again");
+        let _ = activity.record_write::<()>(Poll::Pending);
+        assert!(!activity.is_overdue(), "the write is blocked only since now");
+    }
+
+    #[test]
+    fn a_head_begins_with_its_first_byte() {
+        let activity = aged(Phase::Idle, limits::HEAD_TIMEOUT + Span::from_secs(1));
+        activity.record_read();
+        assert!(!activity.is_overdue());
+        assert_eq!(activity.phase.load(Ordering::Relaxed), Phase::Head as u8);
+    }
+}

@@ -1,0 +1,135 @@
+//! Shows text on the whole terminal, and reads keys without echo. Restores the terminal at the end.
+
+use std::fmt::Write as _;
+use std::io::{self, Read as _, Write as _};
+use std::{panic, thread};
+
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use tokio::sync::oneshot;
+
+/// Uses the alternate screen, which leaves the text of the shell alone, and hides the cursor
+/// (xterm's control sequences).
+const ENTER: &str = "\x1b[?1049h\x1b[?25l";
+const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
+/// The byte that Ctrl-C sends while the terminal does not turn it into a signal.
+const CTRL_C: u8 = 0x03;
+
+/// The look of a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Style {
+    Alert,
+    Heading,
+    Plain,
+}
+
+/// One line of text without control characters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Line {
+    pub(crate) style: Style,
+    pub(crate) text: String,
+}
+
+/// The terminal of this process. Dropping it restores the terminal.
+pub(crate) struct Screen {
+    before: Termios,
+    /// Receives a message, or is closed, when the user wants to quit.
+    quit: oneshot::Receiver<()>,
+}
+
+impl Screen {
+    /// Takes over the terminal, which must be both standard input and standard output.
+    pub(crate) fn open() -> io::Result<Self> {
+        let before = tcgetattr(io::stdin())?;
+        let mut raw = before.clone();
+        // Ctrl-C and Ctrl-Z arrive as keys. Otherwise Ctrl-Z would leave the terminal like this.
+        raw.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
+        let (sender, quit) = oneshot::channel();
+        let screen = Self { before: before.clone(), quit };
+        // Release builds abort on a panic, without dropping anything.
+        let report = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            restore(&before);
+            report(info);
+        }));
+        tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
+        write(ENTER)?;
+        // A read of the terminal cannot be cancelled. The thread ends with the process.
+        thread::spawn(move || {
+            until_quit();
+            let _ = sender.send(());
+        });
+        Ok(screen)
+    }
+
+    /// Replaces the text on the screen. Cuts off what does not fit.
+    pub(crate) fn draw(&self, lines: &[Line]) -> io::Result<()> {
+        let size = tcgetwinsize(io::stdout())?;
+        // Serial consoles do not know their size.
+        let or_usual = |size: u16, usual| if size == 0 { usual } else { usize::from(size) };
+        write(&frame(lines, or_usual(size.ws_row, 24), or_usual(size.ws_col, 80)))
+    }
+
+    /// Waits until the user wants to quit. This future may be dropped at any time.
+    pub(crate) async fn quit(&mut self) {
+        // An error means that the thread has ended, which it does after the message too.
+        let _ = (&mut self.quit).await;
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        restore(&self.before);
+    }
+}
+
+/// Reads keys until `q` or Ctrl-C was pressed, or the terminal was closed.
+fn until_quit() {
+    let mut keys = [0; 64];
+    while let Ok(count @ 1..) = io::stdin().read(&mut keys) {
+        if keys[..count].iter().any(|key| matches!(*key, b'q' | b'Q' | CTRL_C)) {
+            return;
+        }
+    }
+}
+
+fn restore(before: &Termios) {
+    // If this fails, the terminal has been closed.
+    let _ = write(LEAVE);
+    let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
+}
+
+fn write(text: &str) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(text.as_bytes())?;
+    out.flush()
+}
+
+/// Returns the text and the control sequences that replace the content of a terminal.
+fn frame(lines: &[Line], rows: usize, columns: usize) -> String {
+    let mut frame = "\x1b[H".to_owned();
+    for (row, line) in lines.iter().take(rows).enumerate() {
+        let style = match line.style {
+            Style::Alert => "\x1b[1;31m",
+            Style::Heading => "\x1b[1m",
+            Style::Plain => "",
+        };
+        let text: String = line.text.chars().take(columns).collect();
+        let end = if row == 0 { "" } else { "\n" };
+        // Writing to a String cannot fail. The last sequence clears the rest of the row.
+        let _ = write!(frame, "{end}{style}{text}\x1b[0m\x1b[K");
+    }
+    frame + "\x1b[J"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Line, Style, frame};
+
+    #[test]
+    fn a_frame_fits_on_the_terminal() {
+        let line = |style, text: &str| Line { style, text: text.to_owned() };
+        let lines =
+            [line(Style::Heading, "a"), line(Style::Plain, "übrig"), line(Style::Alert, "c")];
+        assert_eq!(frame(&lines, 2, 3), "\x1b[H\x1b[1ma\x1b[0m\x1b[K\nübr\x1b[0m\x1b[K\x1b[J");
+    }
+}

@@ -1,0 +1,55 @@
+//! What all commands share: the client, the format of the output, and common arguments.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use super::output::Output;
+use super::under_hold::OwnProgram;
+use crate::client::{Client, DurationText, IdempotencyKey, WriteOptions};
+
+/// The version that the programs print. That of a package names its commit (`packaging/version`).
+pub const VERSION: &str = match option_env!("QUORUMD_VERSION") {
+    Some(version) => version,
+    None => env!("CARGO_PKG_VERSION"),
+};
+
+/// The client and the options that all commands use.
+pub(super) struct Session {
+    pub(super) client: Client,
+    pub(super) output: Output,
+    pub(super) own: OwnProgram,
+}
+
+/// The options of all commands that write.
+#[derive(Args, Clone, Debug)]
+pub(super) struct WriteArgs {
+    /// Key that makes the write safe to repeat: it is applied only once
+    #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
+    idempotency_key: Option<IdempotencyKey>,
+    /// How long to retry the write until its outcome is known [default: do not retry]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    retry_for: Option<Duration>,
+    /// Time limit for each attempt [default: 5s]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    timeout: Option<Duration>,
+}
+
+impl WriteArgs {
+    pub(super) fn options(&self) -> WriteOptions {
+        WriteOptions {
+            idempotency_key: self.idempotency_key.clone(),
+            retry_for: self.retry_for,
+            timeout: self.timeout,
+        }
+    }
+}
+
+/// Parses a duration as in the API, such as `1m30s`.
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
+    text.parse::<DurationText>().map(|duration| duration.0).map_err(|error| error.to_string())
+}
+
+fn idempotency_key(text: &str) -> Result<IdempotencyKey, String> {
+    IdempotencyKey::new(text).map_err(|error| error.to_string())
+}

@@ -1,0 +1,59 @@
+//! The JSON of the local API as Rust types, which the server and `client/` share.
+//!
+//! Requests refuse unknown fields, so that a typing error never drops a precondition. Answers
+//! ignore unknown fields, and their enums have an `Unknown` variant, so that an older client can talk
+//! to a newer daemon, and a newer client to an older daemon.
+//!
+//! Bytes that are valid UTF-8 are in the fields `key`, `value` and `name`. Other bytes are in
+//! `key_base64`, `value_base64` and `name_base64`.
+
+mod access;
+mod barrier;
+mod ca;
+mod history;
+mod kv;
+mod line;
+mod members;
+mod node;
+mod problem;
+mod queue;
+mod text;
+mod tokens;
+mod watch;
+
+#[cfg(test)]
+mod messages_test;
+
+pub use access::{
+    AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView,
+    AccessSubject, Reservation,
+};
+pub use barrier::{
+    BarrierLeaveAnswer, BarrierMessage, BarrierReadyAnswer, BarrierRequest, BarrierView,
+    BarriersAnswer,
+};
+pub use ca::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
+pub use history::{EndReason, PastHolder, Revoker};
+pub use kv::{
+    CompactAnswer, CompactRequest, Compare, CompareOp, DeleteAnswer, Field, ListAnswer, Operand,
+    PutAnswer, Record, RestoreAnswer, Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
+};
+pub use line::write_json_line;
+pub use members::{
+    ChangeDone, ChangePhase, LeaderAnswer, LeaderRequest, MemberAddress, MemberRole, MemberView,
+    MembersAnswer, MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,
+};
+pub use node::{
+    CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView, NodeRole, NodeState,
+    ReloadAnswer, SnapshotView, StatusAnswer, StorageView,
+};
+pub use problem::{Applied, Code, Problem};
+pub use queue::{
+    AcquireRequest, Bind, CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer,
+    GrantLeaseRequest, HeldAnswer, KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseState,
+    LeaseView, LeasesAnswer, LockView, LocksAnswer, Mode, Place, PlaceMessage, ReleaseAnswer,
+    RevokeAnswer,
+};
+pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
+pub use tokens::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
+pub use watch::{WatchEvent, WatchEventKind, WatchMessage};
