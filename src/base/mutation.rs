@@ -2,7 +2,7 @@
 //!
 //! Each error is a condition at the place in the code that implements the correct rule. A test
 //! switches on one error at a time, for its own thread. Release builds contain none of them.
-//! `docs/testing.md` lists which check finds which error, and after how many seeds.
+//! `docs/testing.md` shows how to see which check finds which error.
 
 #[cfg(debug_assertions)]
 use std::cell::Cell;

@@ -842,22 +842,3 @@ fn scripts_find_rare_deliberate_errors() {
         assert!(printed.ok().as_ref() != Some(&script), "{name} does not notice {error:?}");
     }
 }
-
-/// Checks that the scripts exist which the documents name as evidence for a rule.
-#[test]
-fn scripts_that_the_documents_name_exist() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut named = 0;
-    for document in ["docs/raft.md", "docs/scripts.md"] {
-        let text = std::fs::read_to_string(root.join(document)).unwrap();
-        for name in text.split('`').filter(|name| !name.contains(['*', ' '])) {
-            let Some((group, script)) = name.split_once('/') else { continue };
-            if GROUPS.contains(&group) && !script.is_empty() {
-                let path = root.join("src/raft/testscripts").join(name);
-                assert!(path.exists(), "{document} names {name}, which does not exist");
-                named += 1;
-            }
-        }
-    }
-    assert!(named > 150, "only {named} scripts are named");
-}

@@ -27,18 +27,13 @@ fn tour(readme: &str) -> Vec<String> {
     blocks
 }
 
-/// Prepares a directory for the tour. Relative paths lead to the programs under test, and
-/// `cargo build` does nothing.
+/// Prepares a directory for the tour. Relative paths lead to the programs under test.
 fn prepare_tour(directory: &Path) {
     let bin = directory.join("target/debug");
     fs::create_dir_all(&bin).expect("a new directory");
     for name in ["quorumd", "quorumctl"] {
         std::os::unix::fs::symlink(program(name), bin.join(name)).expect("a new link");
     }
-    let cargo = directory.join("cargo");
-    fs::write(&cargo, "#!/bin/sh\n[ \"$*\" = build ]\n").expect("a new file");
-    let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-    fs::set_permissions(&cargo, executable).expect("the file is ours");
 }
 
 /// Returns a command that runs one of the Rust examples.
@@ -59,7 +54,7 @@ fn spawn(mut command: Command, socket: &Path, output: &Path) -> Started {
 #[test]
 fn readme_shows_the_commands_to_start_and_to_test() {
     let readme = fs::read_to_string(repository("README.md")).expect("README.md exists");
-    for command in ["cargo run -- dev", "cargo test"] {
+    for command in ["cargo build && target/debug/quorumd dev", "cargo test"] {
         assert!(
             readme.contains(&format!("```sh\n{command}\n```")),
             "README.md does not show `{command}`"
@@ -97,12 +92,10 @@ fn run_tour(directory: &Path) {
     let blocks = tour(&readme);
     assert!(blocks.len() >= 3, "the tour has only {} parts", blocks.len());
     let script = format!("set -eu\nshopt -s expand_aliases\n{}", blocks.join("\n"));
-    let path = std::env::var("PATH").unwrap_or_default();
     let output = Command::new("bash")
         .arg("-c")
         .arg(script)
         .current_dir(directory)
-        .env("PATH", format!("{}:{path}", directory.display()))
         .output()
         .expect("bash is installed");
     let said = String::from_utf8_lossy(&output.stdout);

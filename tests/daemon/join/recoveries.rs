@@ -1,4 +1,4 @@
-//! Runs the recoveries of docs/operations.md on hosts made by `quorumd init` and `quorumd join`,
+//! Runs the recoveries of docs/recovery.md on hosts made by `quorumd init` and `quorumd join`,
 //! with the commands that the page and the daemons print.
 
 use std::fs;
@@ -52,8 +52,9 @@ fn lose_data(node: &mut Node) {
 /// Returns a command, after checking that the manual has it.
 #[track_caller]
 fn documented(command: &str) -> &str {
-    let page = fs::read_to_string(repository("docs/operations.md")).unwrap();
-    assert!(page.contains(command), "the manual does not say {command:?}");
+    let read = |page| fs::read_to_string(repository(page)).unwrap();
+    let pages = read("docs/recovery.md") + &read("docs/operations.md");
+    assert!(pages.contains(command), "the manual does not say {command:?}");
     command
 }
 
