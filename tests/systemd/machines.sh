@@ -6,7 +6,10 @@
 # a power cut. The data and the configuration of quorumd are mounts of "$RUN/<name>/lib" and "etc".
 # Each machine has its own cgroup in every hierarchy that the host has.
 
-TREE=${QUORUMD_TREE:-/var/tmp/quorumd-tree}
+PACKAGES=systemd,systemd-sysv,dbus,iproute2,curl,procps
+# For the examples and for benches/failover. Their services are disabled.
+PACKAGES+=,nginx,postgresql,patroni,python3-etcd,etcd-server,vip-manager,keepalived
+TREE=${QUORUMD_TREE:-/var/tmp/quorumd-tree-$(cksum <<<$PACKAGES | cut -d ' ' -f 1)}
 NET=10.78.0
 # Several runs on one host differ in this part of their names.
 ID=${RUN##*.}
@@ -20,14 +23,14 @@ tree() {
     local suite source
     suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
     source=$(awk '/^URIs:/ {print $2; exit}' /etc/apt/sources.list.d/debian.sources)
-    mmdebstrap --variant=minbase --mode=root --quiet \
-        --include=systemd,systemd-sysv,dbus,iproute2,curl,procps \
+    mmdebstrap --variant=minbase --mode=root --quiet --include=$PACKAGES \
         --dpkgopt='path-exclude=/usr/share/locale/*' "$suite" "$TREE" "$source"
     local unit
     for unit in console-getty apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer \
         fstrim.timer dpkg-db-backup.timer systemd-networkd-wait-online; do
         chroot "$TREE" systemctl mask "$unit" >/dev/null 2>&1 || true
     done
+    systemctl --root="$TREE" --quiet disable nginx postgresql patroni etcd vip-manager keepalived
     # Otherwise all machines would have the name of this host.
     rm -f "$TREE/etc/hostname"
     touch "$TREE/.done"
@@ -60,7 +63,7 @@ boot() {
         done 2>/dev/null
         exec systemd-nspawn --quiet --register=no --keep-unit --console=read-only --machine="$1" \
             --hostname="$0" --network-namespace-path="/run/netns/$1" --link-journal=no \
-            --resolv-conf=off --timezone=off --bind="$2/lib:/var/lib/quorumd" \
+            --capability=CAP_NET_ADMIN --resolv-conf=off --timezone=off --bind="$2/lib:/var/lib/quorumd" \
             --bind="$2/etc:/etc/quorumd" --bind="$3/shared:/shared" -D "$2/root" --boot' \
         "$name" "$space" "$dir" "$RUN" >"$dir/console" 2>&1 </dev/null &
     echo $! >"$dir/nspawn"
@@ -84,7 +87,7 @@ inside() {
     cd /
     leader=$(cat "$RUN/$1/leader") || return
     shift
-    nsenter -t "$leader" -m -u -i -n -p -C --wd=/ -- "$@"
+    nsenter -t "$leader" -m -u -i -n -p -C -- "$@"
 }
 
 cut_off() { ip -n "$HUB" link set "v-$1" nomaster; }
