@@ -1,4 +1,5 @@
-# The local API of quorumd. The test src/api/openapi_test.rs compares this file with the code.
+# The local API of quorumd. After a change in src/messages/, write its schemas again with
+#     UPDATE_GOLDENFILES=1 cargo test --features schema --test openapi
 openapi: "3.1.1"
 
 info:
@@ -1576,99 +1577,49 @@ components:
           schema: {$ref: "#/components/schemas/Problem"}
 
   schemas:
+    Number:
+      description: "A revision, a token or another number: decimal digits only."
+      type: integer
+      minimum: 0
+      maximum: 18446744073709551615
+      examples: [42]
+    # tests/openapi.rs writes the rest from src/messages/, and keeps only the examples.
     AccessAnswer:
-      description: The answer to `GET /v1/access`.
-      type: object
-      required: [rules, sees_all_users]
-      properties:
-        rules:
-          description: >-
-            The present access rules: first the built-in ones, then the rules of the configuration
-            file in its order.
-          type: array
-          items: {$ref: "#/components/schemas/AccessRuleView"}
-        sees_all_users:
-          description: >-
-            True if the daemon can distinguish all users of the host. False if it runs in its own
-            user namespace: rules never apply to users who are unknown there.
-          type: boolean
+      description: "The answer to `GET /v1/access`."
       examples:
-        - {
-            "rules": [
-              {
-                "name": "app", "uids": [[1000, 1999]], "gids": [1000], "unit": "app.service",
-                "cgroup": "/system.slice", "read": ["app/**"], "write": ["app/**"],
-                "lock": ["app/*"], "campaign": ["app"], "admin": false
-              }
-            ],
-            "sees_all_users": true
-          }
+      - {"rules":[{"admin":false,"campaign":["app"],"cgroup":"/system.slice","gids":[1000],"lock":["app/*"],"name":"app","read":["app/**"],"uids":[[1000,1999]],"unit":"app.service","write":["app/**"]}],"sees_all_users":true}
+      properties:
+        rules: {"description":"The present access rules: first the built-in ones, then the rules of the configuration file in its order.","items":{"$ref":"#/components/schemas/AccessRuleView"},"type":"array"}
+        sees_all_users: {"description":"True if the daemon can distinguish all users of the host. False if it runs in its own user namespace: rules never apply to users who are unknown there.","type":"boolean"}
+      required: ["rules","sees_all_users"]
+      type: "object"
     AccessCheckAnswer:
-      description: The answer to `POST /v1/access/check`.
-      type: object
-      required: [allowed, rule, applies, subject]
-      properties:
-        allowed:
-          description: >-
-            True if a rule allows the request, and its name is not reserved for the daemons or for
-            other nodes.
-          type: boolean
-        rule:
-          description: The name of the first rule that allows the request. Null if there is none.
-          type: [string, "null"]
-        applies:
-          description: The names of all rules that apply to the subject.
-          type: array
-          items: {type: string}
-        subject:
-          description: The process that was checked.
-          $ref: "#/components/schemas/AccessSubject"
+      description: "The answer to `POST /v1/access/check`."
       examples:
-        - {
-            "allowed": true, "rule": "app", "applies": ["app"],
-            "subject": {
-              "uid": 1000, "gids": [1000], "cgroup": "/system.slice/app.service",
-              "unit": "app.service"
-            }
-          }
+      - {"allowed":true,"applies":["app"],"rule":"app","subject":{"cgroup":"/system.slice/app.service","gids":[1000],"uid":1000,"unit":"app.service"}}
+      properties:
+        allowed: {"description":"True if a rule allows the request, and its name is not reserved for the daemons or for other nodes.","type":"boolean"}
+        applies: {"description":"The names of all rules that apply to the subject.","items":{"type":"string"},"type":"array"}
+        rule: {"description":"The name of the first rule that allows the request. Null if there is none.","type":["string","null"]}
+        subject: {"$ref":"#/components/schemas/AccessSubject","description":"The process that was checked."}
+      required: ["allowed","rule","applies","subject"]
+      type: "object"
     AccessCheckRequest:
-      description: >-
-        The body of `POST /v1/access/check`. Without `uid`, the check is about the caller.
-      type: object
-      required: [right]
       additionalProperties: false
-      properties:
-        right:
-          description: The right to check.
-          $ref: "#/components/schemas/AccessRight"
-        name:
-          description: The name of the key, lock or election. Absent for `admin`.
-          type: [string, "null"]
-        prefix:
-          description: "With `read` or `write`: check all keys that begin with `name`."
-          type: boolean
-        uid:
-          description: "The id of the user to check. Default: the caller."
-          type: [integer, "null"]
-          minimum: 0
-          maximum: 4294967295
-        gids:
-          description: The ids of all groups of that user's process.
-          type: array
-          items: {type: integer, minimum: 0, maximum: 4294967295}
-        cgroup:
-          description: The control group of that user's process.
-          type: [string, "null"]
-        unit:
-          description: >-
-            The systemd unit of that user's process. Default: the unit that `cgroup` names.
-          type: [string, "null"]
+      description: "The body of `POST /v1/access/check`. Without `uid`, the check is about the caller."
       examples:
-        - {
-            "right": "write", "name": "app/", "prefix": true, "uid": 1000, "gids": [1000],
-            "cgroup": "/system.slice/app.service", "unit": "app.service"
-          }
-        - {"right": "admin"}
+      - {"cgroup":"/system.slice/app.service","gids":[1000],"name":"app/","prefix":true,"right":"write","uid":1000,"unit":"app.service"}
+      - {"right":"admin"}
+      properties:
+        cgroup: {"description":"The control group of that user's process.","type":["string","null"]}
+        gids: {"description":"The ids of all groups of that user's process.","items":{"maximum":4294967295,"minimum":0,"type":"integer"},"type":"array"}
+        name: {"description":"The name of the key, lock or election. Absent for `admin`.","type":["string","null"]}
+        prefix: {"description":"With `read` or `write`: check all keys that begin with `name`.","type":"boolean"}
+        right: {"$ref":"#/components/schemas/AccessRight","description":"The right to check."}
+        uid: {"description":"The id of the user to check. Default: the caller.","maximum":4294967295,"minimum":0,"type":["integer","null"]}
+        unit: {"description":"The systemd unit of that user's process. Default: the unit that `cgroup` names.","type":["string","null"]}
+      required: ["right"]
+      type: "object"
     AccessRight:
       description: |-
         A right that an access rule can grant.
@@ -1678,145 +1629,48 @@ components:
         - `lock`: Use of a lock or a barrier.
         - `read`: Reading a key.
         - `write`: Writing or deleting a key.
-      type: string
-      enum: [admin, campaign, lock, read, write]
-      examples: ["write"]
+      enum: ["admin","campaign","lock","read","write"]
+      type: "string"
     AccessRuleView:
-      description: >-
-        An access rule. It applies to a process that meets all its conditions: `uids`, `gids`,
-        `unit` and `cgroup`.
-      type: object
-      required: [name, admin]
+      description: "An access rule. It applies to a process that meets all its conditions: `uids`, `gids`, `unit` and `cgroup`."
       properties:
-        name:
-          description: The name of the rule.
-          type: string
-        uids:
-          description: >-
-            Ranges of user ids, each with its first and last id. The user must be in all of these
-            ranges.
-          type: array
-          items:
-            type: array
-            items: {type: integer}
-            minItems: 2
-            maxItems: 2
-        gids:
-          description: Ids of groups. The process must be in all of them.
-          type: array
-          items: {type: integer}
-        unit:
-          description: A pattern for the systemd unit of the process.
-          type: string
-        cgroup:
-          description: A control group. The process must be in it or below it.
-          type: string
-        read:
-          description: Patterns for keys that the process may read.
-          type: array
-          items: {type: string}
-        write:
-          description: Patterns for keys that the process may write.
-          type: array
-          items: {type: string}
-        lock:
-          description: Patterns for locks and barriers that the process may use.
-          type: array
-          items: {type: string}
-        campaign:
-          description: Patterns for elections in which the process may take part.
-          type: array
-          items: {type: string}
-        admin:
-          description: True if the process may administer the cluster.
-          type: boolean
-      examples:
-        - {
-            "name": "app", "uids": [[1000, 1999]], "gids": [1000], "unit": "app.service",
-            "cgroup": "/system.slice", "read": ["app/**"], "write": ["app/**"], "lock": ["app/*"],
-            "campaign": ["app"], "admin": false
-          }
+        admin: {"description":"True if the process may administer the cluster.","type":"boolean"}
+        campaign: {"description":"Patterns for elections in which the process may take part.","items":{"type":"string"},"type":"array"}
+        cgroup: {"description":"A control group. The process must be in it or below it.","type":"string"}
+        gids: {"description":"Ids of groups. The process must be in all of them.","items":{"type":"integer"},"type":"array"}
+        lock: {"description":"Patterns for locks and barriers that the process may use.","items":{"type":"string"},"type":"array"}
+        name: {"description":"The name of the rule.","type":"string"}
+        read: {"description":"Patterns for keys that the process may read.","items":{"type":"string"},"type":"array"}
+        uids: {"description":"Ranges of user ids, each with its first and last id. The user must be in all of these ranges.","items":{"maxItems":2,"minItems":2,"prefixItems":[{"type":"integer"},{"type":"integer"}],"type":"array"},"type":"array"}
+        unit: {"description":"A pattern for the systemd unit of the process.","type":"string"}
+        write: {"description":"Patterns for keys that the process may write.","items":{"type":"string"},"type":"array"}
+      required: ["name","admin"]
+      type: "object"
     AccessSubject:
-      description: The properties of a process that access rules look at.
-      type: object
-      required: [uid, gids, cgroup, unit]
+      description: "The properties of a process that access rules look at."
       properties:
-        uid:
-          description: The id of the user.
-          type: integer
-        gids:
-          description: The ids of all groups of the process.
-          type: array
-          items: {type: integer}
-        cgroup:
-          description: The control group of the process. Null if unknown.
-          type: [string, "null"]
-        unit:
-          description: The systemd unit of the process. Null if it has none.
-          type: [string, "null"]
-      examples:
-        - {
-            "uid": 1000, "gids": [1000], "cgroup": "/system.slice/app.service",
-            "unit": "app.service"
-          }
+        cgroup: {"description":"The control group of the process. Null if unknown.","type":["string","null"]}
+        gids: {"description":"The ids of all groups of the process.","items":{"type":"integer"},"type":"array"}
+        uid: {"description":"The id of the user.","type":"integer"}
+        unit: {"description":"The systemd unit of the process. Null if it has none.","type":["string","null"]}
+      required: ["uid","gids","cgroup","unit"]
+      type: "object"
     AcquireRequest:
-      description: The body of `POST /v1/locks/{name}`.
-      type: object
       additionalProperties: false
-      properties:
-        lease:
-          description: >-
-            The id of an existing lease under which to hold the lock. Default: a new lease, which
-            `ttl`, `bind` and `pid` describe.
-          oneOf:
-            - {$ref: "#/components/schemas/HexId"}
-            - type: "null"
-        ttl:
-          description: "Time to live of the new lease, from `1s` to `24h`. Default: `10s`."
-          oneOf:
-            - {$ref: "#/components/schemas/DurationText"}
-            - type: "null"
-        bind:
-          description: >-
-            Determines what keeps the new lease alive: `connection` or `process`. Default:
-            `connection`.
-          oneOf:
-            - {$ref: "#/components/schemas/Bind"}
-            - type: "null"
-        pid:
-          description: >-
-            With `"bind": "process"`: the pid of the process. Default: the process that made the
-            connection.
-          type: [integer, "null"]
-          minimum: 0
-          maximum: 4294967295
-        wait:
-          description: >-
-            The longest time to wait for the lock; `0s` does not wait. Default: no limit.
-          oneOf:
-            - {$ref: "#/components/schemas/DurationText"}
-            - type: "null"
-        slots:
-          description: >-
-            Number of holders that the lock can have at once. All callers must pass the same number.
-            Default: 1.
-          type: [integer, "null"]
-          minimum: 1
-          maximum: 10000
-        mode:
-          description: "The mode in which to hold the lock. Default: `exclusive`."
-          oneOf:
-            - {$ref: "#/components/schemas/Mode"}
-            - type: "null"
-        info:
-          description: A description for people, which others can read.
-          type: [string, "null"]
+      description: "The body of `POST /v1/locks/{name}`."
       examples:
-        - {
-            "ttl": "10s", "bind": "process", "pid": 4711, "wait": "30s", "slots": 3,
-            "mode": "exclusive", "info": "backup of db1"
-          }
-        - {"lease": "1f", "wait": "0s"}
+      - {"bind":"process","info":"backup of db1","mode":"exclusive","pid":4711,"slots":3,"ttl":"10s","wait":"30s"}
+      - {"lease":"1f","wait":"0s"}
+      properties:
+        bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`."}
+        info: {"description":"A description for people, which others can read.","type":["string","null"]}
+        lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The id of an existing lease under which to hold the lock. Default: a new lease, which `ttl`, `bind` and `pid` describe."}
+        mode: {"anyOf":[{"$ref":"#/components/schemas/Mode"},{"type":"null"}],"description":"The mode in which to hold the lock. Default: `exclusive`."}
+        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","maximum":4294967295,"minimum":0,"type":["integer","null"]}
+        slots: {"description":"Number of holders that the lock can have at once. All callers must pass the same number. Default: 1.","maximum":10000,"minimum":1,"type":["integer","null"]}
+        ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live of the new lease, from `1s` to `24h`. Default: `10s`."}
+        wait: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The longest time to wait for the lock; `0s` does not wait. Default: no limit."}
+      type: "object"
     Applied:
       description: |-
         States if a failed write was applied.
@@ -1824,342 +1678,152 @@ components:
         - `maybe`: The write may have been applied. Retry it with the same `Idempotency-Key`.
         - `no`: The write was certainly not applied.
         - `yes`: The write was certainly applied.
-      type: string
-      enum: [maybe, "no", "yes"]
-      examples: ["no"]
+      enum: ["maybe","no","yes"]
+      type: "string"
     BarrierLeaveAnswer:
-      description: The answer to `DELETE /v1/barriers/{name}`.
-      type: object
-      required: [place, revision]
-      properties:
-        place:
-          description: The place that was removed.
-          type: integer
-        revision:
-          description: The store's revision after the removal.
-          type: integer
+      description: "The answer to `DELETE /v1/barriers/{name}`."
       examples:
-        - {"place": 57, "revision": 61}
+      - {"place":57,"revision":61}
+      properties:
+        place: {"description":"The place that was removed.","type":"integer"}
+        revision: {"description":"The store's revision after the removal.","type":"integer"}
+      required: ["place","revision"]
+      type: "object"
     BarrierMessage:
-      description: A message to a participant that waits at a barrier.
+      description: "A message to a participant that waits at a barrier."
+      examples:
+      - {"count":3,"lease":"1f","place":57,"present":2,"state":"waiting"}
+      - {"count":3,"place":57,"state":"ready","token":60}
+      - {"reason":"the lease could not be confirmed in time","state":"lost"}
+      - {"applied":"no","code":"barrier_incomplete","detail":"besides the caller, 1/3 participants arrived in time","state":"error","status":409,"title":"The barrier is not complete"}
       oneOf:
-        - title: error
-          description: >-
-            The stream ends for this reason. This is the last message. With code
-            `barrier_incomplete`, the barrier has certainly not released this participant.
-          allOf:
-            - {$ref: "#/components/schemas/Problem"}
-            - type: object
-              required: [state]
-              properties:
-                state: {const: error}
-        - title: lost
-          description: >-
-            The participant has lost its place. This is the last message. The barrier may have
-            released the other participants before.
-          type: object
-          required: [state, reason]
-          properties:
-            state: {const: lost}
-            reason:
-              description: The reason for the loss.
-              type: string
-        - title: ready
-          description: >-
-            All participants have arrived, and the barrier has opened for all of them. This is the
-            last message.
-          type: object
-          required: [state, token, count, place]
-          properties:
-            state: {const: ready}
-            token:
-              description: >-
-                The number of this opening. It is the same for all participants that the barrier
-                released together, and greater for each later opening.
-              type: integer
-            count:
-              description: Number of participants that the barrier released.
-              type: integer
-            place:
-              description: The place that this participant had in the queue.
-              type: integer
-        - title: waiting
-          description: The barrier waits for more participants. Repeated at least every 3 s.
-          type: object
-          required: [state, present, count, place, lease]
-          properties:
-            state: {const: waiting}
-            present:
-              description: Number of participants that have arrived, including this one.
-              type: integer
-            count:
-              description: Number of participants that the barrier waits for.
-              type: integer
-            place:
-              description: >-
-                The place of this participant in the queue. A request can remove the participant by
-                this number.
-              type: integer
-            lease:
-              description: The id of the lease that the place belongs to.
-              $ref: "#/components/schemas/HexId"
-      examples:
-        - {"state": "waiting", "present": 2, "count": 3, "place": 57, "lease": "1f"}
-        - {"state": "ready", "token": 60, "count": 3, "place": 57}
-        - {"state": "lost", "reason": "the lease could not be confirmed in time"}
-        - {
-            "state": "error", "title": "The barrier is not complete", "status": 409,
-            "detail": "besides the caller, 1/3 participants arrived in time",
-            "code": "barrier_incomplete", "applied": "no"
-          }
+      - $ref: "#/components/schemas/Problem"
+        description: "The stream ends for this reason. This is the last message. With code `barrier_incomplete`, the barrier has certainly not released this participant."
+        properties:
+          state: {"const":"error","type":"string"}
+        required: ["state"]
+        title: "error"
+        type: "object"
+      - description: "The participant has lost its place. This is the last message. The barrier may have released the other participants before."
+        properties:
+          reason: {"description":"The reason for the loss.","type":"string"}
+          state: {"const":"lost","type":"string"}
+        required: ["state","reason"]
+        title: "lost"
+        type: "object"
+      - description: "All participants have arrived, and the barrier has opened for all of them. This is the last message."
+        properties:
+          count: {"description":"Number of participants that the barrier released.","type":"integer"}
+          place: {"description":"The place that this participant had in the queue.","type":"integer"}
+          state: {"const":"ready","type":"string"}
+          token: {"description":"The number of this opening. It is the same for all participants that the barrier released together, and greater for each later opening.","type":"integer"}
+        required: ["state","token","count","place"]
+        title: "ready"
+        type: "object"
+      - description: "The barrier waits for more participants."
+        properties:
+          count: {"description":"Number of participants that the barrier waits for.","type":"integer"}
+          lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
+          place: {"description":"The place of this participant in the queue. A request can remove the participant by this number.","type":"integer"}
+          present: {"description":"Number of participants that have arrived, including this one.","type":"integer"}
+          state: {"const":"waiting","type":"string"}
+        required: ["state","present","count","place","lease"]
+        title: "waiting"
+        type: "object"
     BarrierReadyAnswer:
-      description: >-
-        The only answer to a participant that waits under an existing lease, or binds its place to a
-        process. It is sent when the barrier opens.
-      type: object
-      required: [token, count, place, lease, revision]
-      properties:
-        name:
-          description: The name of the barrier.
-          type: string
-        name_base64:
-          description: >-
-            The same as `name`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        token:
-          description: >-
-            The number of this opening. It is the same for all participants that the barrier
-            released together, and greater for each later opening.
-          type: integer
-        count:
-          description: Number of participants that the barrier released.
-          type: integer
-        place:
-          description: >-
-            The place of this participant. It stays in the queue until it is removed or its lease
-            ends.
-          type: integer
-        lease:
-          description: The id of the lease that the place belongs to.
-          $ref: "#/components/schemas/HexId"
-        revision:
-          description: The store's revision that this answer reflects.
-          type: integer
+      description: "The only answer to a participant that waits under an existing lease, or binds its place to a process. It is sent when the barrier opens."
       examples:
-        - {"name": "start", "token": 60, "count": 3, "place": 57, "lease": "1f", "revision": 60}
-        - {
-            "name_base64": "/w==", "token": 61, "count": 3, "place": 58, "lease": "20",
-            "revision": 61
-          }
+      - {"count":3,"lease":"1f","name":"start","place":57,"revision":60,"token":60}
+      - {"count":3,"lease":"20","name_base64":"/w==","place":58,"revision":61,"token":61}
+      properties:
+        count: {"description":"Number of participants that the barrier released.","type":"integer"}
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
+        name: {"description":"The name of the barrier.","type":"string"}
+        name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        place: {"description":"The place of this participant. It stays in the queue until it is removed or its lease ends.","type":"integer"}
+        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+        token: {"description":"The number of this opening. It is the same for all participants that the barrier released together, and greater for each later opening.","type":"integer"}
+      required: ["token","count","place","lease","revision"]
+      type: "object"
     BarrierRequest:
-      description: The body of `POST /v1/barriers/{name}`.
-      type: object
-      required: [count]
       additionalProperties: false
-      properties:
-        count:
-          description: >-
-            Number of participants that the barrier waits for, from 1 to 1000. All participants must
-            pass the same number.
-          type: integer
-          minimum: 1
-          maximum: 1000
-        lease:
-          description: >-
-            The id of an existing lease under which to wait. Default: a new lease, which `ttl`,
-            `bind`, `pid` and `info` describe.
-          oneOf:
-            - {$ref: "#/components/schemas/HexId"}
-            - type: "null"
-        ttl:
-          description: "Time to live of the new lease, from `1s` to `24h`. Default: `10s`."
-          oneOf:
-            - {$ref: "#/components/schemas/DurationText"}
-            - type: "null"
-        bind:
-          description: >-
-            Determines what keeps the new lease alive: `connection` or `process`. Default:
-            `connection`.
-          oneOf:
-            - {$ref: "#/components/schemas/Bind"}
-            - type: "null"
-        pid:
-          description: >-
-            With `"bind": "process"`: the pid of the process. Default: the process that made the
-            connection.
-          type: [integer, "null"]
-          minimum: 0
-          maximum: 4294967295
-        wait:
-          description: >-
-            The longest time to wait for the other participants. With `0s`, the caller takes part
-            only if it is the last one. Default: no limit.
-          oneOf:
-            - {$ref: "#/components/schemas/DurationText"}
-            - type: "null"
-        info:
-          description: A description for people, which others can read.
-          type: [string, "null"]
+      description: "The body of `POST /v1/barriers/{name}`."
       examples:
-        - {
-            "count": 3, "ttl": "10s", "bind": "process", "pid": 4711, "wait": "60s",
-            "info": "worker 1"
-          }
-        - {"count": 3, "lease": "1f"}
+      - {"bind":"process","count":3,"info":"worker 1","pid":4711,"ttl":"10s","wait":"60s"}
+      - {"count":3,"lease":"1f"}
+      properties:
+        bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`."}
+        count: {"description":"Number of participants that the barrier waits for, from 1 to 1000. All participants must pass the same number.","maximum":1000,"minimum":1,"type":"integer"}
+        info: {"description":"A description for people, which others can read.","type":["string","null"]}
+        lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The id of an existing lease under which to wait. Default: a new lease, which `ttl`, `bind`, `pid` and `info` describe."}
+        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","maximum":4294967295,"minimum":0,"type":["integer","null"]}
+        ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live of the new lease, from `1s` to `24h`. Default: `10s`."}
+        wait: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The longest time to wait for the other participants. With `0s`, the caller takes part only if it is the last one. Default: no limit."}
+      required: ["count"]
+      type: "object"
     BarrierView:
-      description: A barrier, as `GET /v1/barriers/{name}` and `GET /v1/barriers` return it.
-      type: object
-      required: [count, waiting, ready, revision]
-      properties:
-        name:
-          description: The name of the barrier.
-          type: string
-        name_base64:
-          description: >-
-            The same as `name`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        count:
-          description: >-
-            Number of participants that the barrier waits for. Null if it has no participants.
-          type: [integer, "null"]
-        waiting:
-          description: >-
-            The participants that wait, in order of arrival. The `token` of each is its place.
-          type: array
-          items: {$ref: "#/components/schemas/Place"}
-        ready:
-          description: The participants that the barrier has released and that have not left yet.
-          type: array
-          items: {$ref: "#/components/schemas/Place"}
-        revision:
-          description: The store's revision that this answer reflects.
-          type: integer
+      description: "A barrier, as `GET /v1/barriers/{name}` and `GET /v1/barriers` return it."
       examples:
-        - {
-            "name": "start", "count": 3,
-            "waiting": [
-              {"token": 57, "lease": "1f", "node": "n1", "pid": 4711, "uid": 1000, "info": ""}
-            ],
-            "ready": [], "revision": 57
-          }
-        - {"name_base64": "/w==", "count": null, "waiting": [], "ready": [], "revision": 57}
+      - {"count":3,"name":"start","ready":[],"revision":57,"waiting":[{"info":"","lease":"1f","node":"n1","pid":4711,"token":57,"uid":1000}]}
+      - {"count":null,"name_base64":"/w==","ready":[],"revision":57,"waiting":[]}
+      properties:
+        count: {"description":"Number of participants that the barrier waits for. Null if it has no participants.","type":["integer","null"]}
+        name: {"description":"The name of the barrier.","type":"string"}
+        name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        ready: {"description":"The participants that the barrier has released and that have not left yet.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+        waiting: {"description":"The participants that wait, in order of arrival. The `token` of each is its place.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+      required: ["count","waiting","ready","revision"]
+      type: "object"
     BarriersAnswer:
-      description: The answer to `GET /v1/barriers`.
-      type: object
-      required: [barriers, more, revision]
-      properties:
-        barriers:
-          description: The barriers of this page that have participants, in order of their names.
-          type: array
-          items: {$ref: "#/components/schemas/BarrierView"}
-        more:
-          description: True if more barriers follow after the last one of this page.
-          type: boolean
-        revision:
-          description: The store's revision that this answer reflects.
-          type: integer
+      description: "The answer to `GET /v1/barriers`."
       examples:
-        - {
-            "barriers": [
-              {
-                "name": "start", "count": 3,
-                "waiting": [
-                  {"token": 57, "lease": "1f", "node": "n1", "pid": 4711, "uid": 1000, "info": ""}
-                ],
-                "ready": [], "revision": 57
-              }
-            ],
-            "more": false, "revision": 60
-          }
+      - {"barriers":[{"count":3,"name":"start","ready":[],"revision":57,"waiting":[{"info":"","lease":"1f","node":"n1","pid":4711,"token":57,"uid":1000}]}],"more":false,"revision":60}
+      properties:
+        barriers: {"description":"The barriers of this page that have participants, in order of their names.","items":{"$ref":"#/components/schemas/BarrierView"},"type":"array"}
+        more: {"description":"True if more barriers follow after the last one of this page.","type":"boolean"}
+        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+      required: ["barriers","more","revision"]
+      type: "object"
     Bind:
       description: |-
         Determines what keeps a lease alive.
 
-        - `connection`: The daemon keeps the lease alive until the connection that requested it
-          closes.
-        - `node`: The lease of a whole host, which its daemon keeps alive. Only answers contain this
-          value.
+        - `connection`: The daemon keeps the lease alive until the connection that requested it closes.
+        - `node`: The lease of a whole host, which its daemon keeps alive. Only answers contain this value.
         - `none`: The caller keeps the lease alive by sending keepalives.
         - `process`: The daemon keeps the lease alive until a process exits.
-      type: string
-      enum: [connection, node, none, process]
-      examples: ["process"]
+      enum: ["connection","node","none","process"]
+      type: "string"
     CaAnswer:
-      description: The answer to `GET /v1/ca`, `POST /v1/ca/rotate` and `POST /v1/ca/finish`.
-      type: object
-      required: [signers, members]
-      properties:
-        pin:
-          description: >-
-            The pin (hash of the public key) of the authority that signs certificates. Absent if
-            unknown.
-          type: string
-        signers:
-          description: The names of the voters that have the key of this authority.
-          type: array
-          items: {type: string}
-        phase:
-          description: >-
-            The phase of the current rotation, which replaces the authority by a new one. Absent if
-            there is none.
-          $ref: "#/components/schemas/CaPhase"
-        next_pin:
-          description: >-
-            The pin (hash of the public key) of the new authority. Absent if there is no rotation.
-          type: string
-        members:
-          description: The certificates of all members, in order of the members' names.
-          type: array
-          items: {$ref: "#/components/schemas/CaMemberView"}
+      description: "The answer to `GET /v1/ca`, `POST /v1/ca/rotate` and `POST /v1/ca/finish`."
       examples:
-        - {
-            "pin": "sha256:3f1d...", "signers": ["n1", "n2"], "phase": "issue",
-            "next_pin": "sha256:a90c...",
-            "members": [
-              {
-                "name": "n1", "waits": false, "issuer": "sha256:a90c...",
-                "not_after_ms": 1767225600000
-              }
-            ]
-          }
+      - {"members":[{"issuer":"sha256:a90c...","name":"n1","not_after_ms":1767225600000,"waits":false}],"next_pin":"sha256:a90c...","phase":"issue","pin":"sha256:3f1d...","signers":["n1","n2"]}
+      properties:
+        members: {"description":"The certificates of all members, in order of the members' names.","items":{"$ref":"#/components/schemas/CaMemberView"},"type":"array"}
+        next_pin: {"description":"The pin (hash of the public key) of the new authority. Absent if there is no rotation.","type":"string"}
+        phase: {"$ref":"#/components/schemas/CaPhase","description":"The phase of the current rotation, which replaces the authority by a new one. Absent if there is none."}
+        pin: {"description":"The pin (hash of the public key) of the authority that signs certificates. Absent if unknown.","type":"string"}
+        signers: {"description":"The names of the voters that have the key of this authority.","items":{"type":"string"},"type":"array"}
+      required: ["signers","members"]
+      type: "object"
     CaFinishRequest:
-      description: The body of `POST /v1/ca/finish`.
-      type: object
       additionalProperties: false
-      properties:
-        force:
-          description: >-
-            Must be true: end the current phase although some members have not completed it.
-          type: boolean
+      description: "The body of `POST /v1/ca/finish`."
       examples:
-        - {"force": true}
+      - {"force":true}
+      properties:
+        force: {"description":"Must be true: end the current phase although some members have not completed it.","type":"boolean"}
+      type: "object"
     CaMemberView:
-      description: The certificate of a member.
-      type: object
-      required: [name, waits]
+      description: "The certificate of a member."
       properties:
-        name:
-          description: The name of the member.
-          type: string
-        waits:
-          description: True if the current phase of the rotation waits for this member.
-          type: boolean
-        issuer:
-          description: >-
-            The pin (hash of the public key) of the authority that signed the certificate. Absent if
-            the member has not reported it.
-          type: string
-        not_after_ms:
-          description: >-
-            The time at which the certificate expires, in milliseconds since 1970. Absent if the
-            member has not reported it.
-          type: integer
-      examples:
-        - {"name": "n1", "waits": false, "issuer": "sha256:a90c...", "not_after_ms": 1767225600000}
+        issuer: {"description":"The pin (hash of the public key) of the authority that signed the certificate. Absent if the member has not reported it.","type":"string"}
+        name: {"description":"The name of the member.","type":"string"}
+        not_after_ms: {"description":"The time at which the certificate expires, in milliseconds since 1970. Absent if the member has not reported it.","type":"integer"}
+        waits: {"description":"True if the current phase of the rotation waits for this member.","type":"boolean"}
+      required: ["name","waits"]
+      type: "object"
     CaPhase:
       description: |-
         The phase of a rotation, which replaces the authority by a new one.
@@ -2167,199 +1831,79 @@ components:
         - `issue`: Every member gets a certificate from the new authority.
         - `retire`: Every member stops trusting the old authority.
         - `trust`: Every member starts trusting the new authority too.
-      type: string
-      enum: [issue, retire, trust]
-      examples: ["issue"]
+      enum: ["issue","retire","trust"]
+      type: "string"
     CampaignRequest:
-      description: The body of `POST /v1/elections/{name}`.
-      type: object
       additionalProperties: false
-      properties:
-        value:
-          description: "The value that the candidate publishes. Default: empty."
-          type: string
-        value_base64:
-          description: >-
-            The same as `value`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        lease:
-          description: >-
-            The id of an existing lease under which to campaign. Default: a new lease, which `ttl`,
-            `bind`, `pid` and `info` describe.
-          oneOf:
-            - {$ref: "#/components/schemas/HexId"}
-            - type: "null"
-        ttl:
-          description: "Time to live of the new lease, from `1s` to `24h`. Default: `10s`."
-          oneOf:
-            - {$ref: "#/components/schemas/DurationText"}
-            - type: "null"
-        bind:
-          description: >-
-            Determines what keeps the new lease alive: `connection` or `process`. Default:
-            `connection`.
-          oneOf:
-            - {$ref: "#/components/schemas/Bind"}
-            - type: "null"
-        pid:
-          description: >-
-            With `"bind": "process"`: the pid of the process. Default: the process that made the
-            connection.
-          type: [integer, "null"]
-          minimum: 0
-          maximum: 4294967295
-        wait:
-          description: >-
-            The longest time to wait for leadership; `0s` does not wait. Default: no limit.
-          oneOf:
-            - {$ref: "#/components/schemas/DurationText"}
-            - type: "null"
-        info:
-          description: A description for people, which others can read.
-          type: [string, "null"]
+      description: "The body of `POST /v1/elections/{name}`."
       examples:
-        - {
-            "value": "10.0.0.1:8080", "ttl": "10s", "bind": "process", "pid": 4711, "wait": "30s",
-            "info": "web1"
-          }
-        - {"value_base64": "/w==", "lease": "1f"}
+      - {"bind":"process","info":"web1","pid":4711,"ttl":"10s","value":"10.0.0.1:8080","wait":"30s"}
+      - {"lease":"1f","value_base64":"/w=="}
+      properties:
+        bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`."}
+        info: {"description":"A description for people, which others can read.","type":["string","null"]}
+        lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The id of an existing lease under which to campaign. Default: a new lease, which `ttl`, `bind`, `pid` and `info` describe."}
+        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","maximum":4294967295,"minimum":0,"type":["integer","null"]}
+        ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live of the new lease, from `1s` to `24h`. Default: `10s`."}
+        value: {"description":"The value that the candidate publishes. Default: empty.","type":"string"}
+        value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        wait: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The longest time to wait for leadership; `0s` does not wait. Default: no limit."}
+      required: []
+      type: "object"
     CertificateView:
-      description: A certificate that a node uses.
-      type: object
-      required: [own, subject, not_after_ms]
+      description: "A certificate that a node uses."
       properties:
-        own:
-          description: >-
-            True for the certificate of the node, false for the certificate of a trusted authority.
-          type: boolean
-        subject:
-          description: The subject of the certificate.
-          type: string
-        not_after_ms:
-          description: When the certificate expires, in milliseconds since 1970.
-          type: integer
-      examples:
-        - {"own": true, "subject": "spiffe://blue/node/n1", "not_after_ms": 1767225600000}
+        not_after_ms: {"description":"When the certificate expires, in milliseconds since 1970.","type":"integer"}
+        own: {"description":"True for the certificate of the node, false for the certificate of a trusted authority.","type":"boolean"}
+        subject: {"description":"The subject of the certificate.","type":"string"}
+      required: ["own","subject","not_after_ms"]
+      type: "object"
     ChangeDone:
-      description: The result of a completed change of members.
-      type: object
-      required: [index, voters, learners, warnings]
-      properties:
-        index:
-          description: The log index of the entry that set the new members.
-          type: integer
-        voters:
-          description: The incarnation of each voter, by name.
-          type: object
-          additionalProperties: {$ref: "#/components/schemas/Incarnation"}
-        learners:
-          description: The incarnation of each learner, by name.
-          type: object
-          additionalProperties: {$ref: "#/components/schemas/Incarnation"}
-        warnings:
-          description: Advice for the operator, such as to use an odd number of voters.
-          type: array
-          items: {type: string}
+      description: "The result of a completed change of members."
       examples:
-        - {"index": 14, "voters": {"n1": "4be1f0c27d3a9e55"}, "learners": {}, "warnings": []}
+      - {"index":14,"learners":{},"voters":{"n1":"4be1f0c27d3a9e55"},"warnings":[]}
+      properties:
+        index: {"description":"The log index of the entry that set the new members.","type":"integer"}
+        learners: {"additionalProperties":{"$ref":"#/components/schemas/Incarnation"},"description":"The incarnation of each learner, by name.","type":"object"}
+        voters: {"additionalProperties":{"$ref":"#/components/schemas/Incarnation"},"description":"The incarnation of each voter, by name.","type":"object"}
+        warnings: {"description":"Advice for the operator, such as to use an odd number of voters.","items":{"type":"string"},"type":"array"}
+      required: ["index","voters","learners","warnings"]
+      type: "object"
     ChangePhase:
       description: |-
         The phase of a change of members.
 
-        - `catching_up`: The new voters receive the log. They get their votes when they have caught
-          up.
-        - `joint`: The new members are in force, but the change is not committed, or still needs a
-          majority of the previous voters too.
-      type: string
-      enum: [catching_up, joint]
-      examples: ["catching_up"]
+        - `catching_up`: The new voters receive the log. They get their votes when they have caught up.
+        - `joint`: The new members are in force, but the change is not committed, or still needs a majority of the previous voters too.
+      enum: ["catching_up","joint"]
+      type: "string"
     ClusterAnswer:
-      description: The answer to `GET /v1/cluster`.
-      type: object
-      required: [node, members]
-      properties:
-        node:
-          description: The name of the node that asked all members.
-          type: string
-        members:
-          description: All members, in order of their names.
-          type: array
-          items: {$ref: "#/components/schemas/ClusterMemberView"}
+      description: "The answer to `GET /v1/cluster`."
       examples:
-        - {
-            "node": "n1",
-            "members": [
-              {
-                "name": "n2", "role": "learner", "address": "10.0.0.2:7400", "status": null,
-                "error": "it did not answer in time", "clock_difference_ms": 0
-              }
-            ]
-          }
+      - {"members":[{"address":"10.0.0.2:7400","clock_difference_ms":0,"error":"it did not answer in time","name":"n2","role":"learner","status":null}],"node":"n1"}
+      properties:
+        members: {"description":"All members, in order of their names.","items":{"$ref":"#/components/schemas/ClusterMemberView"},"type":"array"}
+        node: {"description":"The name of the node that asked all members.","type":"string"}
+      required: ["node","members"]
+      type: "object"
     ClusterMemberView:
-      description: One member in the answer to `GET /v1/cluster`.
-      type: object
-      required: [name, role, address, status, error, clock_difference_ms]
+      description: "One member in the answer to `GET /v1/cluster`."
       properties:
-        name:
-          description: The name of the member.
-          type: string
-        role:
-          description: The role of the member.
-          $ref: "#/components/schemas/MemberRole"
-        address:
-          description: "The address at which other members connect to this one: `host:port`."
-          type: string
-        status:
-          description: >-
-            The member's own status. Null if the member did not answer. `members` is empty, `links`
-            contains only broken connections, and `health` does not repeat them.
-          oneOf:
-            - {$ref: "#/components/schemas/StatusAnswer"}
-            - {type: "null"}
-        error:
-          description: The reason why the member did not answer. Null if it answered.
-          type: [string, "null"]
-        clock_difference_ms:
-          description: >-
-            How far the clock of the member is ahead of the clock of the node that asked, in
-            milliseconds. Negative if it is behind. 0 if the difference is not longer than the
-            request.
-          type: integer
-      examples:
-        - {
-            "name": "n1", "role": "voter", "address": "10.0.0.1:7400",
-            "status": {
-              "node": "n1", "incarnation": "4be1f0c27d3a9e55", "cluster": "blue",
-              "cluster_id": "5d2c91", "version": "0.1.0", "state": "member", "role": "leader",
-              "leader": "n1", "term": 7, "commit_index": 90, "applied_index": 90,
-              "revision": 42, "compact_revision": 1, "epoch": 1, "format": 1, "ready": true,
-              "uptime_ms": 60000, "leases": 3, "bound_processes": 1, "digest": "8f03b1c2",
-              "pending": 0, "members": [], "links": [], "snapshots": [], "health": [],
-              "notes": [],
-              "storage": {
-                "data_dir": "/var/lib/quorumd", "raft_bytes": 1048576, "state_bytes": 2097152,
-                "free_bytes": 21474836480, "reserve_bytes": 268435456, "live_bytes": 40960,
-                "history_bytes": 81920, "log_bytes": 65536, "last_write_ms": 2
-              },
-              "certificates": [], "time_ms": 1767139200000
-            },
-            "error": null, "clock_difference_ms": 0
-          }
-        - {
-            "name": "n2", "role": "learner", "address": "10.0.0.2:7400", "status": null,
-            "error": "it did not answer in time", "clock_difference_ms": 0
-          }
+        address: {"description":"The address at which other members connect to this one: `host:port`.","type":"string"}
+        clock_difference_ms: {"description":"How far the clock of the member is ahead of the clock of the node that asked, in milliseconds. Negative if it is behind. 0 if the difference is not longer than the request.","type":"integer"}
+        error: {"description":"The reason why the member did not answer. Null if it answered.","type":["string","null"]}
+        name: {"description":"The name of the member.","type":"string"}
+        role: {"$ref":"#/components/schemas/MemberRole","description":"The role of the member."}
+        status: {"anyOf":[{"$ref":"#/components/schemas/StatusAnswer"},{"type":"null"}],"description":"The member's own status. Null if the member did not answer. `members` is empty, `links` contains only broken connections, and `health` does not repeat them."}
+      required: ["name","role","address","status","error","clock_difference_ms"]
+      type: "object"
     Code:
       description: |-
         The kind of an error, with the HTTP status that it has.
 
         - `barrier_incomplete`: 409: too few participants arrived at the barrier in time.
-        - `compacted`: 410: the history no longer contains the revision, or the revision belongs to
-          another epoch.
-        - `conflict`: 409: the request contradicts the present state, or another change is in
-          progress.
+        - `compacted`: 410: the history no longer contains the revision, or the revision belongs to another epoch.
+        - `conflict`: 409: the request contradicts the present state, or another change is in progress.
         - `forbidden`: 403: the access rules or the cluster do not allow this request.
         - `invalid_request`: 400: the request is malformed. `detail` names the field or parameter.
         - `key_not_found`: 404: the key does not exist.
@@ -2370,90 +1914,51 @@ components:
         - `method_not_allowed`: 405: the path exists, but not with this method.
         - `no_leader`: 503: there is no leader. The request was not applied.
         - `no_such_route`: 404: the path does not exist.
-        - `not_ready`: 503: the node is starting or has not caught up yet. The request was not
-          applied.
+        - `not_ready`: 503: the node is starting or has not caught up yet. The request was not applied.
         - `outcome_unknown`: 504: the write may or may not have been applied.
         - `precondition_failed`: 412: a precondition does not hold, such as `If-Match`.
         - `quota_exceeded`: 507: the store has reached its quota.
         - `shutting_down`: 503, or the last message of a stream: the daemon is stopping.
         - `timeout`: 504: the request was not confirmed in time.
         - `too_large`: 413: the request exceeds a size limit, which `detail` names.
-        - `too_many_requests`: 429: too many connections, requests or other items. `detail` names
-          the limit.
+        - `too_many_requests`: 429: too many connections, requests or other items. `detail` names the limit.
         - `unavailable`: 503: the request was not applied, for the reason in `detail`.
-      type: string
-      enum: [
-        barrier_incomplete, compacted, conflict, forbidden, invalid_request, key_not_found, lagged,
-        lease_not_found, lock_held, lock_not_held, method_not_allowed, no_leader, no_such_route,
-        not_ready, outcome_unknown, precondition_failed, quota_exceeded, shutting_down, timeout,
-        too_large, too_many_requests, unavailable
-      ]
-      examples: ["precondition_failed"]
+      enum: ["barrier_incomplete","compacted","conflict","forbidden","invalid_request","key_not_found","lagged","lease_not_found","lock_held","lock_not_held","method_not_allowed","no_leader","no_such_route","not_ready","outcome_unknown","precondition_failed","quota_exceeded","shutting_down","timeout","too_large","too_many_requests","unavailable"]
+      type: "string"
     CompactAnswer:
-      description: The answer to `POST /v1/compact`.
-      type: object
-      required: [compact_revision, revision]
-      properties:
-        compact_revision:
-          description: The oldest revision that can still be read.
-          type: integer
-        revision:
-          description: The store's newest revision.
-          type: integer
+      description: "The answer to `POST /v1/compact`."
       examples:
-        - {"compact_revision": 40, "revision": 43}
+      - {"compact_revision":40,"revision":43}
+      properties:
+        compact_revision: {"description":"The oldest revision that can still be read.","type":"integer"}
+        revision: {"description":"The store's newest revision.","type":"integer"}
+      required: ["compact_revision","revision"]
+      type: "object"
     CompactRequest:
-      description: The body of `POST /v1/compact`.
-      type: object
-      required: [revision]
       additionalProperties: false
-      properties:
-        revision:
-          description: The oldest revision that stays readable. The history before it is deleted.
-          type: integer
-          minimum: 0
-          maximum: 18446744073709551615
+      description: "The body of `POST /v1/compact`."
       examples:
-        - {"revision": 40}
+      - {"revision":40}
+      properties:
+        revision: {"description":"The oldest revision that stays readable. The history before it is deleted.","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+      required: ["revision"]
+      type: "object"
     Compare:
-      description: >-
-        A condition: a field of a key, compared with a value. The stored value is the left operand.
-      type: object
-      required: [field, op]
       additionalProperties: false
-      properties:
-        key:
-          description: The key whose field is compared.
-          type: string
-        key_base64:
-          description: >-
-            The same as `key`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        field:
-          description: The field of the key that is compared.
-          $ref: "#/components/schemas/Field"
-        op:
-          description: The comparison operator.
-          $ref: "#/components/schemas/CompareOp"
-        value:
-          description: >-
-            The right operand: a number for revisions and `version`, the id of a lease as a string
-            for `lease`, and a string for `value`.
-          type: [string, integer]
-          minimum: 0
-          maximum: 18446744073709551615
-        value_base64:
-          description: >-
-            The same as `value`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
+      description: "A condition: a field of a key, compared with a value. The stored value is the left operand."
       examples:
-        - {"key": "config/port", "field": "mod_revision", "op": "==", "value": 42}
-        - {"key": "config/port", "field": "lease", "op": "!=", "value": "0"}
-        - {"key_base64": "/w==", "field": "value", "op": "==", "value_base64": "/wA="}
+      - {"field":"mod_revision","key":"config/port","op":"==","value":42}
+      - {"field":"lease","key":"config/port","op":"!=","value":"0"}
+      - {"field":"value","key_base64":"/w==","op":"==","value_base64":"/wA="}
+      properties:
+        field: {"$ref":"#/components/schemas/Field","description":"The field of the key that is compared."}
+        key: {"description":"The key whose field is compared.","type":"string"}
+        key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        op: {"$ref":"#/components/schemas/CompareOp","description":"The comparison operator."}
+        value: {"anyOf":[{"type":"string"},{"description":"A JSON number.","maximum":18446744073709551615,"minimum":0,"type":"integer"}],"description":"The right operand: a number for revisions and `version`, an id as a string for `lease`, and a string or `value_base64` for `value`."}
+        value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+      required: ["field","op"]
+      type: "object"
     CompareOp:
       description: |-
         A comparison operator. The stored value is its left operand.
@@ -2462,177 +1967,89 @@ components:
         - `>`: The stored value is greater.
         - `<`: The stored value is less.
         - `!=`: The stored value is different.
-      type: string
-      enum: ["==", ">", "<", "!="]
-      examples: ["=="]
+      enum: ["==",">","<","!="]
+      type: "string"
     DeleteAnswer:
-      description: The answer to a deletion of a key or a prefix.
-      type: object
-      required: [deleted, revision]
-      properties:
-        deleted:
-          description: Number of keys that were deleted.
-          type: integer
-        revision:
-          description: The store's revision after the deletion.
-          type: integer
+      description: "The answer to a deletion of a key or a prefix."
       examples:
-        - {"deleted": 1, "revision": 43}
+      - {"deleted":1,"revision":43}
+      properties:
+        deleted: {"description":"Number of keys that were deleted.","type":"integer"}
+        revision: {"description":"The store's revision after the deletion.","type":"integer"}
+      required: ["deleted","revision"]
+      type: "object"
     DurationText:
-      description: >-
-        A duration: whole numbers with the units `d`, `h`, `m`, `s` and `ms`, from the longest unit
-        to the shortest, such as `10s`, `250ms` or `1m30s`. The spellings of systemd.time(7), such
-        as `1min`, work too.
-      type: string
+      description: "A duration: whole numbers with the units `d`, `h`, `m`, `s` and `ms`, such as `10s`, `250ms` or `1m30s`."
       examples:
-        - "10s"
-        - "250ms"
-        - "90s"
+      - "10s"
+      - "250ms"
+      - "90s"
+      type: "string"
     ElectionMessage:
-      description: A message of `GET /v1/elections/{name}?watch=true`.
+      description: "A message of `GET /v1/elections/{name}?watch=true`."
+      examples:
+      - {"leader":{"info":"","lease":"1f","node":"n1","pid":4711,"token":57,"uid":1000,"value":"10.0.0.1:8080"},"revision":57,"type":"leader"}
+      - {"revision":60,"type":"progress"}
+      - {"code":"shutting_down","detail":"this daemon is stopping: resume later, or on another node","status":503,"title":"Shutting down","type":"error"}
       oneOf:
-        - title: error
-          description: The stream ends for this reason. This is the last message.
-          allOf:
-            - {$ref: "#/components/schemas/Problem"}
-            - type: object
-              required: [type]
-              properties:
-                type: {const: error}
-        - title: leader
-          description: >-
-            The leader, or the value that it publishes, has changed. The first message is the
-            present leader.
-          type: object
-          required: [type, leader, revision]
-          properties:
-            type: {const: leader}
-            leader:
-              description: >-
-                The place of the leader, with the value that it publishes. Null if there is no
-                leader.
-              oneOf:
-                - {$ref: "#/components/schemas/Place"}
-                - type: "null"
-            revision:
-              description: The store's revision that this message reflects.
-              type: integer
-        - title: progress
-          description: Nothing has changed. The message shows that the stream is alive.
-          type: object
-          required: [type, revision]
-          properties:
-            type: {const: progress}
-            revision:
-              description: The revision up to which the stream is complete.
-              type: integer
-      examples:
-        - {
-            "type": "leader",
-            "leader": {
-              "value": "10.0.0.1:8080", "token": 57, "lease": "1f", "node": "n1", "pid": 4711,
-              "uid": 1000, "info": ""
-            },
-            "revision": 57
-          }
-        - {"type": "progress", "revision": 60}
-        - {
-            "type": "error", "title": "Shutting down", "status": 503,
-            "detail": "this daemon is stopping: resume later, or on another node",
-            "code": "shutting_down"
-          }
+      - $ref: "#/components/schemas/Problem"
+        description: "The stream ends for this reason. This is the last message."
+        properties:
+          type: {"const":"error","type":"string"}
+        required: ["type"]
+        title: "error"
+        type: "object"
+      - description: "The leader, or the value that it publishes, has changed. The first message is the present leader."
+        properties:
+          leader: {"anyOf":[{"$ref":"#/components/schemas/Place"},{"type":"null"}],"description":"The place of the leader, with the value that it publishes. Null if there is no leader."}
+          revision: {"description":"The store's revision that this message reflects.","type":"integer"}
+          type: {"const":"leader","type":"string"}
+        required: ["type","leader","revision"]
+        title: "leader"
+        type: "object"
+      - description: "Nothing has changed. The message shows that the stream is alive."
+        properties:
+          revision: {"description":"The revision up to which the stream is complete.","type":"integer"}
+          type: {"const":"progress","type":"string"}
+        required: ["type","revision"]
+        title: "progress"
+        type: "object"
     ElectionView:
-      description: An election, as `GET /v1/elections/{name}` and `GET /v1/elections` return it.
-      type: object
-      required: [leader, candidates, revision]
-      properties:
-        name:
-          description: The name of the election.
-          type: string
-        name_base64:
-          description: >-
-            The same as `name`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        leader:
-          description: >-
-            The place of the leader, with the value that it publishes. Null if there is no leader.
-          oneOf:
-            - {$ref: "#/components/schemas/Place"}
-            - type: "null"
-        candidates:
-          description: The places of the other candidates, in the order in which they will lead.
-          type: array
-          items: {$ref: "#/components/schemas/Place"}
-        history:
-          description: >-
-            The last leaders before the present one, newest first. Absent in `GET /v1/elections`.
-          type: array
-          items: {$ref: "#/components/schemas/PastHolder"}
-        revision:
-          description: The store's revision that this answer reflects.
-          type: integer
+      description: "An election, as `GET /v1/elections/{name}` and `GET /v1/elections` return it."
       examples:
-        - {
-            "name": "web",
-            "leader": {
-              "value": "10.0.0.1:8080", "token": 57, "lease": "1f", "node": "n1", "pid": 4711,
-              "uid": 1000, "info": ""
-            },
-            "candidates": [],
-            "history": [
-              {
-                "token": 55, "node": "n2", "pid": 4123, "uid": 1000, "info": "",
-                "since_ms": 1766350000000, "until_ms": 1766361600000, "end": "node_lost"
-              }
-            ],
-            "revision": 60
-          }
-        - {"name_base64": "/w==", "leader": null, "candidates": [], "revision": 60}
+      - {"candidates":[],"history":[{"end":"node_lost","info":"","node":"n2","pid":4123,"since_ms":1766350000000,"token":55,"uid":1000,"until_ms":1766361600000}],"leader":{"info":"","lease":"1f","node":"n1","pid":4711,"token":57,"uid":1000,"value":"10.0.0.1:8080"},"name":"web","revision":60}
+      - {"candidates":[],"leader":null,"name_base64":"/w==","revision":60}
+      properties:
+        candidates: {"description":"The places of the other candidates, in the order in which they will lead.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        history: {"description":"The last leaders before the present one, newest first. Absent in `GET /v1/elections`.","items":{"$ref":"#/components/schemas/PastHolder"},"type":"array"}
+        leader: {"anyOf":[{"$ref":"#/components/schemas/Place"},{"type":"null"}],"description":"The place of the leader, with the value that it publishes. Null if there is no leader."}
+        name: {"description":"The name of the election.","type":"string"}
+        name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+      required: ["leader","candidates","revision"]
+      type: "object"
     ElectionsAnswer:
-      description: The answer to `GET /v1/elections`.
-      type: object
-      required: [elections, more, revision]
-      properties:
-        elections:
-          description: The elections of this page that have a leader, in order of their names.
-          type: array
-          items: {$ref: "#/components/schemas/ElectionView"}
-        more:
-          description: True if more elections follow after the last one of this page.
-          type: boolean
-        revision:
-          description: The store's revision that this answer reflects.
-          type: integer
+      description: "The answer to `GET /v1/elections`."
       examples:
-        - {
-            "elections": [
-              {
-                "name": "web",
-                "leader": {
-                  "value": "10.0.0.1:8080", "token": 57, "lease": "1f", "node": "n1", "pid": 4711,
-                  "uid": 1000, "info": ""
-                },
-                "candidates": [], "revision": 60
-              }
-            ],
-            "more": false, "revision": 60
-          }
+      - {"elections":[{"candidates":[],"leader":{"info":"","lease":"1f","node":"n1","pid":4711,"token":57,"uid":1000,"value":"10.0.0.1:8080"},"name":"web","revision":60}],"more":false,"revision":60}
+      properties:
+        elections: {"description":"The elections of this page that have a leader, in order of their names.","items":{"$ref":"#/components/schemas/ElectionView"},"type":"array"}
+        more: {"description":"True if more elections follow after the last one of this page.","type":"boolean"}
+        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+      required: ["elections","more","revision"]
+      type: "object"
     EndReason:
       description: |-
         The reason why a holder no longer holds.
 
         - `exited`: The process of the holder has exited, or its connection was closed.
         - `expired`: The holder has not renewed its lease.
-        - `node_lost`: The node of the holder has not renewed the lease: it was down or
-          disconnected.
+        - `node_lost`: The node of the holder has not renewed the lease: it was down or disconnected.
         - `node_restarted`: The daemon was restarted while a connection held the place.
         - `released`: The holder has released the place.
         - `revoked`: Another user, or a user on another node, has ended it.
-      type: string
-      enum: [exited, expired, node_lost, node_restarted, released, revoked]
-      examples: [released]
+      enum: ["exited","expired","node_lost","node_restarted","released","revoked"]
+      type: "string"
     Field:
       description: |-
         The field of a key that is compared. A key that does not exist has 0 in all number fields.
@@ -2642,718 +2059,303 @@ components:
         - `mod_revision`: The revision that last changed the key.
         - `value`: The value of the key. The condition never holds if the key does not exist.
         - `version`: Number of writes since the key was created.
-      type: string
-      enum: [create_revision, lease, mod_revision, value, version]
-      examples: ["mod_revision"]
+      enum: ["create_revision","lease","mod_revision","value","version"]
+      type: "string"
     GrantLeaseRequest:
-      description: The body of `POST /v1/leases`.
-      type: object
       additionalProperties: false
-      properties:
-        ttl:
-          description: >-
-            Time to live: the lease expires if it is not renewed for so long. From `1s` to `24h`;
-            default `10s`.
-          oneOf:
-            - {$ref: "#/components/schemas/DurationText"}
-            - type: "null"
-        bind:
-          description: "Determines what keeps the lease alive. Default: `none`."
-          oneOf:
-            - {$ref: "#/components/schemas/Bind"}
-            - type: "null"
-        pid:
-          description: >-
-            With `"bind": "process"`: the pid of the process. Default: the process that made the
-            connection.
-          type: [integer, "null"]
-          minimum: 0
-          maximum: 4294967295
-        info:
-          description: A description for people, which others can read.
-          type: [string, "null"]
+      description: "The body of `POST /v1/leases`."
       examples:
-        - {"ttl": "10s", "bind": "process", "pid": 4711, "info": "backup of db1"}
+      - {"bind":"process","info":"backup of db1","pid":4711,"ttl":"10s"}
+      properties:
+        bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the lease alive. Default: `none`."}
+        info: {"description":"A description for people, which others can read.","type":["string","null"]}
+        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","maximum":4294967295,"minimum":0,"type":["integer","null"]}
+        ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live: the lease expires if it is not renewed for so long. From `1s` to `24h`; default `10s`."}
+      type: "object"
     HealthNote:
-      description: A problem, or a note, that an operator should know about.
-      type: object
-      required: [code, detail]
+      description: "A problem, or a note, that an operator should know about."
       properties:
-        code:
-          description: >-
-            The kind of the problem: `access_empty`,
-            `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`,
-            `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`,
-            `disk_full`, `disk_low`, `draining`,
-            `key_exposed`, `leases_nearly_full`, `member_file`,
-            `no_leader`, `not_ready`, `peer_unreachable`,
-            `reload_failed`, `removed`, `snapshot_refused`, `starting`, `store_nearly_full` or
-            `waiting_to_be_added`. The only kind of note is `members_differ`. Later versions may add
-            more.
-          type: string
-        detail:
-          description: A description for people, often with the command that helps.
-          type: string
-      examples:
-        - {
-            "code": "no_leader",
-            "detail": "no leader is known: writes and linearizable reads wait, local reads work"
-          }
+        code: {"description":"The kind of the problem: `access_empty`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `reload_failed`, `removed`, `snapshot_refused`, `starting`, `store_nearly_full` or `waiting_to_be_added`. The only kind of note is `members_differ`. Later versions may add more.","type":"string"}
+        detail: {"description":"A description for people, often with the command that helps.","type":"string"}
+      required: ["code","detail"]
+      type: "object"
     HeldAnswer:
-      description: >-
-        The only answer to a caller that acquires a lock or an election under an existing lease, or
-        binds it to a process. It is sent when the place holds.
-      type: object
-      required: [token, lease, valid_for_ms, revision]
-      properties:
-        name:
-          description: The name of the lock or election.
-          type: string
-        name_base64:
-          description: >-
-            The same as `name`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        token:
-          description: The fencing token of the place. Every later holder has a greater one.
-          type: integer
-        lease:
-          description: The id of the lease that the place belongs to.
-          $ref: "#/components/schemas/HexId"
-        valid_for_ms:
-          description: >-
-            Time in milliseconds, from this answer on, during which the caller may rely on its
-            place.
-          type: integer
-        revision:
-          description: The store's revision that this answer reflects.
-          type: integer
+      description: "The only answer to a caller that acquires a lock or an election under an existing lease, or binds it to a process. It is sent when the place holds."
       examples:
-        - {"name": "backup", "token": 58, "lease": "20", "valid_for_ms": 9375, "revision": 60}
-        - {"name_base64": "/w==", "token": 59, "lease": "21", "valid_for_ms": 9375, "revision": 61}
+      - {"lease":"20","name":"backup","revision":60,"token":58,"valid_for_ms":9375}
+      - {"lease":"21","name_base64":"/w==","revision":61,"token":59,"valid_for_ms":9375}
+      properties:
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
+        name: {"description":"The name of the lock or election.","type":"string"}
+        name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+        token: {"description":"The fencing token of the place. Every later holder has a greater one.","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which the caller may rely on its place.","type":"integer"}
+      required: ["token","lease","valid_for_ms","revision"]
+      type: "object"
     HexId:
-      description: >-
-        The id of a lease or a cluster, or a hash: 1 to 16 lower-case hexadecimal digits.
-      type: string
+      description: "An id or a hash: 1 to 16 lower-case hexadecimal digits."
+      examples:
+      - "1f"
       pattern: "^[0-9a-f]{1,16}$"
-      examples: ["1f"]
-    Incarnation:
-      description: "The identity of a node's data directory: 16 lower-case hexadecimal digits."
-      type: string
-      pattern: "^[0-9a-f]{16}$"
-      examples: ["4be1f0c27d3a9e55"]
+      type: "string"
+    Incarnation: {"description":"The identity of a node's data directory: 16 lower-case hexadecimal digits with leading zeros, so that two of them can be compared as text.","pattern":"^[0-9a-f]{16}$","type":"string"}
     KeepaliveAnswer:
-      description: The answer to `POST /v1/leases/{id}/keepalive`.
-      type: object
-      required: [lease, ttl_ms, valid_for_ms]
-      properties:
-        lease:
-          description: The id of the lease that was renewed.
-          $ref: "#/components/schemas/HexId"
-        ttl_ms:
-          description: >-
-            Time to live in milliseconds: the lease expires if it is not renewed for so long.
-          type: integer
-        valid_for_ms:
-          description: >-
-            Time in milliseconds, from this answer on, during which nobody else can acquire what the
-            lease protects.
-          type: integer
+      description: "The answer to `POST /v1/leases/{id}/keepalive`."
       examples:
-        - {"lease": "1f", "ttl_ms": 10000, "valid_for_ms": 9375}
+      - {"lease":"1f","ttl_ms":10000,"valid_for_ms":9375}
+      properties:
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that was renewed."}
+        ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which nobody else can acquire what the lease protects.","type":"integer"}
+      required: ["lease","ttl_ms","valid_for_ms"]
+      type: "object"
     KeyName:
-      description: The name of a key in a list.
-      type: object
+      description: "The name of a key in a list: `{\"key\": …}`, or `{\"key_base64\": …}` if it is not valid UTF-8."
       properties:
-        key:
-          description: The name of the key.
-          type: string
-        key_base64:
-          description: >-
-            The same as `key`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-      examples:
-        - {"key": "config/port"}
-        - {"key_base64": "/w=="}
+        key: {"description":"The name of the key.","type":"string"}
+        key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+      required: []
+      type: "object"
     LeaderAnswer:
-      description: The answer to `POST /v1/leader`.
-      type: object
-      required: [leader, term]
-      properties:
-        leader:
-          description: The name of the new leader.
-          type: string
-        term:
-          description: The term of the new leader.
-          type: integer
+      description: "The answer to `POST /v1/leader`."
       examples:
-        - {"leader": "n2", "term": 8}
+      - {"leader":"n2","term":8}
+      properties:
+        leader: {"description":"The name of the new leader.","type":"string"}
+        term: {"description":"The term of the new leader.","type":"integer"}
+      required: ["leader","term"]
+      type: "object"
     LeaderRequest:
-      description: The body of `POST /v1/leader`.
-      type: object
       additionalProperties: false
-      properties:
-        to:
-          description: >-
-            The name of the voter that will lead. Default: the voter that is best prepared.
-          type: [string, "null"]
+      description: "The body of `POST /v1/leader`."
       examples:
-        - {"to": "n2"}
+      - {"to":"n2"}
+      properties:
+        to: {"description":"The name of the voter that will lead. Default: the voter that is best prepared.","type":["string","null"]}
+      type: "object"
     LeaseAnswer:
-      description: The answer to `POST /v1/leases` with `bind` `none` or `process`.
-      type: object
-      required: [lease, ttl_ms, valid_for_ms, bind, revision]
-      properties:
-        lease:
-          description: The id of the new lease.
-          $ref: "#/components/schemas/HexId"
-        ttl_ms:
-          description: >-
-            Time to live in milliseconds: the lease expires if it is not renewed for so long.
-          type: integer
-        valid_for_ms:
-          description: >-
-            Time in milliseconds, from this answer on, during which nobody else can acquire what the
-            lease protects.
-          type: integer
-        bind:
-          description: Determines what keeps the lease alive.
-          $ref: "#/components/schemas/Bind"
-        revision:
-          description: The store's revision after the lease was granted.
-          type: integer
+      description: "The answer to `POST /v1/leases` with `bind` `none` or `process`."
       examples:
-        - {"lease": "1f", "ttl_ms": 10000, "valid_for_ms": 9375, "bind": "none", "revision": 42}
+      - {"bind":"none","lease":"1f","revision":42,"ttl_ms":10000,"valid_for_ms":9375}
+      properties:
+        bind: {"$ref":"#/components/schemas/Bind","description":"Determines what keeps the lease alive."}
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the new lease."}
+        revision: {"description":"The store's revision after the lease was granted.","type":"integer"}
+        ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which nobody else can acquire what the lease protects.","type":"integer"}
+      required: ["lease","ttl_ms","valid_for_ms","bind","revision"]
+      type: "object"
     LeaseMessage:
-      description: >-
-        A message about the state of a lease. `GET /v1/leases/{id}/events` streams them, and so does
-        `POST /v1/leases` with `"bind": "connection"`.
-      type: object
-      required: [state, lease, valid_for_ms]
-      properties:
-        state:
-          description: The state of the lease.
-          $ref: "#/components/schemas/LeaseState"
-        lease:
-          description: The id of the lease.
-          $ref: "#/components/schemas/HexId"
-        valid_for_ms:
-          description: >-
-            Time in milliseconds, from this message on, during which nobody else can acquire what
-            the lease protects. 0 if the state is `lost` or `error`, or if this node has promised
-            nothing.
-          type: integer
-        ttl_ms:
-          description: Time to live in milliseconds. Only in the first message after a grant.
-          type: integer
-        bind:
-          description: >-
-            Determines what keeps the lease alive. Only in the first message after a grant.
-          $ref: "#/components/schemas/Bind"
-        revision:
-          description: >-
-            The store's revision after the grant. Only in the first message after a grant.
-          type: integer
-        reason:
-          description: The reason for the state, unless the lease is simply active.
-          type: string
+      description: "A message about the state of a lease. `GET /v1/leases/{id}/events` streams them, and so does `POST /v1/leases` with `\"bind\": \"connection\"`."
       examples:
-        - {
-            "state": "active", "lease": "1f", "valid_for_ms": 9375, "ttl_ms": 10000,
-            "bind": "connection", "revision": 42
-          }
-        - {
-            "state": "at_risk", "lease": "1f", "valid_for_ms": 4700,
-            "reason": "a confirmation of the lease is overdue"
-          }
-        - {
-            "state": "lost", "lease": "1f", "valid_for_ms": 0,
-            "reason": "the lease could not be confirmed in time"
-          }
+      - {"bind":"connection","lease":"1f","revision":42,"state":"active","ttl_ms":10000,"valid_for_ms":9375}
+      - {"lease":"1f","reason":"a confirmation of the lease is overdue","state":"at_risk","valid_for_ms":4700}
+      - {"lease":"1f","reason":"the lease could not be confirmed in time","state":"lost","valid_for_ms":0}
+      properties:
+        bind: {"$ref":"#/components/schemas/Bind","description":"Determines what keeps the lease alive. Only in the first message after a grant."}
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
+        reason: {"description":"The reason for the state, unless the lease is simply active.","type":"string"}
+        revision: {"description":"The store's revision after the grant. Only in the first message after a grant.","type":"integer"}
+        state: {"$ref":"#/components/schemas/LeaseState","description":"The state of the lease."}
+        ttl_ms: {"description":"Time to live in milliseconds. Only in the first message after a grant.","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this message on, during which nobody else can acquire what the lease protects. 0 if the state is `lost` or `error`, or if this node has promised nothing.","type":"integer"}
+      required: ["state","lease","valid_for_ms"]
+      type: "object"
     LeaseState:
       description: |-
         The state of a lease.
 
         - `active`: The lease is valid.
         - `at_risk`: The lease is valid, but its renewal is overdue.
-        - `error`: The stream ends for another reason, such as a stop of the daemon. The lease goes
-          on, unless it is bound to this connection.
+        - `error`: The stream ends for another reason, such as a stop of the daemon. The lease goes on, unless it is bound to this connection.
         - `lost`: The holder must not rely on the lease any more. This is the last message.
-      type: string
-      enum: [active, at_risk, error, lost]
-      examples: ["active"]
+      enum: ["active","at_risk","error","lost"]
+      type: "string"
     LeaseView:
-      description: A lease, as `GET /v1/leases/{id}` and `GET /v1/leases` return it.
-      type: object
-      required: [lease, ttl_ms, remaining_ms, valid_for_ms, bind, node, pid, uid, info, keys]
-      properties:
-        lease:
-          description: The id of the lease.
-          $ref: "#/components/schemas/HexId"
-        ttl_ms:
-          description: >-
-            Time to live in milliseconds: the lease expires if it is not renewed for so long.
-          type: integer
-        remaining_ms:
-          description: >-
-            Time in milliseconds until the lease expires if it is not renewed. Null if this node has
-            promised nothing about the lease, or if the promise has ended.
-          type: [integer, "null"]
-        valid_for_ms:
-          description: >-
-            Time in milliseconds during which this node promises that nobody else can acquire what
-            the lease protects. 0 if the promise has ended, null if this node has promised nothing.
-          type: [integer, "null"]
-        bind:
-          description: Determines what keeps the lease alive.
-          $ref: "#/components/schemas/Bind"
-        node:
-          description: >-
-            The name of the node through which the lease was granted. Null if that node is no longer
-            a member.
-          type: [string, "null"]
-        pid:
-          description: >-
-            The pid of the process that the lease is bound to, or else of the process that requested
-            it. Null if unknown.
-          type: [integer, "null"]
-        uid:
-          description: The id of the user who requested the lease.
-          type: integer
-        info:
-          description: A description for people.
-          type: string
-        keys:
-          description: >-
-            The keys that are attached to the lease and deleted when it ends. Empty in lists.
-          type: array
-          items: {$ref: "#/components/schemas/KeyName"}
+      description: "A lease, as `GET /v1/leases/{id}` and `GET /v1/leases` return it."
       examples:
-        - {
-            "lease": "1f", "ttl_ms": 10000, "remaining_ms": 8000, "valid_for_ms": 7375,
-            "bind": "process", "node": "n1", "pid": 4711, "uid": 1000, "info": "backup of db1",
-            "keys": [{"key": "config/port"}]
-          }
+      - {"bind":"process","info":"backup of db1","keys":[{"key":"config/port"}],"lease":"1f","node":"n1","pid":4711,"remaining_ms":8000,"ttl_ms":10000,"uid":1000,"valid_for_ms":7375}
+      properties:
+        bind: {"$ref":"#/components/schemas/Bind","description":"Determines what keeps the lease alive."}
+        info: {"description":"A description for people.","type":"string"}
+        keys: {"description":"The keys that are attached to the lease and deleted when it ends. Empty in lists.","items":{"$ref":"#/components/schemas/KeyName"},"type":"array"}
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
+        node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
+        pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","type":["integer","null"]}
+        remaining_ms: {"description":"Time in milliseconds until the lease expires if it is not renewed. Null if this node has promised nothing about the lease, or if the promise has ended.","type":["integer","null"]}
+        ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","type":"integer"}
+        uid: {"description":"The id of the user who requested the lease.","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds during which this node promises that nobody else can acquire what the lease protects. 0 if the promise has ended, null if this node has promised nothing.","type":["integer","null"]}
+      required: ["lease","ttl_ms","remaining_ms","valid_for_ms","bind","node","pid","uid","info","keys"]
+      type: "object"
     LeasesAnswer:
-      description: The answer to `GET /v1/leases`.
-      type: object
-      required: [leases, more, revision]
-      properties:
-        leases:
-          description: The leases of this page, in order of their ids, without their keys.
-          type: array
-          items: {$ref: "#/components/schemas/LeaseView"}
-        more:
-          description: True if more leases follow after the last one of this page.
-          type: boolean
-        revision:
-          description: The store's revision that this answer reflects.
-          type: integer
+      description: "The answer to `GET /v1/leases`."
       examples:
-        - {
-            "leases": [
-              {
-                "lease": "1f", "ttl_ms": 10000, "remaining_ms": 8000, "valid_for_ms": 7375,
-                "bind": "process", "node": "n1", "pid": 4711, "uid": 1000, "info": "backup of db1",
-                "keys": []
-              }
-            ],
-            "more": false, "revision": 60
-          }
+      - {"leases":[{"bind":"process","info":"backup of db1","keys":[],"lease":"1f","node":"n1","pid":4711,"remaining_ms":8000,"ttl_ms":10000,"uid":1000,"valid_for_ms":7375}],"more":false,"revision":60}
+      properties:
+        leases: {"description":"The leases of this page, in order of their ids, without their keys.","items":{"$ref":"#/components/schemas/LeaseView"},"type":"array"}
+        more: {"description":"True if more leases follow after the last one of this page.","type":"boolean"}
+        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+      required: ["leases","more","revision"]
+      type: "object"
     LinkView:
-      description: The connection from this node to another member.
-      type: object
-      required: [name, connected, last_error]
+      description: "The connection from this node to another member."
       properties:
-        name:
-          description: The name of the other member.
-          type: string
-        connected:
-          description: True if the connection is open.
-          type: boolean
-        last_error:
-          description: The last error of the connection. Null if there was none.
-          type: [string, "null"]
-      examples:
-        - {"name": "n2", "connected": false, "last_error": "connection refused"}
+        connected: {"description":"True if the connection is open.","type":"boolean"}
+        last_error: {"description":"The last error of the connection. Null if there was none.","type":["string","null"]}
+        name: {"description":"The name of the other member.","type":"string"}
+      required: ["name","connected","last_error"]
+      type: "object"
     ListAnswer:
-      description: The answer to `GET /v1/kv?prefix=`.
-      type: object
-      required: [revision, count, keys, more]
-      properties:
-        revision:
-          description: >-
-            The revision that was read. Pass it as `revision` to read the next page of the same
-            state.
-          type: integer
-        count:
-          description: >-
-            Number of keys on this page. With `count_only`: number of all keys that have the prefix.
-          type: integer
-        keys:
-          description: The keys of this page, in byte order. Empty with `count_only`.
-          type: array
-          items: {$ref: "#/components/schemas/Record"}
-        more:
-          description: True if more keys follow after the last one of this page.
-          type: boolean
+      description: "The answer to `GET /v1/kv?prefix=`."
       examples:
-        - {
-            "revision": 42, "count": 1,
-            "keys": [
-              {
-                "key": "config/port", "value": "8080", "create_revision": 12, "mod_revision": 42,
-                "version": 3, "lease": null
-              }
-            ],
-            "more": false
-          }
+      - {"count":1,"keys":[{"create_revision":12,"key":"config/port","lease":null,"mod_revision":42,"value":"8080","version":3}],"more":false,"revision":42}
+      properties:
+        count: {"description":"Number of keys on this page. With `count_only`: number of all keys that have the prefix.","type":"integer"}
+        keys: {"description":"The keys of this page, in byte order. Empty with `count_only`.","items":{"$ref":"#/components/schemas/Record"},"type":"array"}
+        more: {"description":"True if more keys follow after the last one of this page.","type":"boolean"}
+        revision: {"description":"The revision that was read. Pass it as `revision` to read the next page of the same state.","type":"integer"}
+      required: ["revision","count","keys","more"]
+      type: "object"
     LockView:
-      description: A lock, as `GET /v1/locks/{name}` and `GET /v1/locks` return it.
-      type: object
-      required: [slots, holders, waiters, revision]
-      properties:
-        name:
-          description: The name of the lock.
-          type: string
-        name_base64:
-          description: >-
-            The same as `name`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        slots:
-          description: Number of holders that the lock can have at once. 1 if nobody holds or waits.
-          type: integer
-        holders:
-          description: The places that hold the lock, oldest first.
-          type: array
-          items: {$ref: "#/components/schemas/Place"}
-        waiters:
-          description: The places that wait for the lock, in the order in which they will hold it.
-          type: array
-          items: {$ref: "#/components/schemas/Place"}
-        history:
-          description: >-
-            The last holders before the present ones, newest first. Absent in `GET /v1/locks`.
-          type: array
-          items: {$ref: "#/components/schemas/PastHolder"}
-        revision:
-          description: The store's revision that this answer reflects.
-          type: integer
+      description: "A lock, as `GET /v1/locks/{name}` and `GET /v1/locks` return it."
       examples:
-        - {
-            "name": "backup", "slots": 1,
-            "holders": [
-              {
-                "token": 57, "lease": "1f", "node": "n1", "pid": 4711, "uid": 1000,
-                "info": "backup of db1", "mode": "exclusive"
-              }
-            ],
-            "waiters": [],
-            "history": [
-              {
-                "token": 55, "node": "n2", "pid": 4123, "uid": 1000, "info": "",
-                "since_ms": 1766350000000, "until_ms": 1766361600000, "end": "node_lost"
-              }
-            ],
-            "revision": 60
-          }
-        - {"name_base64": "/w==", "slots": 1, "holders": [], "waiters": [], "revision": 60}
+      - {"history":[{"end":"node_lost","info":"","node":"n2","pid":4123,"since_ms":1766350000000,"token":55,"uid":1000,"until_ms":1766361600000}],"holders":[{"info":"backup of db1","lease":"1f","mode":"exclusive","node":"n1","pid":4711,"token":57,"uid":1000}],"name":"backup","revision":60,"slots":1,"waiters":[]}
+      - {"holders":[],"name_base64":"/w==","revision":60,"slots":1,"waiters":[]}
+      properties:
+        history: {"description":"The last holders before the present ones, newest first. Absent in `GET /v1/locks`.","items":{"$ref":"#/components/schemas/PastHolder"},"type":"array"}
+        holders: {"description":"The places that hold the lock, oldest first.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        name: {"description":"The name of the lock.","type":"string"}
+        name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+        slots: {"description":"Number of holders that the lock can have at once. 1 if nobody holds or waits.","type":"integer"}
+        waiters: {"description":"The places that wait for the lock, in the order in which they will hold it.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+      required: ["slots","holders","waiters","revision"]
+      type: "object"
     LocksAnswer:
-      description: The answer to `GET /v1/locks`.
-      type: object
-      required: [locks, more, revision]
-      properties:
-        locks:
-          description: >-
-            The locks of this page that somebody holds or waits for, in order of their names.
-          type: array
-          items: {$ref: "#/components/schemas/LockView"}
-        more:
-          description: True if more locks follow after the last one of this page.
-          type: boolean
-        revision:
-          description: The store's revision that this answer reflects.
-          type: integer
+      description: "The answer to `GET /v1/locks`."
       examples:
-        - {
-            "locks": [
-              {
-                "name": "backup", "slots": 1,
-                "holders": [
-                  {
-                    "token": 57, "lease": "1f", "node": "n1", "pid": 4711, "uid": 1000,
-                    "info": "backup of db1", "mode": "exclusive"
-                  }
-                ],
-                "waiters": [], "revision": 60
-              }
-            ],
-            "more": false, "revision": 60
-          }
+      - {"locks":[{"holders":[{"info":"backup of db1","lease":"1f","mode":"exclusive","node":"n1","pid":4711,"token":57,"uid":1000}],"name":"backup","revision":60,"slots":1,"waiters":[]}],"more":false,"revision":60}
+      properties:
+        locks: {"description":"The locks of this page that somebody holds or waits for, in order of their names.","items":{"$ref":"#/components/schemas/LockView"},"type":"array"}
+        more: {"description":"True if more locks follow after the last one of this page.","type":"boolean"}
+        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+      required: ["locks","more","revision"]
+      type: "object"
     MemberAddress:
-      description: The name and the address of a node.
-      type: object
-      required: [name, address]
       additionalProperties: false
+      description: "The name and the address of a node."
       properties:
-        name:
-          description: The name of the node, as in its certificate.
-          type: string
-        address:
-          description: "The address at which other members connect to the node: `host:port`."
-          type: string
-      examples:
-        - {"name": "n4", "address": "10.0.0.4:7400"}
+        address: {"description":"The address at which other members connect to the node: `host:port`.","type":"string"}
+        name: {"description":"The name of the node, as in its certificate.","type":"string"}
+      required: ["name","address"]
+      type: "object"
     MemberRole:
       description: |-
         The role of a member.
 
         - `learner`: The member receives the log but does not vote.
         - `voter`: The member votes.
-      type: string
-      enum: [learner, voter]
-      examples: ["voter"]
+      enum: ["learner","voter"]
+      type: "string"
     MemberView:
-      description: A member of the cluster.
-      type: object
-      required: [name, incarnation, role, address, leader]
+      description: "A member of the cluster."
       properties:
-        name:
-          description: >-
-            The name of the member. While a member is being replaced, the old and the new one have
-            the same name.
-          type: string
-        incarnation:
-          description: "The incarnation of the member: the identity of its data directory."
-          $ref: "#/components/schemas/Incarnation"
-        role:
-          description: The role of the member.
-          $ref: "#/components/schemas/MemberRole"
-        address:
-          description: "The address at which other members connect to this one: `host:port`."
-          type: string
-        leader:
-          description: True if this member is the leader.
-          type: boolean
-        becomes:
-          description: >-
-            The role that the member will have after the current change. Absent if its role does not
-            change.
-          $ref: "#/components/schemas/RoleAfterChange"
-        matched_index:
-          description: >-
-            The last log index that is known to be durable on this member. Only in the answer of the
-            leader.
-          type: integer
-        active:
-          description: >-
-            True if the member answered the leader recently. Only in the answer of the leader.
-          type: boolean
-      examples:
-        - {
-            "name": "n1", "incarnation": "4be1f0c27d3a9e55", "role": "voter",
-            "address": "10.0.0.1:7400", "leader": true, "matched_index": 90, "active": true
-          }
-        - {
-            "name": "n2", "incarnation": "91d0c3b27e5f4a68", "role": "learner",
-            "address": "10.0.0.2:7400", "leader": false, "becomes": "voter"
-          }
+        active: {"description":"True if the member answered the leader recently. Only in the answer of the leader.","type":"boolean"}
+        address: {"description":"The address at which other members connect to this one: `host:port`.","type":"string"}
+        becomes: {"$ref":"#/components/schemas/RoleAfterChange","description":"The role that the member will have after the current change. Absent if its role does not change."}
+        incarnation: {"$ref":"#/components/schemas/Incarnation","description":"The incarnation of the member: the identity of its data directory."}
+        leader: {"description":"True if this member is the leader.","type":"boolean"}
+        matched_index: {"description":"The last log index that is known to be durable on this member. Only in the answer of the leader.","type":"integer"}
+        name: {"description":"The name of the member. While a member is being replaced, the old and the new one have the same name.","type":"string"}
+        role: {"$ref":"#/components/schemas/MemberRole","description":"The role of the member."}
+      required: ["name","incarnation","role","address","leader"]
+      type: "object"
     MembersAnswer:
-      description: The answer to `GET /v1/members`.
-      type: object
-      required: [members, joint, index, revision]
-      properties:
-        members:
-          description: The members, in order of their names.
-          type: array
-          items: {$ref: "#/components/schemas/MemberView"}
-        joint:
-          description: True while decisions need a majority of both the previous and the new voters.
-          type: boolean
-        phase:
-          description: The phase of the current change. Absent if there is none.
-          $ref: "#/components/schemas/ChangePhase"
-        newcomers:
-          description: The members that will vote but do not yet. Only in the answer of the leader.
-          type: array
-          items: {$ref: "#/components/schemas/NewcomerView"}
-        index:
-          description: The log index of the entry that set these members.
-          type: integer
-        revision:
-          description: The store's revision.
-          type: integer
+      description: "The answer to `GET /v1/members`."
       examples:
-        - {
-            "members": [
-              {
-                "name": "n1", "incarnation": "4be1f0c27d3a9e55", "role": "voter",
-                "address": "10.0.0.1:7400", "leader": true, "matched_index": 90, "active": true
-              }
-            ],
-            "joint": false, "phase": "catching_up",
-            "newcomers": [
-              {
-                "name": "n4", "incarnation": "07c1d2aa90b3e4f8", "connected": true,
-                "matched_index": 40, "last_index": 90, "snapshot": false, "caught_up": false
-              }
-            ],
-            "index": 12, "revision": 42
-          }
+      - {"index":12,"joint":false,"members":[{"active":true,"address":"10.0.0.1:7400","incarnation":"4be1f0c27d3a9e55","leader":true,"matched_index":90,"name":"n1","role":"voter"}],"newcomers":[{"caught_up":false,"connected":true,"incarnation":"07c1d2aa90b3e4f8","last_index":90,"matched_index":40,"name":"n4","snapshot":false}],"phase":"catching_up","revision":42}
+      properties:
+        index: {"description":"The log index of the entry that set these members.","type":"integer"}
+        joint: {"description":"True while decisions need a majority of both the previous and the new voters.","type":"boolean"}
+        members: {"description":"The members, in order of their names.","items":{"$ref":"#/components/schemas/MemberView"},"type":"array"}
+        newcomers: {"description":"The members that will vote but do not yet. Only in the answer of the leader.","items":{"$ref":"#/components/schemas/NewcomerView"},"type":"array"}
+        phase: {"$ref":"#/components/schemas/ChangePhase","description":"The phase of the current change. Absent if there is none."}
+        revision: {"description":"The store's revision.","type":"integer"}
+      required: ["members","joint","index","revision"]
+      type: "object"
     MembersMessage:
-      description: A message about the progress of `PUT /v1/members`.
+      description: "A message about the progress of `PUT /v1/members`."
+      examples:
+      - {"index":12,"members":[{"caught_up":false,"connected":true,"incarnation":"07c1d2aa90b3e4f8","last_index":90,"matched_index":40,"name":"n4","snapshot":false}],"state":"catching_up","waits":"the leader gets no answer from these new voters: n4"}
+      - {"index":13,"state":"joint"}
+      - {"index":14,"learners":{},"state":"done","voters":{"n1":"4be1f0c27d3a9e55"},"warnings":[]}
+      - {"code":"shutting_down","detail":"this daemon is stopping: resume later, or on another node","state":"error","status":503,"title":"Shutting down"}
       oneOf:
-        - title: catching_up
-          description: >-
-            The new voters receive the log. They get their votes when they have caught up.
-          type: object
-          required: [state, index, members]
-          properties:
-            state: {const: catching_up}
-            index:
-              description: The log index of the entry that set the present members.
-              type: integer
-            members:
-              description: The progress of each new voter.
-              type: array
-              items: {$ref: "#/components/schemas/NewcomerView"}
-            waits:
-              description: >-
-                The condition that the change waits for, with advice. Absent if no operator has to
-                act.
-              type: string
-        - title: done
-          description: The change is complete. This is the last message.
-          allOf:
-            - {$ref: "#/components/schemas/ChangeDone"}
-            - type: object
-              required: [state]
-              properties:
-                state: {const: done}
-        - title: error
-          description: The change failed, or its outcome is unknown. This is the last message.
-          allOf:
-            - {$ref: "#/components/schemas/Problem"}
-            - type: object
-              required: [state]
-              properties:
-                state: {const: error}
-        - title: joint
-          description: >-
-            The new members are in force, but the change is not committed, or still needs a majority
-            of the previous voters too.
-          type: object
-          required: [state, index]
-          properties:
-            state: {const: joint}
-            index:
-              description: The log index of the entry that set the present members.
-              type: integer
-            waits:
-              description: >-
-                The condition that the change waits for, with advice. Absent if no operator has to
-                act.
-              type: string
-      examples:
-        - {
-            "state": "catching_up", "index": 12,
-            "members": [
-              {
-                "name": "n4", "incarnation": "07c1d2aa90b3e4f8", "connected": true,
-                "matched_index": 40, "last_index": 90, "snapshot": false, "caught_up": false
-              }
-            ],
-            "waits": "the leader gets no answer from these new voters: n4"
-          }
-        - {"state": "joint", "index": 13}
-        - {
-            "state": "done", "index": 14, "voters": {"n1": "4be1f0c27d3a9e55"}, "learners": {},
-            "warnings": []
-          }
-        - {
-            "state": "error", "title": "Shutting down", "status": 503,
-            "detail": "this daemon is stopping: resume later, or on another node",
-            "code": "shutting_down"
-          }
+      - description: "The new voters receive the log. They get their votes when they have caught up."
+        properties:
+          index: {"description":"The log index of the entry that set the present members.","type":"integer"}
+          members: {"description":"The progress of each new voter.","items":{"$ref":"#/components/schemas/NewcomerView"},"type":"array"}
+          state: {"const":"catching_up","type":"string"}
+          waits: {"description":"The condition that the change waits for, with advice. Absent if no operator has to act.","type":"string"}
+        required: ["state","index","members"]
+        title: "catching_up"
+        type: "object"
+      - $ref: "#/components/schemas/ChangeDone"
+        description: "The change is complete. This is the last message."
+        properties:
+          state: {"const":"done","type":"string"}
+        required: ["state"]
+        title: "done"
+        type: "object"
+      - $ref: "#/components/schemas/Problem"
+        description: "The change failed, or its outcome is unknown. This is the last message."
+        properties:
+          state: {"const":"error","type":"string"}
+        required: ["state"]
+        title: "error"
+        type: "object"
+      - description: "The new members are in force, but the change is not committed, or still needs a majority of the previous voters too."
+        properties:
+          index: {"description":"The log index of the entry that set the present members.","type":"integer"}
+          state: {"const":"joint","type":"string"}
+          waits: {"description":"The condition that the change waits for, with advice. Absent if no operator has to act.","type":"string"}
+        required: ["state","index"]
+        title: "joint"
+        type: "object"
     MembersRequest:
-      description: "The body of `PUT /v1/members`: all members to have after the change."
-      type: object
       additionalProperties: false
-      properties:
-        voters:
-          description: All members that will vote.
-          type: array
-          items: {$ref: "#/components/schemas/WantedMember"}
-        learners:
-          description: All members that will receive the log but not vote.
-          type: array
-          items: {$ref: "#/components/schemas/WantedMember"}
-        index:
-          description: >-
-            The `index` of the members that the request is based on. The request fails if they have
-            changed since then. Default: the present members.
-          type: [integer, "null"]
-          minimum: 0
-          maximum: 18446744073709551615
-        force:
-          description: >-
-            Change the members even if too few of the new voters answer to commit anything
-            afterwards.
-          type: boolean
-        supersede:
-          description: Replace a current change whose new voters have not caught up yet.
-          type: boolean
+      description: "The body of `PUT /v1/members`: all members to have after the change."
       examples:
-        - {
-            "voters": ["n1", "n2", {"name": "n4", "address": "10.0.0.4:7400"}], "learners": ["n3"],
-            "index": 12, "force": false, "supersede": false
-          }
+      - {"force":false,"index":12,"learners":["n3"],"supersede":false,"voters":["n1","n2",{"address":"10.0.0.4:7400","name":"n4"}]}
+      properties:
+        force: {"description":"Change the members even if too few of the new voters answer to commit anything afterwards.","type":"boolean"}
+        index: {"description":"The `index` of the members that the request is based on. The request fails if they have changed since then. Default: the present members.","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
+        learners: {"description":"All members that will receive the log but not vote.","items":{"$ref":"#/components/schemas/WantedMember"},"type":"array"}
+        supersede: {"description":"Replace a current change whose new voters have not caught up yet.","type":"boolean"}
+        voters: {"description":"All members that will vote.","items":{"$ref":"#/components/schemas/WantedMember"},"type":"array"}
+      type: "object"
     Mode:
       description: |-
         The mode in which a lock is held.
 
         - `exclusive`: The lock has only as many holders as slots, usually one.
         - `shared`: Any number of shared holders can hold the lock together.
-      type: string
-      enum: [exclusive, shared]
-      examples: ["exclusive"]
+      enum: ["exclusive","shared"]
+      type: "string"
     NewcomerView:
-      description: The progress of a member that will vote but does not yet.
-      type: object
-      required: [name, incarnation, connected, matched_index, last_index, snapshot, caught_up]
+      description: "The progress of a member that will vote but does not yet."
       properties:
-        name:
-          description: The name of the member.
-          type: string
-        incarnation:
-          description: "The incarnation of the member: the identity of its data directory."
-          $ref: "#/components/schemas/Incarnation"
-        connected:
-          description: True if the member answers the leader.
-          type: boolean
-        matched_index:
-          description: The last log index that is known to be durable on this member.
-          type: integer
-        last_index:
-          description: The last log index of the leader.
-          type: integer
-        snapshot:
-          description: >-
-            True if the member needs a snapshot of the state before it can receive the log.
-          type: boolean
-        caught_up:
-          description: True if the member has caught up with the log, so that it may vote.
-          type: boolean
-      examples:
-        - {
-            "name": "n4", "incarnation": "07c1d2aa90b3e4f8", "connected": true, "matched_index": 40,
-            "last_index": 90, "snapshot": false, "caught_up": false
-          }
+        caught_up: {"description":"True if the member has caught up with the log, so that it may vote.","type":"boolean"}
+        connected: {"description":"True if the member answers the leader.","type":"boolean"}
+        incarnation: {"$ref":"#/components/schemas/Incarnation","description":"The incarnation of the member: the identity of its data directory."}
+        last_index: {"description":"The last log index of the leader.","type":"integer"}
+        matched_index: {"description":"The last log index that is known to be durable on this member.","type":"integer"}
+        name: {"description":"The name of the member.","type":"string"}
+        snapshot: {"description":"True if the member needs a snapshot of the state before it can receive the log.","type":"boolean"}
+      required: ["name","incarnation","connected","matched_index","last_index","snapshot","caught_up"]
+      type: "object"
     NodeRole:
       description: |-
         The role of a node in consensus.
@@ -3363,522 +2365,219 @@ components:
         - `leader`: The node is the leader.
         - `learner`: The node receives the log but does not vote.
         - `none`: The node has no role yet: it is starting, or waits to be added to the cluster.
-        - `pre_candidate`: The node asks the other voters whether they would vote for it. Its term
-          has not changed yet.
-      type: string
-      enum: [candidate, follower, leader, learner, none, pre_candidate]
-      examples: ["leader"]
+        - `pre_candidate`: The node asks the other voters whether they would vote for it. Its term has not changed yet.
+      enum: ["candidate","follower","leader","learner","none","pre_candidate"]
+      type: "string"
     NodeState:
       description: |-
         The relation of a node to its cluster.
 
         - `member`: The node is a member.
-        - `removed`: The node was removed from the cluster. The process still runs but serves no
-          requests.
-        - `starting`: The node loads its files, or waits for the other members of the first start of
-          the cluster.
+        - `removed`: The node was removed from the cluster. The process still runs but serves no requests.
+        - `starting`: The node loads its files, or waits for the other members of the first start of the cluster.
         - `waiting_to_be_added`: The cluster does not know the node. An operator must add it.
-      type: string
-      enum: [member, removed, starting, waiting_to_be_added]
-      examples: ["member"]
-    Number:
-      description: "A revision, a token or another number: decimal digits only."
-      type: integer
-      minimum: 0
-      maximum: 18446744073709551615
-      examples: [42]
+      enum: ["member","removed","starting","waiting_to_be_added"]
+      type: "string"
     PastHolder:
-      description: The time in which somebody held a lock or led an election. It has ended.
-      type: object
-      required: [token, node, pid, uid, info, since_ms, until_ms, end]
+      description: "The time in which somebody held a lock or led an election. It has ended."
       properties:
-        token:
-          description: The fencing token of the holder.
-          type: integer
-        node:
-          description: >-
-            The name of the node through which the lease was granted. Null if that node is no longer
-            a member.
-          type: [string, "null"]
-        pid:
-          description: >-
-            The pid of the process that the lease was bound to, or else of the process that
-            requested it. Null if unknown.
-          type: [integer, "null"]
-        uid:
-          description: The id of the user who requested the lease.
-          type: integer
-        info:
-          description: A description for people.
-          type: string
-        since_ms:
-          description: When the holder began to hold, in milliseconds since 1970.
-          type: integer
-        until_ms:
-          description: When the holder ceased to hold, in milliseconds since 1970.
-          type: integer
-        end:
-          description: The reason of the end.
-          $ref: "#/components/schemas/EndReason"
-        revoked_by:
-          description: Who ended it. Present only with the reason `revoked`.
-          $ref: "#/components/schemas/Revoker"
-      examples:
-        - {
-            "token": 55, "node": "n2", "pid": 4123, "uid": 1000, "info": "backup of db1",
-            "since_ms": 1766350000000, "until_ms": 1766361600000, "end": "revoked",
-            "revoked_by": {"node": "n1", "uid": 0}
-          }
+        end: {"$ref":"#/components/schemas/EndReason","description":"The reason of the end."}
+        info: {"description":"A description for people.","type":"string"}
+        node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
+        pid: {"description":"The pid of the process that the lease was bound to, or else of the process that requested it. Null if unknown.","type":["integer","null"]}
+        revoked_by: {"$ref":"#/components/schemas/Revoker","description":"Who ended it. Present only with the reason `revoked`."}
+        since_ms: {"description":"When the holder began to hold, in milliseconds since 1970.","type":"integer"}
+        token: {"description":"The fencing token of the holder.","type":"integer"}
+        uid: {"description":"The id of the user who requested the lease.","type":"integer"}
+        until_ms: {"description":"When the holder ceased to hold, in milliseconds since 1970.","type":"integer"}
+      required: ["token","node","pid","uid","info","since_ms","until_ms","end"]
+      type: "object"
     Place:
-      description: A place in the queue of a lock, an election or a barrier.
-      type: object
-      required: [token, lease, node, pid, uid, info]
+      description: "A place in the queue of a lock, an election or a barrier."
       properties:
-        token:
-          description: >-
-            The fencing token of the place. Every later place in the queue has a greater one.
-          type: integer
-        lease:
-          description: The id of the lease that the place belongs to. The place ends with it.
-          $ref: "#/components/schemas/HexId"
-        node:
-          description: >-
-            The name of the node through which the lease was granted. Null if that node is no longer
-            a member.
-          type: [string, "null"]
-        pid:
-          description: >-
-            The pid of the process that the lease is bound to, or else of the process that requested
-            it. Null if unknown.
-          type: [integer, "null"]
-        uid:
-          description: The id of the user who requested the lease. Null if the lease has ended.
-          type: [integer, "null"]
-        info:
-          description: A description for people.
-          type: string
-        mode:
-          description: The mode in which a lock is held. Absent in other queues.
-          $ref: "#/components/schemas/Mode"
-        value:
-          description: The value that a candidate of an election publishes. Absent in other queues.
-          type: string
-        value_base64:
-          description: >-
-            The same as `value`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        since_ms:
-          description: >-
-            When the place began to hold, in milliseconds since 1970. Absent while it waits, for
-            shared places, and in barriers.
-          type: integer
-      examples:
-        - {
-            "token": 57, "lease": "1f", "node": "n1", "pid": 4711, "uid": 1000,
-            "info": "backup of db1", "mode": "exclusive", "since_ms": 1766361600000
-          }
-        - {
-            "value": "10.0.0.1:8080", "token": 57, "lease": "1f", "node": "n1", "pid": 4711,
-            "uid": 1000, "info": ""
-          }
-        - {
-            "value_base64": "/w==", "token": 60, "lease": "20", "node": null, "pid": null,
-            "uid": null, "info": ""
-          }
+        info: {"description":"A description for people.","type":"string"}
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to. The place ends with it."}
+        mode: {"$ref":"#/components/schemas/Mode","description":"The mode in which a lock is held. Absent in other queues."}
+        node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
+        pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","type":["integer","null"]}
+        since_ms: {"description":"When the place began to hold, in milliseconds since 1970. Absent while it waits, for shared places, and in barriers.","type":"integer"}
+        token: {"description":"The fencing token of the place. Every later place in the queue has a greater one.","type":"integer"}
+        uid: {"description":"The id of the user who requested the lease. Null if the lease has ended.","type":["integer","null"]}
+        value: {"description":"The value that a candidate of an election publishes. Absent in other queues.","type":"string"}
+        value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+      required: ["token","lease","node","pid","uid","info"]
+      type: "object"
     PlaceMessage:
-      description: A message to a caller that waits for a lock or an election, or holds it.
+      description: "A message to a caller that waits for a lock or an election, or holds it."
+      examples:
+      - {"holders":[{"info":"backup of db1","lease":"1f","mode":"exclusive","node":"n1","pid":4711,"token":57,"uid":1000}],"lease":"20","position":2,"state":"waiting","token":58}
+      - {"lease":"20","revision":60,"state":"held","token":58,"valid_for_ms":9375}
+      - {"lease":"20","revision":60,"state":"leader","token":58,"valid_for_ms":9375}
+      - {"lease":"20","reason":"a confirmation of the lease is overdue","state":"at_risk","token":58,"valid_for_ms":4700}
+      - {"reason":"the lease could not be confirmed in time","state":"lost"}
+      - {"applied":"no","code":"lock_held","detail":"another caller is the holder","holders":[{"info":"backup of db1","lease":"1f","mode":"exclusive","node":"n1","pid":4711,"token":57,"uid":1000}],"state":"error","status":409,"title":"Held by others"}
       oneOf:
-        - title: at_risk
-          description: The place still holds, but the renewal of its lease is overdue.
-          type: object
-          required: [state, token, lease, valid_for_ms]
-          properties:
-            state: {const: at_risk}
-            token:
-              description: The fencing token of the place.
-              type: integer
-            lease:
-              description: The id of the lease.
-              $ref: "#/components/schemas/HexId"
-            valid_for_ms:
-              description: >-
-                Time in milliseconds, from this message on, during which the caller may rely on its
-                place.
-              type: integer
-            reason:
-              description: The reason why the lease is at risk.
-              type: string
-        - title: error
-          description: >-
-            The stream ends for this reason. This is the last message. A place under an existing
-            lease may still hold, for example if the daemon stops.
-          allOf:
-            - {$ref: "#/components/schemas/Problem"}
-            - type: object
-              required: [state]
-              properties:
-                state: {const: error}
-        - title: held
-          description: >-
-            The lock is held. The message is repeated with a new `valid_for_ms` as long as that is
-            true.
-          type: object
-          required: [state, token, lease, valid_for_ms, revision]
-          properties:
-            state: {const: held}
-            token:
-              description: The fencing token of the place. Every later holder has a greater one.
-              type: integer
-            lease:
-              description: The id of the lease.
-              $ref: "#/components/schemas/HexId"
-            valid_for_ms:
-              description: >-
-                Time in milliseconds, from this message on, during which the caller may rely on its
-                place.
-              type: integer
-            revision:
-              description: The store's revision that this message reflects.
-              type: integer
-        - title: leader
-          description: >-
-            The election is won. The message is repeated with a new `valid_for_ms` as long as that
-            is true.
-          type: object
-          required: [state, token, lease, valid_for_ms, revision]
-          properties:
-            state: {const: leader}
-            token:
-              description: The fencing token of the place. Every later leader has a greater one.
-              type: integer
-            lease:
-              description: The id of the lease.
-              $ref: "#/components/schemas/HexId"
-            valid_for_ms:
-              description: >-
-                Time in milliseconds, from this message on, during which the caller may rely on its
-                place.
-              type: integer
-            revision:
-              description: The store's revision that this message reflects.
-              type: integer
-        - title: lost
-          description: >-
-            The caller no longer holds the lock or leads the election. This is the last message.
-          type: object
-          required: [state, reason]
-          properties:
-            state: {const: lost}
-            reason:
-              description: The reason for the loss.
-              type: string
-        - title: waiting
-          description: The place waits in the queue. Repeated at least every 3 s.
-          type: object
-          required: [state, position, token, lease, holders]
-          properties:
-            state: {const: waiting}
-            position:
-              description: >-
-                Number of places that must leave the queue before this one holds; at least 1.
-              type: integer
-            token:
-              description: The token of the place. It is the fencing token once the place holds.
-              type: integer
-            lease:
-              description: The id of the lease that the place belongs to.
-              $ref: "#/components/schemas/HexId"
-            holders:
-              description: The places that hold now.
-              type: array
-              items: {$ref: "#/components/schemas/Place"}
-      examples:
-        - {
-            "state": "waiting", "position": 2, "token": 58, "lease": "20",
-            "holders": [
-              {
-                "token": 57, "lease": "1f", "node": "n1", "pid": 4711, "uid": 1000,
-                "info": "backup of db1", "mode": "exclusive"
-              }
-            ]
-          }
-        - {"state": "held", "token": 58, "lease": "20", "valid_for_ms": 9375, "revision": 60}
-        - {"state": "leader", "token": 58, "lease": "20", "valid_for_ms": 9375, "revision": 60}
-        - {
-            "state": "at_risk", "token": 58, "lease": "20", "valid_for_ms": 4700,
-            "reason": "a confirmation of the lease is overdue"
-          }
-        - {"state": "lost", "reason": "the lease could not be confirmed in time"}
-        - {
-            "state": "error", "title": "Held by others", "status": 409,
-            "detail": "another caller is the holder", "code": "lock_held", "applied": "no",
-            "holders": [
-              {
-                "token": 57, "lease": "1f", "node": "n1", "pid": 4711, "uid": 1000,
-                "info": "backup of db1", "mode": "exclusive"
-              }
-            ]
-          }
+      - description: "The place still holds, but the renewal of its lease is overdue."
+        properties:
+          lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
+          reason: {"description":"The reason why the lease is at risk.","type":"string"}
+          state: {"const":"at_risk","type":"string"}
+          token: {"description":"The fencing token of the place.","type":"integer"}
+          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","type":"integer"}
+        required: ["state","token","lease","valid_for_ms"]
+        title: "at_risk"
+        type: "object"
+      - $ref: "#/components/schemas/Problem"
+        description: "The stream ends for this reason. This is the last message. A place under an existing lease may still hold, for example if the daemon stops."
+        properties:
+          state: {"const":"error","type":"string"}
+        required: ["state"]
+        title: "error"
+        type: "object"
+      - description: "The lock is held. The message is repeated with a new `valid_for_ms` as long as that is true."
+        properties:
+          lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
+          revision: {"description":"The store's revision that this message reflects.","type":"integer"}
+          state: {"const":"held","type":"string"}
+          token: {"description":"The fencing token of the place. Every later holder has a greater one.","type":"integer"}
+          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","type":"integer"}
+        required: ["state","token","lease","valid_for_ms","revision"]
+        title: "held"
+        type: "object"
+      - description: "The election is won. The message is repeated with a new `valid_for_ms` as long as that is true."
+        properties:
+          lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
+          revision: {"description":"The store's revision that this message reflects.","type":"integer"}
+          state: {"const":"leader","type":"string"}
+          token: {"description":"The fencing token of the place. Every later leader has a greater one.","type":"integer"}
+          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","type":"integer"}
+        required: ["state","token","lease","valid_for_ms","revision"]
+        title: "leader"
+        type: "object"
+      - description: "The caller no longer holds the lock or leads the election. This is the last message."
+        properties:
+          reason: {"description":"The reason for the loss.","type":"string"}
+          state: {"const":"lost","type":"string"}
+        required: ["state","reason"]
+        title: "lost"
+        type: "object"
+      - description: "The place waits in the queue."
+        properties:
+          holders: {"description":"The places that hold now.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+          lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
+          position: {"description":"Number of places that must leave the queue before this one holds; at least 1.","type":"integer"}
+          state: {"const":"waiting","type":"string"}
+          token: {"description":"The token of the place. It is the fencing token once the place holds.","type":"integer"}
+        required: ["state","position","token","lease","holders"]
+        title: "waiting"
+        type: "object"
     Problem:
-      description: A description of an error.
-      type: object
-      required: [title, status, detail, code]
-      properties:
-        type:
-          description: >-
-            `/problems/<code>`. In the last message of a stream, `type` is `error` or absent.
-          type: string
-        title:
-          description: A short description of the code.
-          type: string
-        status:
-          description: >-
-            The HTTP status of the error. In a stream, the status of the response itself is a
-            success.
-          type: integer
-        detail:
-          description: "A description for people: what happened, why, and often what to do next."
-          type: string
-        code:
-          description: The kind of the error, for programs.
-          $ref: "#/components/schemas/Code"
-        applied:
-          description: States if the failed write was applied. Absent for reads.
-          $ref: "#/components/schemas/Applied"
-        compact_revision:
-          description: "With code `compacted`: the oldest revision that can still be read."
-          type: integer
-        mod_revision:
-          description: >-
-            With code `precondition_failed`: the revision that last changed the key, or 0 if the key
-            does not exist. Absent if the request was not about a key.
-          type: integer
-        revision:
-          description: >-
-            With code `lagged`: the last revision that was sent. With `key_not_found`: the revision
-            that was read. With `compacted`: the store's newest revision, if known.
-          type: integer
-        holders:
-          description: "With code `lock_held`: the places that hold the lock."
-          type: array
-          items: {$ref: "#/components/schemas/Place"}
-        rule:
-          description: >-
-            With code `forbidden`: an access rule that applies to the caller but does not allow the
-            request. Absent if no rule applies.
-          type: string
+      description: "A description of an error."
       examples:
-        - {
-            "type": "/problems/precondition_failed", "title": "The precondition did not hold",
-            "status": 412, "detail": "the key was last changed by revision 42",
-            "code": "precondition_failed", "applied": "no", "mod_revision": 42
-          }
-        - {
-            "type": "/problems/lock_held", "title": "Held by others", "status": 409,
-            "detail": "another caller is the holder", "code": "lock_held", "applied": "no",
-            "holders": [
-              {
-                "token": 57, "lease": "1f", "node": "n1", "pid": 4711, "uid": 1000,
-                "info": "backup of db1", "mode": "exclusive"
-              }
-            ]
-          }
-        - {
-            "type": "/problems/compacted", "title": "The revision cannot be read", "status": 410,
-            "detail": "the oldest readable revision is 40", "code": "compacted",
-            "compact_revision": 40, "revision": 43
-          }
-        - {
-            "type": "/problems/forbidden", "title": "Not allowed", "status": 403,
-            "detail": "no access rule allows this request", "code": "forbidden", "rule": "web"
-          }
+      - {"applied":"no","code":"precondition_failed","detail":"the key was last changed by revision 42","mod_revision":42,"status":412,"title":"The precondition did not hold","type":"/problems/precondition_failed"}
+      - {"applied":"no","code":"lock_held","detail":"another caller is the holder","holders":[{"info":"backup of db1","lease":"1f","mode":"exclusive","node":"n1","pid":4711,"token":57,"uid":1000}],"status":409,"title":"Held by others","type":"/problems/lock_held"}
+      - {"code":"compacted","compact_revision":40,"detail":"the oldest readable revision is 40","revision":43,"status":410,"title":"The revision cannot be read","type":"/problems/compacted"}
+      - {"code":"forbidden","detail":"no access rule allows this request","rule":"web","status":403,"title":"Not allowed","type":"/problems/forbidden"}
+      properties:
+        applied: {"$ref":"#/components/schemas/Applied","description":"States if the failed write was applied. Absent for reads."}
+        code: {"$ref":"#/components/schemas/Code","description":"The kind of the error, for programs."}
+        compact_revision: {"description":"With code `compacted`: the oldest revision that can still be read.","type":"integer"}
+        detail: {"description":"A description for people: what happened, why, and often what to do next.","type":"string"}
+        holders: {"description":"With code `lock_held`: the places that hold the lock.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        mod_revision: {"description":"With code `precondition_failed`: the revision that last changed the key, or 0 if the key does not exist. Absent if the request was not about a key.","type":"integer"}
+        revision: {"description":"With code `lagged`: the last revision that was sent. With `key_not_found`: the revision that was read. With `compacted`: the store's newest revision, if known.","type":"integer"}
+        rule: {"description":"With code `forbidden`: an access rule that applies to the caller but does not allow the request. Absent if no rule applies.","type":"string"}
+        status: {"description":"The HTTP status of the error. In a stream, the status of the response itself is a success.","maximum":65535,"minimum":0,"type":"integer"}
+        title: {"description":"A short description of the code.","type":"string"}
+        type: {"description":"`/problems/<code>`. In the last message of a stream, `type` is `error` or absent.","type":"string"}
+      required: ["title","status","detail","code"]
+      type: "object"
     PutAnswer:
-      description: The answer to `PUT /v1/kv/{key}`.
-      type: object
-      required: [revision, create_revision, mod_revision, version]
-      properties:
-        key:
-          description: The key that was set.
-          type: string
-        key_base64:
-          description: >-
-            The same as `key`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        revision:
-          description: The store's revision after this write.
-          type: integer
-        create_revision:
-          description: The revision that created the key.
-          type: integer
-        mod_revision:
-          description: The revision that last changed the key, which is this write.
-          type: integer
-        version:
-          description: Number of writes since the key was created; 1 if this write created it.
-          type: integer
+      description: "The answer to `PUT /v1/kv/{key}`."
       examples:
-        - {
-            "key": "config/port", "revision": 42, "create_revision": 12, "mod_revision": 42,
-            "version": 3
-          }
-        - {
-            "key_base64": "/w==", "revision": 43, "create_revision": 43, "mod_revision": 43,
-            "version": 1
-          }
+      - {"create_revision":12,"key":"config/port","mod_revision":42,"revision":42,"version":3}
+      - {"create_revision":43,"key_base64":"/w==","mod_revision":43,"revision":43,"version":1}
+      properties:
+        create_revision: {"description":"The revision that created the key.","type":"integer"}
+        key: {"description":"The key that was set.","type":"string"}
+        key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        mod_revision: {"description":"The revision that last changed the key, which is this write.","type":"integer"}
+        revision: {"description":"The store's revision after this write.","type":"integer"}
+        version: {"description":"Number of writes since the key was created; 1 if this write created it.","type":"integer"}
+      required: ["revision","create_revision","mod_revision","version"]
+      type: "object"
     Record:
-      description: A key as it is at one revision.
-      type: object
-      required: [create_revision, mod_revision, version, lease]
-      properties:
-        key:
-          description: The name of the key.
-          type: string
-        key_base64:
-          description: >-
-            The same as `key`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        value:
-          description: The value. Absent if only keys were requested.
-          type: string
-        value_base64:
-          description: >-
-            The same as `value`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        create_revision:
-          description: >-
-            The revision that created the key. A key that was deleted and set again has a new one.
-          type: integer
-        mod_revision:
-          description: The revision that last changed the key.
-          type: integer
-        version:
-          description: Number of writes since the key was created; 1 after the first.
-          type: integer
-        lease:
-          description: >-
-            The lease that the key is attached to. The key is deleted when this lease ends. Null if
-            none.
-          oneOf:
-            - {$ref: "#/components/schemas/HexId"}
-            - type: "null"
+      description: "A key as it is at one revision. Bytes that are not valid UTF-8 are in `key_base64` and `value_base64`."
       examples:
-        - {
-            "key": "config/port", "value": "8080", "create_revision": 12, "mod_revision": 42,
-            "version": 3, "lease": null
-          }
-        - {
-            "key_base64": "/w==", "value_base64": "/wA=", "create_revision": 12, "mod_revision": 42,
-            "version": 3, "lease": null
-          }
+      - {"create_revision":12,"key":"config/port","lease":null,"mod_revision":42,"value":"8080","version":3}
+      - {"create_revision":12,"key_base64":"/w==","lease":null,"mod_revision":42,"value_base64":"/wA=","version":3}
+      properties:
+        create_revision: {"description":"The revision that created the key. A key that was deleted and set again has a new one.","type":"integer"}
+        key: {"description":"The name of the key.","type":"string"}
+        key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The lease that the key is attached to. The key is deleted when this lease ends. Null if none."}
+        mod_revision: {"description":"The revision that last changed the key.","type":"integer"}
+        value: {"description":"The value. Absent if only keys were requested.","type":"string"}
+        value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        version: {"description":"Number of writes since the key was created; 1 after the first.","type":"integer"}
+      required: ["create_revision","mod_revision","version","lease"]
+      type: "object"
     ReleaseAnswer:
-      description: >-
-        The answer to `DELETE /v1/locks/{name}`, and to `PUT` and `DELETE` of
-        `/v1/elections/{name}`.
-      type: object
-      required: [token, revision]
-      properties:
-        token:
-          description: The token that the request named.
-          type: integer
-        revision:
-          description: The store's revision after the request.
-          type: integer
+      description: "The answer to `DELETE /v1/locks/{name}`, and to `PUT` and `DELETE` of `/v1/elections/{name}`."
       examples:
-        - {"token": 58, "revision": 61}
+      - {"revision":61,"token":58}
+      properties:
+        revision: {"description":"The store's revision after the request.","type":"integer"}
+        token: {"description":"The token that the request named.","type":"integer"}
+      required: ["token","revision"]
+      type: "object"
     ReloadAnswer:
-      description: The answer to `POST /v1/reload`.
-      type: object
-      required: [changed]
-      properties:
-        changed:
-          description: The settings and files that have changed. Empty if nothing has.
-          type: array
-          items: {type: string}
+      description: "The answer to `POST /v1/reload`."
       examples:
-        - {"changed": ["access"]}
+      - {"changed":["access"]}
+      properties:
+        changed: {"description":"The settings and files that have changed. Empty if nothing has.","items":{"type":"string"},"type":"array"}
+      required: ["changed"]
+      type: "object"
     Reservation:
-      description: "The value of a key under `_access/`: a reservation of names for certain nodes."
-      type: object
-      required: [nodes]
       additionalProperties: false
-      properties:
-        nodes:
-          description: Patterns for the names of the nodes.
-          type: array
-          items: {type: string}
-        write:
-          description: Patterns for keys that only these nodes may write.
-          type: array
-          items: {type: string}
-        lock:
-          description: Patterns for locks that only these nodes may acquire and release.
-          type: array
-          items: {type: string}
-        campaign:
-          description: Patterns for elections in which only these nodes may take part.
-          type: array
-          items: {type: string}
-        admin:
-          description: >-
-            True if only these nodes, and the nodes of similar reservations, may administer the
-            cluster.
-          type: boolean
+      description: "The value of a key under `_access/`: a reservation of names for certain nodes."
       examples:
-        - {
-            "nodes": ["web*"], "write": ["app/**"], "lock": ["app/*"], "campaign": ["app"],
-            "admin": true
-          }
+      - {"admin":true,"campaign":["app"],"lock":["app/*"],"nodes":["web*"],"write":["app/**"]}
+      properties:
+        admin: {"description":"True if only these nodes, and the nodes of similar reservations, may administer the cluster.","type":"boolean"}
+        campaign: {"description":"Patterns for elections in which only these nodes may take part.","items":{"type":"string"},"type":"array"}
+        lock: {"description":"Patterns for locks that only these nodes may acquire and release.","items":{"type":"string"},"type":"array"}
+        nodes: {"description":"Patterns for the names of the nodes.","items":{"type":"string"},"type":"array"}
+        write: {"description":"Patterns for keys that only these nodes may write.","items":{"type":"string"},"type":"array"}
+      required: ["nodes"]
+      type: "object"
     RestoreAnswer:
-      description: The answer to `PUT /v1/backup`.
-      type: object
-      required: [keys, revision, epoch]
-      properties:
-        keys:
-          description: The number of keys in the backup.
-          type: integer
-        revision:
-          description: The revision of the restored store.
-          type: integer
-        epoch:
-          description: The epoch that begins with this revision.
-          type: integer
+      description: "The answer to `PUT /v1/backup`."
       examples:
-        - {"keys": 1234, "revision": 1000000300, "epoch": 2}
+      - {"epoch":2,"keys":1234,"revision":1000000300}
+      properties:
+        epoch: {"description":"The epoch that begins with this revision.","type":"integer"}
+        keys: {"description":"The number of keys in the backup.","type":"integer"}
+        revision: {"description":"The revision of the restored store.","type":"integer"}
+      required: ["keys","revision","epoch"]
+      type: "object"
     RevokeAnswer:
-      description: The answer to `DELETE /v1/leases/{id}`.
-      type: object
-      required: [lease, revision]
-      properties:
-        lease:
-          description: The id of the lease that was revoked.
-          $ref: "#/components/schemas/HexId"
-        revision:
-          description: The store's revision after the lease was revoked.
-          type: integer
+      description: "The answer to `DELETE /v1/leases/{id}`."
       examples:
-        - {"lease": "1f", "revision": 43}
+      - {"lease":"1f","revision":43}
+      properties:
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that was revoked."}
+        revision: {"description":"The store's revision after the lease was revoked.","type":"integer"}
+      required: ["lease","revision"]
+      type: "object"
     Revoker:
-      description: The user who ended the hold of another one.
-      type: object
-      required: [node, uid]
+      description: "The user who ended the hold of another one."
       properties:
-        node:
-          description: >-
-            The name of the node that received the request. Null if that node is no longer a member.
-          type: [string, "null"]
-        uid:
-          description: The id of the user.
-          type: integer
-      examples:
-        - {"node": "n1", "uid": 0}
+        node: {"description":"The name of the node that received the request. Null if that node is no longer a member.","type":["string","null"]}
+        uid: {"description":"The id of the user.","type":"integer"}
+      required: ["node","uid"]
+      type: "object"
     RoleAfterChange:
       description: |-
         The role that a member will have after the current change.
@@ -3886,236 +2585,86 @@ components:
         - `learner`: The member will receive the log but not vote.
         - `removed`: The member will be removed.
         - `voter`: The member will vote.
-      type: string
-      enum: [learner, removed, voter]
-      examples: ["voter"]
+      enum: ["learner","removed","voter"]
+      type: "string"
     SnapshotView:
-      description: A snapshot of the state that is being sent to or received from another member.
-      type: object
-      required: [member, outgoing, phase, index, rows, rows_done, refusal]
+      description: "A snapshot of the state that is being sent to or received from another member."
       properties:
-        member:
-          description: The name of the other member.
-          type: string
-        outgoing:
-          description: True if this node sends the snapshot, false if it receives it.
-          type: boolean
-        phase:
-          description: >-
-            The phase of the transfer: `waiting`, `transferring`, `installing` or `failed`. A failed
-            transfer is retried.
-          type: string
-        index:
-          description: >-
-            The log index up to which the snapshot contains all changes. 0 if not known yet.
-          type: integer
-        rows:
-          description: Number of rows in the snapshot.
-          type: integer
-        rows_done:
-          description: Number of rows that the receiver has.
-          type: integer
-        refusal:
-          description: The reason why the last snapshot was rejected. Null if it was not.
-          type: [string, "null"]
-      examples:
-        - {
-            "member": "n3", "outgoing": true, "phase": "transferring", "index": 90, "rows": 1000,
-            "rows_done": 250, "refusal": null
-          }
+        index: {"description":"The log index up to which the snapshot contains all changes. 0 if not known yet.","type":"integer"}
+        member: {"description":"The name of the other member.","type":"string"}
+        outgoing: {"description":"True if this node sends the snapshot, false if it receives it.","type":"boolean"}
+        phase: {"description":"The phase of the transfer: `waiting`, `transferring`, `installing` or `failed`. A failed transfer is retried.","type":"string"}
+        refusal: {"description":"The reason why the last snapshot was rejected. Null if it was not.","type":["string","null"]}
+        rows: {"description":"Number of rows in the snapshot.","type":"integer"}
+        rows_done: {"description":"Number of rows that the receiver has.","type":"integer"}
+      required: ["member","outgoing","phase","index","rows","rows_done","refusal"]
+      type: "object"
     StatusAnswer:
-      description: The answer to `GET /v1/status`.
-      type: object
-      required: [
-        node, incarnation, cluster, cluster_id, version, state, role, leader, term, commit_index,
-        applied_index, revision, compact_revision, epoch, format, ready, uptime_ms, leases,
-        bound_processes, digest, pending, members, links, snapshots, health, notes, storage, certificates, time_ms
-      ]
-      properties:
-        node:
-          description: The name of this node.
-          type: string
-        incarnation:
-          description: "The incarnation of this node: the identity of its data directory."
-          $ref: "#/components/schemas/Incarnation"
-        cluster:
-          description: The name of the cluster.
-          type: string
-        cluster_id:
-          description: The id of the cluster.
-          $ref: "#/components/schemas/HexId"
-        version:
-          description: The version of the daemon.
-          type: string
-        state:
-          description: The relation of this node to its cluster.
-          $ref: "#/components/schemas/NodeState"
-        role:
-          description: The role of this node in consensus.
-          $ref: "#/components/schemas/NodeRole"
-        leader:
-          description: The name of the leader. Null if this node knows none.
-          type: [string, "null"]
-        term:
-          description: The current Raft term.
-          type: integer
-        commit_index:
-          description: The highest log index that this node knows to be committed.
-          type: integer
-        applied_index:
-          description: The highest log index that this node has applied.
-          type: integer
-        revision:
-          description: The store's revision on this node.
-          type: integer
-        compact_revision:
-          description: The oldest revision that can still be read.
-          type: integer
-        epoch:
-          description: >-
-            The epoch of the store. Revisions of different epochs cannot be compared. A restored
-            backup starts a new one.
-          type: integer
-        format:
-          description: >-
-            The format in which the members write. It rises when all of them run a version that can
-            read the next one.
-          type: integer
-        ready:
-          description: True if there is a leader and this node has caught up with it.
-          type: boolean
-        uptime_ms:
-          description: Time since the process started, in milliseconds.
-          type: integer
-        leases:
-          description: Number of leases in the cluster.
-          type: integer
-        bound_processes:
-          description: Number of processes on this host that have leases bound to them.
-          type: integer
-        digest:
-          description: >-
-            A hash of the whole state. It is equal on all nodes that have the same `applied_index`.
-            Zero for a caller who may not read all keys.
-          $ref: "#/components/schemas/HexId"
-        pending:
-          description: Number of requests that wait for their outcome on this node.
-          type: integer
-        members:
-          description: All members of the cluster, in order of their names.
-          type: array
-          items: {$ref: "#/components/schemas/MemberView"}
-        links:
-          description: The connections from this node to the other members.
-          type: array
-          items: {$ref: "#/components/schemas/LinkView"}
-        snapshots:
-          description: The snapshots that this node is sending or receiving.
-          type: array
-          items: {$ref: "#/components/schemas/SnapshotView"}
-        health:
-          description: Problems that an operator should know about. Empty if there are none.
-          type: array
-          items: {$ref: "#/components/schemas/HealthNote"}
-        notes:
-          description: Notes that need no action.
-          type: array
-          items: {$ref: "#/components/schemas/HealthNote"}
-        storage:
-          description: The disk space and the memory that this node uses.
-          $ref: "#/components/schemas/StorageView"
-        certificates:
-          description: >-
-            The certificates that this node uses: first its own, then those of the trusted
-            authorities.
-          type: array
-          items: {$ref: "#/components/schemas/CertificateView"}
-        time_ms:
-          description: >-
-            The time of day on this node when it answered, in milliseconds since 1970.
-          type: integer
+      description: "The answer to `GET /v1/status`."
       examples:
-        - {
-            "node": "n1", "incarnation": "4be1f0c27d3a9e55", "cluster": "blue",
-            "cluster_id": "5d2c91", "version": "0.1.0", "state": "member", "role": "leader",
-            "leader": "n1", "term": 7, "commit_index": 90, "applied_index": 90, "revision": 42,
-            "compact_revision": 1, "epoch": 1, "format": 1, "ready": true, "uptime_ms": 60000, "leases": 3,
-            "bound_processes": 1, "digest": "8f03b1c2", "pending": 0,
-            "members": [
-              {
-                "name": "n1", "incarnation": "4be1f0c27d3a9e55", "role": "voter",
-                "address": "10.0.0.1:7400", "leader": true, "matched_index": 90, "active": true
-              }
-            ],
-            "links": [{"name": "n2", "connected": false, "last_error": "connection refused"}],
-            "snapshots": [], "health": [], "notes": [],
-            "storage": {
-              "data_dir": "/var/lib/quorumd", "raft_bytes": 1048576, "state_bytes": 2097152,
-              "free_bytes": 21474836480, "reserve_bytes": 268435456, "live_bytes": 40960,
-              "history_bytes": 81920, "log_bytes": 65536, "last_write_ms": 2
-            },
-            "certificates": [
-              {"own": true, "subject": "spiffe://blue/node/n1", "not_after_ms": 1767225600000}
-            ],
-            "time_ms": 1767139200000
-          }
+      - {"applied_index":90,"bound_processes":1,"certificates":[{"not_after_ms":1767225600000,"own":true,"subject":"spiffe://blue/node/n1"}],"cluster":"blue","cluster_id":"5d2c91","commit_index":90,"compact_revision":1,"digest":"8f03b1c2","epoch":1,"format":1,"health":[],"incarnation":"4be1f0c27d3a9e55","leader":"n1","leases":3,"links":[{"connected":false,"last_error":"connection refused","name":"n2"}],"members":[{"active":true,"address":"10.0.0.1:7400","incarnation":"4be1f0c27d3a9e55","leader":true,"matched_index":90,"name":"n1","role":"voter"}],"node":"n1","notes":[],"pending":0,"ready":true,"revision":42,"role":"leader","snapshots":[],"state":"member","storage":{"data_dir":"/var/lib/quorumd","free_bytes":21474836480,"history_bytes":81920,"last_write_ms":2,"live_bytes":40960,"log_bytes":65536,"raft_bytes":1048576,"reserve_bytes":268435456,"state_bytes":2097152},"term":7,"time_ms":1767139200000,"uptime_ms":60000,"version":"0.1.0"}
+      properties:
+        applied_index: {"description":"The highest log index that this node has applied.","type":"integer"}
+        bound_processes: {"description":"Number of processes on this host that have leases bound to them.","type":"integer"}
+        certificates: {"description":"The certificates that this node uses: first its own, then those of the trusted authorities.","items":{"$ref":"#/components/schemas/CertificateView"},"type":"array"}
+        cluster: {"description":"The name of the cluster.","type":"string"}
+        cluster_id: {"$ref":"#/components/schemas/HexId","description":"The id of the cluster."}
+        commit_index: {"description":"The highest log index that this node knows to be committed.","type":"integer"}
+        compact_revision: {"description":"The oldest revision that can still be read.","type":"integer"}
+        digest: {"$ref":"#/components/schemas/HexId","description":"A hash of the whole state. It is equal on all nodes that have the same `applied_index`. Zero for a caller who may not read all keys."}
+        epoch: {"description":"The epoch of the store. Revisions of different epochs cannot be compared. `quorumd recover` starts a new epoch.","type":"integer"}
+        format: {"description":"The format in which the members write. It rises when all of them run a version that can read the next one.","type":"integer"}
+        health: {"description":"Problems that an operator should know about. Empty if there are none.","items":{"$ref":"#/components/schemas/HealthNote"},"type":"array"}
+        incarnation: {"$ref":"#/components/schemas/Incarnation","description":"The incarnation of this node: the identity of its data directory."}
+        leader: {"description":"The name of the leader. Null if this node knows none.","type":["string","null"]}
+        leases: {"description":"Number of leases in the cluster.","type":"integer"}
+        links: {"description":"The connections from this node to the other members.","items":{"$ref":"#/components/schemas/LinkView"},"type":"array"}
+        members: {"description":"All members of the cluster, in order of their names.","items":{"$ref":"#/components/schemas/MemberView"},"type":"array"}
+        node: {"description":"The name of this node.","type":"string"}
+        notes: {"description":"Notes that need no action.","items":{"$ref":"#/components/schemas/HealthNote"},"type":"array"}
+        pending: {"description":"Number of requests that wait for their outcome on this node.","type":"integer"}
+        ready: {"description":"True if there is a leader and this node has caught up with it.","type":"boolean"}
+        revision: {"description":"The store's revision on this node.","type":"integer"}
+        role: {"$ref":"#/components/schemas/NodeRole","description":"The role of this node in consensus."}
+        snapshots: {"description":"The snapshots that this node is sending or receiving.","items":{"$ref":"#/components/schemas/SnapshotView"},"type":"array"}
+        state: {"$ref":"#/components/schemas/NodeState","description":"The relation of this node to its cluster."}
+        storage: {"$ref":"#/components/schemas/StorageView","description":"The disk space and the memory that this node uses."}
+        term: {"description":"The current Raft term.","type":"integer"}
+        time_ms: {"description":"The time of day on this node when it answered, in milliseconds since 1970.","type":"integer"}
+        uptime_ms: {"description":"Time since the process started, in milliseconds.","type":"integer"}
+        version: {"description":"The version of the daemon.","type":"string"}
+      required: ["node","incarnation","cluster","cluster_id","version","state","role","leader","term","commit_index","applied_index","revision","compact_revision","epoch","format","ready","uptime_ms","leases","bound_processes","digest","pending","members","links","snapshots","health","notes","storage","certificates","time_ms"]
+      type: "object"
     StorageView:
-      description: The disk space and the memory that this node uses.
-      type: object
-      required: [
-        data_dir, raft_bytes, state_bytes, free_bytes, reserve_bytes, live_bytes, history_bytes,
-        log_bytes, last_write_ms
-      ]
+      description: "The disk space and the memory that this node uses."
       properties:
-        data_dir:
-          description: The path of the data directory.
-          type: string
-        raft_bytes:
-          description: Size of the log file in bytes.
-          type: integer
-        state_bytes:
-          description: Size of the state file in bytes.
-          type: integer
-        free_bytes:
-          description: Free space on the disk of the data directory, in bytes.
-          type: integer
-        reserve_bytes:
-          description: Writes are refused if less than this number of bytes is free on the disk.
-          type: integer
-        live_bytes:
-          description: Memory for the present keys and values, in bytes.
-          type: integer
-        history_bytes:
-          description: Memory for the history of changes, in bytes.
-          type: integer
-        log_bytes:
-          description: Memory for log entries, in bytes.
-          type: integer
-        last_write_ms:
-          description: Duration of the last write to the log file, in milliseconds, rounded down.
-          type: integer
-      examples:
-        - {
-            "data_dir": "/var/lib/quorumd", "raft_bytes": 1048576, "state_bytes": 2097152,
-            "free_bytes": 21474836480, "reserve_bytes": 268435456, "live_bytes": 40960,
-            "history_bytes": 81920, "log_bytes": 65536, "last_write_ms": 2
-          }
+        data_dir: {"description":"The path of the data directory.","type":"string"}
+        free_bytes: {"description":"Free space on the disk of the data directory, in bytes.","type":"integer"}
+        history_bytes: {"description":"Memory for the history of changes, in bytes.","type":"integer"}
+        last_write_ms: {"description":"Duration of the last write to the log file, in milliseconds, rounded down.","type":"integer"}
+        live_bytes: {"description":"Memory for the present keys and values, in bytes.","type":"integer"}
+        log_bytes: {"description":"Memory for log entries, in bytes.","type":"integer"}
+        raft_bytes: {"description":"Size of the log file in bytes.","type":"integer"}
+        reserve_bytes: {"description":"Writes are refused if less than this number of bytes is free on the disk.","type":"integer"}
+        state_bytes: {"description":"Size of the state file in bytes.","type":"integer"}
+      required: ["data_dir","raft_bytes","state_bytes","free_bytes","reserve_bytes","live_bytes","history_bytes","log_bytes","last_write_ms"]
+      type: "object"
     TokenAnswer:
-      description: >-
-        The answer to `POST /v1/tokens`: the description of the token, and the token itself.
-      allOf:
-        - {$ref: "#/components/schemas/TokenView"}
-        - type: object
-          required: [token]
-          properties:
-            token:
-              description: The token itself. It is a secret that no later request returns.
-              type: string
+      description: "The answer to `POST /v1/tokens`."
       examples:
-        - {
-            "token": "q1.k3v9.example-secret", "id": "k3v9", "role": "voter", "name": "web2",
-            "replace": false, "state": "open", "expires_ms": 1767225600000, "remaining_ms": 3600000
-          }
+      - {"expires_ms":1767225600000,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open","token":"q1.k3v9.example-secret"}
+      properties:
+        expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970.","type":"integer"}
+        id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
+        name: {"description":"The only name under which a host may join with this token. Absent if any name will do.","type":"string"}
+        remaining_ms: {"description":"Time until the token expires, in milliseconds. 0 if it has expired.","type":"integer"}
+        replace: {"description":"True if the host will replace the present member that has this name.","type":"boolean"}
+        role: {"$ref":"#/components/schemas/MemberRole","description":"The highest role that the host may get: `learner` or `voter`."}
+        state: {"$ref":"#/components/schemas/TokenPhase","description":"The state of the token."}
+        token: {"description":"The token itself. It is a secret that no later request returns.","type":"string"}
+        used_by: {"description":"The name of the host that joined with this token. Absent if none has.","type":"string"}
+      required: ["token","id","role","replace","state","expires_ms","remaining_ms"]
+      type: "object"
     TokenPhase:
       description: |-
         The state of a join token.
@@ -4124,485 +2673,230 @@ components:
         - `open`: A host can join with the token.
         - `revoked`: The token was revoked.
         - `used`: A host has joined with the token.
-      type: string
-      enum: [expired, open, revoked, used]
-      examples: ["open"]
+      enum: ["expired","open","revoked","used"]
+      type: "string"
     TokenRequest:
-      description: The body of `POST /v1/tokens`.
-      type: object
       additionalProperties: false
-      properties:
-        role:
-          description: >-
-            The highest role that the host may get: `learner` or `voter`. Default: `learner`.
-          oneOf:
-            - {$ref: "#/components/schemas/MemberRole"}
-            - type: "null"
-        ttl:
-          description: "Time until the token expires, from `1s` to `24h`. Default: `1h`."
-          oneOf:
-            - {$ref: "#/components/schemas/DurationText"}
-            - type: "null"
-        name:
-          description: >-
-            The only name under which a host may join with this token. Default: any name.
-          type: [string, "null"]
-        replace:
-          description: True if the host will replace the present member that has this name.
-          type: boolean
+      description: "The body of `POST /v1/tokens`."
       examples:
-        - {"role": "voter", "ttl": "3600s", "name": "web2", "replace": true}
+      - {"name":"web2","replace":true,"role":"voter","ttl":"3600s"}
+      properties:
+        name: {"description":"The only name under which a host may join with this token. Default: any name.","type":["string","null"]}
+        replace: {"description":"True if the host will replace the present member that has this name.","type":"boolean"}
+        role: {"anyOf":[{"$ref":"#/components/schemas/MemberRole"},{"type":"null"}],"description":"The highest role that the host may get: `learner` or `voter`. Default: `learner`."}
+        ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time until the token expires, from `1s` to `24h`. Default: `1h`."}
+      type: "object"
     TokenView:
-      description: A join token without its secret.
-      type: object
-      required: [id, role, replace, state, expires_ms, remaining_ms]
-      properties:
-        id:
-          description: The id of the token, with which it can be revoked.
-          type: string
-        role:
-          description: "The highest role that the host may get: `learner` or `voter`."
-          $ref: "#/components/schemas/MemberRole"
-        name:
-          description: >-
-            The only name under which a host may join with this token. Absent if any name will do.
-          type: string
-        replace:
-          description: True if the host will replace the present member that has this name.
-          type: boolean
-        state:
-          description: The state of the token.
-          $ref: "#/components/schemas/TokenPhase"
-        used_by:
-          description: The name of the host that joined with this token. Absent if none has.
-          type: string
-        expires_ms:
-          description: The time at which the token expires, in milliseconds since 1970.
-          type: integer
-        remaining_ms:
-          description: Time until the token expires, in milliseconds. 0 if it has expired.
-          type: integer
+      description: "A join token without its secret."
       examples:
-        - {
-            "id": "k3v9", "role": "voter", "name": "web2", "replace": false, "state": "open",
-            "expires_ms": 1767225600000, "remaining_ms": 3600000
-          }
-        - {
-            "id": "p7x2", "role": "learner", "replace": false, "state": "used", "used_by": "web3",
-            "expires_ms": 1767225600000, "remaining_ms": 0
-          }
+      - {"expires_ms":1767225600000,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open"}
+      - {"expires_ms":1767225600000,"id":"p7x2","remaining_ms":0,"replace":false,"role":"learner","state":"used","used_by":"web3"}
+      properties:
+        expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970.","type":"integer"}
+        id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
+        name: {"description":"The only name under which a host may join with this token. Absent if any name will do.","type":"string"}
+        remaining_ms: {"description":"Time until the token expires, in milliseconds. 0 if it has expired.","type":"integer"}
+        replace: {"description":"True if the host will replace the present member that has this name.","type":"boolean"}
+        role: {"$ref":"#/components/schemas/MemberRole","description":"The highest role that the host may get: `learner` or `voter`."}
+        state: {"$ref":"#/components/schemas/TokenPhase","description":"The state of the token."}
+        used_by: {"description":"The name of the host that joined with this token. Absent if none has.","type":"string"}
+      required: ["id","role","replace","state","expires_ms","remaining_ms"]
+      type: "object"
     TokensAnswer:
-      description: The answer to `GET /v1/tokens`.
-      type: object
-      required: [tokens]
-      properties:
-        tokens:
-          description: The tokens, in order of their ids.
-          type: array
-          items: {$ref: "#/components/schemas/TokenView"}
+      description: "The answer to `GET /v1/tokens`."
       examples:
-        - {
-            "tokens": [
-              {
-                "id": "k3v9", "role": "voter", "name": "web2", "replace": false, "state": "open",
-                "expires_ms": 1767225600000, "remaining_ms": 3600000
-              }
-            ]
-          }
+      - {"tokens":[{"expires_ms":1767225600000,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open"}]}
+      properties:
+        tokens: {"description":"The tokens, in order of their ids.","items":{"$ref":"#/components/schemas/TokenView"},"type":"array"}
+      required: ["tokens"]
+      type: "object"
     TxnAnswer:
-      description: The answer to `POST /v1/txn`.
-      type: object
-      required: [succeeded, revision, results]
-      properties:
-        succeeded:
-          description: >-
-            True if all conditions held, so that `then` was executed; false if `else` was.
-          type: boolean
-        revision:
-          description: The store's revision after the transaction.
-          type: integer
-        results:
-          description: The results of the executed operations, in the same order.
-          type: array
-          items: {$ref: "#/components/schemas/TxnResult"}
+      description: "The answer to `POST /v1/txn`."
       examples:
-        - {
-            "succeeded": true, "revision": 43,
-            "results": [
-              {"put": {"create_revision": 12, "mod_revision": 43, "version": 4}},
-              {"delete": {"deleted": 2}}
-            ]
-          }
+      - {"results":[{"put":{"create_revision":12,"mod_revision":43,"version":4}},{"delete":{"deleted":2}}],"revision":43,"succeeded":true}
+      properties:
+        results: {"description":"The results of the executed operations, in the same order.","items":{"$ref":"#/components/schemas/TxnResult"},"type":"array"}
+        revision: {"description":"The store's revision after the transaction.","type":"integer"}
+        succeeded: {"description":"True if all conditions held, so that `then` was executed; false if `else` was.","type":"boolean"}
+      required: ["succeeded","revision","results"]
+      type: "object"
     TxnOperation:
-      description: One operation of a transaction. The object has exactly one of these fields.
-      type: object
-      minProperties: 1
-      maxProperties: 1
       additionalProperties: false
-      properties:
-        put:
-          description: Sets a key.
-          type: object
-          additionalProperties: false
-          properties:
-            key:
-              description: The key to set.
-              type: string
-            key_base64:
-              description: >-
-                The same as `key`, in base64 with padding (RFC 4648), for bytes that are not valid
-                UTF-8.
-              type: string
-              contentEncoding: base64
-            value:
-              description: The new value.
-              type: string
-            value_base64:
-              description: >-
-                The same as `value`, in base64 with padding (RFC 4648), for bytes that are not valid
-                UTF-8.
-              type: string
-              contentEncoding: base64
-            lease:
-              description: The lease to attach the key to. The key is deleted when this lease ends.
-              oneOf:
-                - {$ref: "#/components/schemas/HexId"}
-                - type: "null"
-        delete:
-          description: Deletes a key, or all keys with a prefix. The prefix must not be empty.
-          type: object
-          additionalProperties: false
-          minProperties: 1
-          maxProperties: 1
-          properties:
-            key:
-              description: The key to delete.
-              type: string
-            key_base64:
-              description: >-
-                The same as `key`, in base64 with padding (RFC 4648), for bytes that are not valid
-                UTF-8.
-              type: string
-              contentEncoding: base64
-            prefix:
-              description: "Instead of `key`: delete all keys that begin with this prefix."
-              type: string
-            prefix_base64:
-              description: >-
-                The same as `prefix`, in base64 with padding (RFC 4648), for bytes that are not
-                valid UTF-8.
-              type: string
-              contentEncoding: base64
-        get:
-          description: Reads a key, or all keys with a prefix.
-          type: object
-          additionalProperties: false
-          minProperties: 1
-          maxProperties: 1
-          properties:
-            key:
-              description: The key to read.
-              type: string
-            key_base64:
-              description: >-
-                The same as `key`, in base64 with padding (RFC 4648), for bytes that are not valid
-                UTF-8.
-              type: string
-              contentEncoding: base64
-            prefix:
-              description: "Instead of `key`: read all keys that begin with this prefix."
-              type: string
-            prefix_base64:
-              description: >-
-                The same as `prefix`, in base64 with padding (RFC 4648), for bytes that are not
-                valid UTF-8.
-              type: string
-              contentEncoding: base64
+      description: "One operation of a transaction: `{\"put\": {…}}`, `{\"delete\": {…}}` or `{\"get\": {…}}`."
       examples:
-        - {"put": {"key": "config/port", "value": "8081", "lease": "1f"}}
-        - {"delete": {"prefix": "config/old/"}}
-        - {"get": {"key": "config/port"}}
+      - {"put":{"key":"config/port","lease":"1f","value":"8081"}}
+      - {"delete":{"prefix":"config/old/"}}
+      - {"get":{"key":"config/port"}}
+      maxProperties: 1
+      minProperties: 1
+      properties:
+        delete:
+          additionalProperties: false
+          description: "Deletes a key, or all keys with a prefix, which must not be empty."
+          maxProperties: 1
+          minProperties: 1
+          properties:
+            key: {"description":"One key: `{\"key\": …}` or `{\"key_base64\": …}`.","type":"string"}
+            key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+            prefix: {"description":"All keys that begin with these bytes: `{\"prefix\": …}` or `{\"prefix_base64\": …}`.","type":"string"}
+            prefix_base64: {"contentEncoding":"base64","description":"`prefix` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+          type: "object"
+        get:
+          additionalProperties: false
+          description: "Reads a key, or all keys with a prefix."
+          maxProperties: 1
+          minProperties: 1
+          properties:
+            key: {"description":"One key: `{\"key\": …}` or `{\"key_base64\": …}`.","type":"string"}
+            key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+            prefix: {"description":"All keys that begin with these bytes: `{\"prefix\": …}` or `{\"prefix_base64\": …}`.","type":"string"}
+            prefix_base64: {"contentEncoding":"base64","description":"`prefix` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+          type: "object"
+        put:
+          additionalProperties: false
+          description: "Sets a key."
+          properties:
+            key: {"description":"The key to set.","type":"string"}
+            key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+            lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The lease to attach the key to. The key is deleted when this lease ends."}
+            value: {"description":"The new value.","type":"string"}
+            value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+          required: []
+          type: "object"
+      type: "object"
     TxnRequest:
-      description: The body of `POST /v1/txn`.
-      type: object
       additionalProperties: false
-      properties:
-        if:
-          description: The conditions. If all of them hold, `then` is executed, otherwise `else`.
-          type: array
-          items: {$ref: "#/components/schemas/Compare"}
-        then:
-          description: The operations to execute if all conditions hold.
-          type: array
-          items: {$ref: "#/components/schemas/TxnOperation"}
-        else:
-          description: The operations to execute if a condition does not hold.
-          type: array
-          items: {$ref: "#/components/schemas/TxnOperation"}
+      description: "The body of `POST /v1/txn`."
       examples:
-        - {
-            "if": [{"key": "config/port", "field": "mod_revision", "op": "==", "value": 42}],
-            "then": [
-              {"put": {"key": "config/port", "value": "8081"}},
-              {"delete": {"prefix": "config/old/"}}
-            ],
-            "else": [{"get": {"key": "config/port"}}]
-          }
+      - {"else":[{"get":{"key":"config/port"}}],"if":[{"field":"mod_revision","key":"config/port","op":"==","value":42}],"then":[{"put":{"key":"config/port","value":"8081"}},{"delete":{"prefix":"config/old/"}}]}
+      properties:
+        else: {"description":"The operations to execute if a condition does not hold.","items":{"$ref":"#/components/schemas/TxnOperation"},"type":"array"}
+        if: {"description":"The conditions. If all of them hold, `then` is executed, otherwise `else`.","items":{"$ref":"#/components/schemas/Compare"},"type":"array"}
+        then: {"description":"The operations to execute if all conditions hold.","items":{"$ref":"#/components/schemas/TxnOperation"},"type":"array"}
+      type: "object"
     TxnResult:
-      description: The result of one operation. The object has exactly one of these fields.
-      type: object
-      minProperties: 1
+      description: "The result of one operation: `{\"put\": {…}}`, `{\"delete\": {…}}` or `{\"get\": {…}}`."
       maxProperties: 1
+      minProperties: 1
       properties:
-        put:
-          description: The result of `put`.
-          type: object
-          required: [create_revision, mod_revision, version]
-          properties:
-            create_revision:
-              description: The revision that created the key.
-              type: integer
-            mod_revision:
-              description: The revision that last changed the key, which is this transaction.
-              type: integer
-            version:
-              description: >-
-                Number of writes since the key was created; 1 if this transaction created it.
-              type: integer
         delete:
-          description: The result of `delete`.
-          type: object
-          required: [deleted]
+          description: "The result of `delete`."
           properties:
-            deleted:
-              description: Number of keys that were deleted.
-              type: integer
+            deleted: {"description":"Number of keys that were deleted.","type":"integer"}
+          required: ["deleted"]
+          type: "object"
         get:
-          description: The result of `get`.
-          type: object
-          required: [count, keys]
+          description: "The result of `get`."
           properties:
-            count:
-              description: Number of keys that were read.
-              type: integer
-            keys:
-              description: The keys that were read, in byte order.
-              type: array
-              items: {$ref: "#/components/schemas/Record"}
-      examples:
-        - {"put": {"create_revision": 12, "mod_revision": 43, "version": 4}}
-        - {"delete": {"deleted": 2}}
-        - {
-            "get": {
-              "count": 1,
-              "keys": [
-                {
-                  "key": "config/port", "value": "8080", "create_revision": 12, "mod_revision": 42,
-                  "version": 3, "lease": null
-                }
-              ]
-            }
-          }
+            count: {"description":"Number of keys that were read.","type":"integer"}
+            keys: {"description":"The keys that were read, in byte order.","items":{"$ref":"#/components/schemas/Record"},"type":"array"}
+          required: ["count","keys"]
+          type: "object"
+        put:
+          description: "The result of `put`."
+          properties:
+            create_revision: {"description":"The revision that created the key.","type":"integer"}
+            mod_revision: {"description":"The revision that last changed the key, which is this transaction.","type":"integer"}
+            version: {"description":"Number of writes since the key was created; 1 if this transaction created it.","type":"integer"}
+          required: ["create_revision","mod_revision","version"]
+          type: "object"
+      type: "object"
     WantedMember:
-      description: >-
-        A member to have after the change: the name of a present member, or the name and the address
-        of a node to connect to. A new node is added. A member that has a new data directory
-        replaces its old incarnation. A member that is otherwise unchanged gets the new address.
-      oneOf:
-        - title: name
-          type: string
-        - {$ref: "#/components/schemas/MemberAddress"}
+      anyOf: [{"description":"The name of a present member.","type":"string"},{"$ref":"#/components/schemas/MemberAddress","description":"A node to connect to. A new node is added. A member that has a new data directory replaces its old incarnation. A member that is otherwise unchanged gets the new address."}]
+      description: "A member to have after the change: the name of a present member, or an object with a name and an address."
       examples:
-        - "n1"
-        - {"name": "n4", "address": "10.0.0.4:7400"}
+      - "n1"
+      - {"address":"10.0.0.4:7400","name":"n4"}
     WatchEvent:
-      description: The change of one key. After a deletion, only the name of the key is present.
-      type: object
-      required: [type]
-      properties:
-        type:
-          description: The kind of the change.
-          $ref: "#/components/schemas/WatchEventKind"
-        key:
-          description: The name of the key.
-          type: string
-        key_base64:
-          description: >-
-            The same as `key`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        value:
-          description: The value. Absent if only keys were requested.
-          type: string
-        value_base64:
-          description: >-
-            The same as `value`, in base64 with padding (RFC 4648), for bytes that are not valid
-            UTF-8.
-          type: string
-          contentEncoding: base64
-        create_revision:
-          description: >-
-            The revision that created the key. A key that was deleted and set again has a new one.
-          type: integer
-        mod_revision:
-          description: The revision that last changed the key.
-          type: integer
-        version:
-          description: Number of writes since the key was created; 1 after the first.
-          type: integer
-        lease:
-          description: >-
-            The lease that the key is attached to. The key is deleted when this lease ends. Null if
-            none.
-          oneOf:
-            - {$ref: "#/components/schemas/HexId"}
-            - type: "null"
-        prev:
-          description: >-
-            The key before the change. Only with `prev=true`, and only if the key existed.
-          $ref: "#/components/schemas/Record"
+      description: "The change of one key. After a deletion, only the name of the key is present."
       examples:
-        - {
-            "type": "put", "key": "config/port", "value": "8080", "create_revision": 12,
-            "mod_revision": 42, "version": 3, "lease": null,
-            "prev": {
-              "key": "config/port", "value": "80", "create_revision": 12, "mod_revision": 12,
-              "version": 2, "lease": null
-            }
-          }
-        - {"type": "delete", "key": "config/host"}
-        - {
-            "type": "put", "key_base64": "/w==", "value_base64": "/wA=", "create_revision": 12,
-            "mod_revision": 42, "version": 3, "lease": null
-          }
+      - {"create_revision":12,"key":"config/port","lease":null,"mod_revision":42,"prev":{"create_revision":12,"key":"config/port","lease":null,"mod_revision":12,"value":"80","version":2},"type":"put","value":"8080","version":3}
+      - {"key":"config/host","type":"delete"}
+      - {"create_revision":12,"key_base64":"/w==","lease":null,"mod_revision":42,"type":"put","value_base64":"/wA=","version":3}
+      properties:
+        create_revision: {"description":"The revision that created the key. A key that was deleted and set again has a new one.","type":"integer"}
+        key: {"description":"The name of the key.","type":"string"}
+        key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The lease that the key is attached to. The key is deleted when this lease ends. Null if none."}
+        mod_revision: {"description":"The revision that last changed the key.","type":"integer"}
+        prev: {"anyOf":[{"$ref":"#/components/schemas/Record"},{"type":"null"}],"description":"The key before the change. Only with `prev=true`, and only if the key existed."}
+        type: {"$ref":"#/components/schemas/WatchEventKind","description":"The kind of the change."}
+        value: {"description":"The value. Absent if only keys were requested.","type":"string"}
+        value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        version: {"description":"Number of writes since the key was created; 1 after the first.","type":"integer"}
+      required: ["type"]
+      type: "object"
     WatchEventKind:
       description: |-
         The kind of a change.
 
         - `delete`: The key was deleted.
         - `put`: The key was set.
-      type: string
-      enum: [delete, put]
-      examples: ["put"]
+      enum: ["delete","put"]
+      type: "string"
     WatchMessage:
-      description: A message of `GET /v1/watch`.
-      oneOf:
-        - title: changes
-          description: All changes of one revision to the watched keys.
-          type: object
-          required: [type, revision, events]
-          properties:
-            type: {const: changes}
-            revision:
-              description: The revision that made the changes.
-              type: integer
-            events:
-              description: The changes, in the order of the keys.
-              type: array
-              items: {$ref: "#/components/schemas/WatchEvent"}
-        - title: error
-          description: The stream ends for this reason. This is the last message.
-          allOf:
-            - {$ref: "#/components/schemas/Problem"}
-            - type: object
-              required: [type]
-              properties:
-                type: {const: error}
-        - title: leader
-          description: >-
-            This node has lost its leader, or has one again. Without a leader, changes may arrive
-            late.
-          type: object
-          required: [type, present]
-          properties:
-            type: {const: leader}
-            present:
-              description: True if there is a leader.
-              type: boolean
-        - title: progress
-          description: Nothing has changed for a while. The message shows that the stream is alive.
-          type: object
-          required: [type, revision]
-          properties:
-            type: {const: progress}
-            revision:
-              description: >-
-                The revision up to which everything was sent. To resume the watch, start after it.
-              type: integer
-        - title: resync
-          description: >-
-            The reader was too slow, and the history no longer has the next change. A new snapshot
-            follows. Keys that are not in it have been deleted.
-          type: object
-          required: [type, compact_revision, revision]
-          properties:
-            type: {const: resync}
-            compact_revision:
-              description: The oldest revision that can still be read.
-              type: integer
-            revision:
-              description: The store's newest revision.
-              type: integer
-        - title: snapshot
-          description: A part of the present keys.
-          type: object
-          required: [type, revision, epoch, keys, more]
-          properties:
-            type: {const: snapshot}
-            revision:
-              description: The revision of the whole snapshot.
-              type: integer
-            epoch:
-              description: >-
-                The epoch that the revision belongs to. Pass it as `epoch` to resume the watch.
-              type: integer
-            keys:
-              description: The keys of this part, in byte order.
-              type: array
-              items: {$ref: "#/components/schemas/Record"}
-            more:
-              description: True if another part follows.
-              type: boolean
-        - title: synced
-          description: >-
-            Everything up to this revision was sent. From now on, changes follow as they happen.
-          type: object
-          required: [type, revision, epoch]
-          properties:
-            type: {const: synced}
-            revision:
-              description: The revision up to which everything was sent.
-              type: integer
-            epoch:
-              description: >-
-                The epoch that the revision belongs to. Pass it as `epoch` to resume the watch.
-              type: integer
+      description: "A message of `GET /v1/watch`."
       examples:
-        - {"type": "synced", "revision": 41, "epoch": 1}
-        - {
-            "type": "changes", "revision": 42,
-            "events": [
-              {
-                "type": "put", "key": "config/port", "value": "8080", "create_revision": 12,
-                "mod_revision": 42, "version": 3, "lease": null
-              }
-            ]
-          }
-        - {
-            "type": "snapshot", "revision": 41, "epoch": 1,
-            "keys": [
-              {
-                "key": "config/port", "value": "8080", "create_revision": 12, "mod_revision": 42,
-                "version": 3, "lease": null
-              }
-            ],
-            "more": true
-          }
-        - {"type": "progress", "revision": 57}
-        - {"type": "leader", "present": false}
-        - {"type": "resync", "compact_revision": 90, "revision": 120}
-        - {
-            "type": "error", "title": "The reader is too slow", "status": 503,
-            "detail": "the reader was too slow", "code": "lagged", "revision": 57
-          }
+      - {"epoch":1,"revision":41,"type":"synced"}
+      - {"events":[{"create_revision":12,"key":"config/port","lease":null,"mod_revision":42,"type":"put","value":"8080","version":3}],"revision":42,"type":"changes"}
+      - {"epoch":1,"keys":[{"create_revision":12,"key":"config/port","lease":null,"mod_revision":42,"value":"8080","version":3}],"more":true,"revision":41,"type":"snapshot"}
+      - {"revision":57,"type":"progress"}
+      - {"present":false,"type":"leader"}
+      - {"compact_revision":90,"revision":120,"type":"resync"}
+      - {"code":"lagged","detail":"the reader was too slow","revision":57,"status":503,"title":"The reader is too slow","type":"error"}
+      oneOf:
+      - description: "All changes of one revision to the watched keys."
+        properties:
+          events: {"description":"The changes, in the order of the keys.","items":{"$ref":"#/components/schemas/WatchEvent"},"type":"array"}
+          revision: {"description":"The revision that made the changes.","type":"integer"}
+          type: {"const":"changes","type":"string"}
+        required: ["type","revision","events"]
+        title: "changes"
+        type: "object"
+      - $ref: "#/components/schemas/Problem"
+        description: "The stream ends for this reason. This is the last message."
+        properties:
+          type: {"const":"error","type":"string"}
+        required: ["type"]
+        title: "error"
+        type: "object"
+      - description: "This node has lost its leader, or has one again. Without a leader, changes may arrive late."
+        properties:
+          present: {"description":"True if there is a leader.","type":"boolean"}
+          type: {"const":"leader","type":"string"}
+        required: ["type","present"]
+        title: "leader"
+        type: "object"
+      - description: "Nothing has changed for a while. The message shows that the stream is alive."
+        properties:
+          revision: {"description":"The revision up to which everything was sent. To resume the watch, start after it.","type":"integer"}
+          type: {"const":"progress","type":"string"}
+        required: ["type","revision"]
+        title: "progress"
+        type: "object"
+      - description: "The reader was too slow, and the history no longer has the next change. A new snapshot follows. Keys that are not in it have been deleted."
+        properties:
+          compact_revision: {"description":"The oldest revision that can still be read.","type":"integer"}
+          revision: {"description":"The store's newest revision.","type":"integer"}
+          type: {"const":"resync","type":"string"}
+        required: ["type","compact_revision","revision"]
+        title: "resync"
+        type: "object"
+      - description: "A part of the present keys."
+        properties:
+          epoch: {"description":"The epoch that the revision belongs to. Pass it as `epoch` to resume the watch.","type":"integer"}
+          keys: {"description":"The keys of this part, in byte order.","items":{"$ref":"#/components/schemas/Record"},"type":"array"}
+          more: {"description":"True if another part follows.","type":"boolean"}
+          revision: {"description":"The revision of the whole snapshot.","type":"integer"}
+          type: {"const":"snapshot","type":"string"}
+        required: ["type","revision","epoch","keys","more"]
+        title: "snapshot"
+        type: "object"
+      - description: "Everything up to this revision was sent. From now on, changes follow as they happen."
+        properties:
+          epoch: {"description":"The epoch that the revision belongs to. Pass it as `epoch` to resume the watch.","type":"integer"}
+          revision: {"description":"The revision up to which everything was sent.","type":"integer"}
+          type: {"const":"synced","type":"string"}
+        required: ["type","revision","epoch"]
+        title: "synced"
+        type: "object"

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// A right that an access rule can grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AccessRight {
     /// Administration of the cluster: members, leader, history, tokens and certificates.
@@ -20,6 +21,7 @@ pub enum AccessRight {
 
 /// The body of `POST /v1/access/check`. Without `uid`, the check is about the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AccessCheckRequest {
     /// The right to check.
@@ -46,6 +48,7 @@ pub struct AccessCheckRequest {
 
 /// The answer to `POST /v1/access/check`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccessCheckAnswer {
     /// True if a rule allows the request, and its name is not reserved for the daemons or for other
     /// nodes.
@@ -60,6 +63,7 @@ pub struct AccessCheckAnswer {
 
 /// The properties of a process that access rules look at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccessSubject {
     /// The id of the user.
     pub uid: u32,
@@ -73,6 +77,7 @@ pub struct AccessSubject {
 
 /// The value of a key under `_access/`: a reservation of names for certain nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Reservation {
     /// Patterns for the names of the nodes.
@@ -94,6 +99,7 @@ pub struct Reservation {
 
 /// The answer to `GET /v1/access`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccessAnswer {
     /// The present access rules: first the built-in ones, then the rules of the configuration file
     /// in its order.
@@ -106,6 +112,7 @@ pub struct AccessAnswer {
 /// An access rule. It applies to a process that meets all its conditions: `uids`, `gids`, `unit`
 /// and `cgroup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccessRuleView {
     /// The name of the rule.
     pub name: String,

@@ -1,18 +1,19 @@
 //! The JSON of barriers.
 
 use bytes::Bytes;
-use serde::ser::SerializeMap;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
-use super::text::{entry, required};
+use super::text;
 use crate::messages::{Bind, DurationText, HexId, Place, Problem};
 
 /// The body of `POST /v1/barriers/{name}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BarrierRequest {
     /// Number of participants that the barrier waits for, from 1 to 1000. All participants must
     /// pass the same number.
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 1_000)))]
     pub count: u32,
     /// The id of an existing lease under which to wait. Default: a new lease, which `ttl`, `bind`,
     /// `pid` and `info` describe.
@@ -39,6 +40,7 @@ pub struct BarrierRequest {
 
 /// A message to a participant that waits at a barrier.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum BarrierMessage {
     /// The stream ends for this reason. This is the last message. With code `barrier_incomplete`,
@@ -84,10 +86,12 @@ pub enum BarrierMessage {
 
 /// The only answer to a participant that waits under an existing lease, or binds its place to a
 /// process. It is sent when the barrier opens.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "ReadyFields")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BarrierReadyAnswer {
     /// The name of the barrier.
+    #[serde(flatten, with = "text::name")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub name: Bytes,
     /// The number of this opening. It is the same for all participants that the barrier released
     /// together, and greater for each later opening.
@@ -102,47 +106,9 @@ pub struct BarrierReadyAnswer {
     pub revision: u64,
 }
 
-#[derive(Deserialize)]
-struct ReadyFields {
-    name: Option<String>,
-    name_base64: Option<String>,
-    token: u64,
-    count: u32,
-    place: u64,
-    lease: HexId,
-    revision: u64,
-}
-
-impl TryFrom<ReadyFields> for BarrierReadyAnswer {
-    type Error = String;
-
-    fn try_from(fields: ReadyFields) -> Result<Self, String> {
-        Ok(Self {
-            name: required(fields.name, fields.name_base64, "name")?,
-            token: fields.token,
-            count: fields.count,
-            place: fields.place,
-            lease: fields.lease,
-            revision: fields.revision,
-        })
-    }
-}
-
-impl Serialize for BarrierReadyAnswer {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        entry(&mut map, "name", "name_base64", &self.name)?;
-        map.serialize_entry("token", &self.token)?;
-        map.serialize_entry("count", &self.count)?;
-        map.serialize_entry("place", &self.place)?;
-        map.serialize_entry("lease", &self.lease)?;
-        map.serialize_entry("revision", &self.revision)?;
-        map.end()
-    }
-}
-
 /// The answer to `DELETE /v1/barriers/{name}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BarrierLeaveAnswer {
     /// The place that was removed.
     pub place: u64,
@@ -151,62 +117,29 @@ pub struct BarrierLeaveAnswer {
 }
 
 /// A barrier, as `GET /v1/barriers/{name}` and `GET /v1/barriers` return it.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "BarrierFields")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BarrierView {
     /// The name of the barrier.
+    #[serde(flatten, with = "text::name")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub name: Bytes,
     /// Number of participants that the barrier waits for. Null if it has no participants.
     pub count: Option<u32>,
     /// The participants that wait, in order of arrival. The `token` of each is its place.
+    #[serde(default)]
     pub waiting: Vec<Place>,
     /// The participants that the barrier has released and that have not left yet.
+    #[serde(default)]
     pub ready: Vec<Place>,
     /// The store's revision that this answer reflects.
+    #[serde(default)]
     pub revision: u64,
-}
-
-#[derive(Deserialize)]
-struct BarrierFields {
-    name: Option<String>,
-    name_base64: Option<String>,
-    count: Option<u32>,
-    #[serde(default)]
-    waiting: Vec<Place>,
-    #[serde(default)]
-    ready: Vec<Place>,
-    #[serde(default)]
-    revision: u64,
-}
-
-impl TryFrom<BarrierFields> for BarrierView {
-    type Error = String;
-
-    fn try_from(fields: BarrierFields) -> Result<Self, String> {
-        Ok(Self {
-            name: required(fields.name, fields.name_base64, "name")?,
-            count: fields.count,
-            waiting: fields.waiting,
-            ready: fields.ready,
-            revision: fields.revision,
-        })
-    }
-}
-
-impl Serialize for BarrierView {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        entry(&mut map, "name", "name_base64", &self.name)?;
-        map.serialize_entry("count", &self.count)?;
-        map.serialize_entry("waiting", &self.waiting)?;
-        map.serialize_entry("ready", &self.ready)?;
-        map.serialize_entry("revision", &self.revision)?;
-        map.end()
-    }
 }
 
 /// The answer to `GET /v1/barriers`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BarriersAnswer {
     /// The barriers of this page that have participants, in order of their names.
     pub barriers: Vec<BarrierView>,

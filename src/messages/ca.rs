@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The answer to `GET /v1/ca`, `POST /v1/ca/rotate` and `POST /v1/ca/finish`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CaAnswer {
     /// The pin (hash of the public key) of the authority that signs certificates. Absent if
     /// unknown.
@@ -24,6 +25,7 @@ pub struct CaAnswer {
 
 /// The certificate of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CaMemberView {
     /// The name of the member.
     pub name: String,
@@ -41,6 +43,7 @@ pub struct CaMemberView {
 
 /// The phase of a rotation, which replaces the authority by a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum CaPhase {
     /// Every member gets a certificate from the new authority.
@@ -56,6 +59,7 @@ pub enum CaPhase {
 
 /// The body of `POST /v1/ca/finish`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CaFinishRequest {
     /// Must be true: end the current phase although some members have not completed it.

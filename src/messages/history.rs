@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The time in which somebody held a lock or led an election. It has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PastHolder {
     /// The fencing token of the holder.
     pub token: u64,
@@ -30,6 +31,7 @@ pub struct PastHolder {
 
 /// The reason why a holder no longer holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum EndReason {
     /// The process of the holder has exited, or its connection was closed.
@@ -51,6 +53,7 @@ pub enum EndReason {
 
 /// The user who ended the hold of another one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Revoker {
     /// The name of the node that received the request. Null if that node is no longer a member.
     pub node: Option<String>,

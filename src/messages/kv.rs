@@ -4,83 +4,39 @@ use bytes::Bytes;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::text::{entry, optional, required};
+use super::text::{self, entry, optional, required};
 use crate::messages::HexId;
 
 /// A key as it is at one revision. Bytes that are not valid UTF-8 are in `key_base64` and
 /// `value_base64`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "RecordFields")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Record {
     /// The name of the key.
+    #[serde(flatten, with = "text::key")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub key: Bytes,
     /// The value. Absent if only keys were requested.
+    #[serde(flatten, with = "text::value")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub value: Option<Bytes>,
     /// The revision that created the key. A key that was deleted and set again has a new one.
+    #[serde(default)]
     pub create_revision: u64,
     /// The revision that last changed the key.
+    #[serde(default)]
     pub mod_revision: u64,
     /// Number of writes since the key was created; 1 after the first.
+    #[serde(default)]
     pub version: u64,
     /// The lease that the key is attached to. The key is deleted when this lease ends. Null if
     /// none.
     pub lease: Option<HexId>,
 }
 
-#[derive(Deserialize)]
-struct RecordFields {
-    key: Option<String>,
-    key_base64: Option<String>,
-    value: Option<String>,
-    value_base64: Option<String>,
-    #[serde(default)]
-    create_revision: u64,
-    #[serde(default)]
-    mod_revision: u64,
-    #[serde(default)]
-    version: u64,
-    lease: Option<HexId>,
-}
-
-impl TryFrom<RecordFields> for Record {
-    type Error = String;
-
-    fn try_from(fields: RecordFields) -> Result<Self, String> {
-        Ok(Self {
-            key: required(fields.key, fields.key_base64, "key")?,
-            value: optional(fields.value, fields.value_base64, "value")?,
-            create_revision: fields.create_revision,
-            mod_revision: fields.mod_revision,
-            version: fields.version,
-            lease: fields.lease,
-        })
-    }
-}
-
-impl Serialize for Record {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        self.entries(&mut map)?;
-        map.end()
-    }
-}
-
-impl Record {
-    /// Writes the fields of the record into a larger JSON object.
-    pub(super) fn entries<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
-        entry(map, "key", "key_base64", &self.key)?;
-        if let Some(value) = &self.value {
-            entry(map, "value", "value_base64", value)?;
-        }
-        map.serialize_entry("create_revision", &self.create_revision)?;
-        map.serialize_entry("mod_revision", &self.mod_revision)?;
-        map.serialize_entry("version", &self.version)?;
-        map.serialize_entry("lease", &self.lease)
-    }
-}
-
 /// The answer to `GET /v1/kv?prefix=`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListAnswer {
     /// The revision that was read. Pass it as `revision` to read the next page of the same state.
     pub revision: u64,
@@ -95,10 +51,12 @@ pub struct ListAnswer {
 }
 
 /// The answer to `PUT /v1/kv/{key}`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "PutFields")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PutAnswer {
     /// The key that was set.
+    #[serde(flatten, with = "text::key")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub key: Bytes,
     /// The store's revision after this write.
     pub revision: u64,
@@ -110,44 +68,9 @@ pub struct PutAnswer {
     pub version: u64,
 }
 
-#[derive(Deserialize)]
-struct PutFields {
-    key: Option<String>,
-    key_base64: Option<String>,
-    revision: u64,
-    create_revision: u64,
-    mod_revision: u64,
-    version: u64,
-}
-
-impl TryFrom<PutFields> for PutAnswer {
-    type Error = String;
-
-    fn try_from(fields: PutFields) -> Result<Self, String> {
-        Ok(Self {
-            key: required(fields.key, fields.key_base64, "key")?,
-            revision: fields.revision,
-            create_revision: fields.create_revision,
-            mod_revision: fields.mod_revision,
-            version: fields.version,
-        })
-    }
-}
-
-impl Serialize for PutAnswer {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        entry(&mut map, "key", "key_base64", &self.key)?;
-        map.serialize_entry("revision", &self.revision)?;
-        map.serialize_entry("create_revision", &self.create_revision)?;
-        map.serialize_entry("mod_revision", &self.mod_revision)?;
-        map.serialize_entry("version", &self.version)?;
-        map.end()
-    }
-}
-
 /// The answer to a deletion of a key or a prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeleteAnswer {
     /// Number of keys that were deleted.
     pub deleted: u64,
@@ -157,6 +80,7 @@ pub struct DeleteAnswer {
 
 /// The body of `POST /v1/compact`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CompactRequest {
     /// The oldest revision that stays readable. The history before it is deleted.
@@ -165,6 +89,7 @@ pub struct CompactRequest {
 
 /// The answer to `POST /v1/compact`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CompactAnswer {
     /// The oldest revision that can still be read.
     pub compact_revision: u64,
@@ -174,6 +99,7 @@ pub struct CompactAnswer {
 
 /// The answer to `PUT /v1/backup`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RestoreAnswer {
     /// The number of keys in the backup.
     pub keys: u64,
@@ -185,6 +111,7 @@ pub struct RestoreAnswer {
 
 /// The body of `POST /v1/txn`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TxnRequest {
     /// The conditions. If all of them hold, `then` is executed, otherwise `else`.
@@ -200,7 +127,9 @@ pub struct TxnRequest {
 
 /// A condition: a field of a key, compared with a value. The stored value is the left operand.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "CompareFields")]
+#[cfg_attr(feature = "schema", schemars(!try_from, deny_unknown_fields))]
 pub struct Compare {
     /// The key whose field is compared.
     pub key: Bytes,
@@ -215,6 +144,8 @@ pub struct Compare {
 
 /// The right operand of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(inline, untagged))]
 pub enum Operand {
     /// A JSON string, or the decoded bytes of `value_base64`.
     Bytes(Bytes),
@@ -224,6 +155,7 @@ pub enum Operand {
 
 /// The field of a key that is compared. A key that does not exist has 0 in all number fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Field {
     /// The revision that created the key.
@@ -240,6 +172,7 @@ pub enum Field {
 
 /// A comparison operator. The stored value is its left operand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum CompareOp {
     /// The stored value is equal.
     #[serde(rename = "==")]
@@ -308,9 +241,11 @@ impl Serialize for Compare {
 
 /// One operation of a transaction: `{"put": {…}}`, `{"delete": {…}}` or `{"get": {…}}`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "OperationFields")]
+#[cfg_attr(feature = "schema", schemars(!try_from, deny_unknown_fields, rename_all = "snake_case"))]
 pub enum TxnOperation {
-    /// Deletes a key, or all keys with a prefix.
+    /// Deletes a key, or all keys with a prefix, which must not be empty.
     Delete(Target),
     /// Reads a key, or all keys with a prefix.
     Get(Target),
@@ -327,6 +262,8 @@ pub enum TxnOperation {
 
 /// One key, or all keys with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(inline, rename_all = "snake_case"))]
 pub enum Target {
     /// One key: `{"key": …}` or `{"key_base64": …}`.
     Key(Bytes),
@@ -432,6 +369,7 @@ impl Serialize for TxnOperation {
 
 /// The answer to `POST /v1/txn`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TxnAnswer {
     /// True if all conditions held, so that `then` was executed; false if `else` was.
     pub succeeded: bool,
@@ -443,6 +381,7 @@ pub struct TxnAnswer {
 
 /// The result of one operation: `{"put": {…}}`, `{"delete": {…}}` or `{"get": {…}}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TxnResult {
     /// The result of `delete`.

@@ -8,6 +8,7 @@ use crate::messages::{Incarnation, Problem};
 
 /// The role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum MemberRole {
     /// The member receives the log but does not vote.
@@ -21,6 +22,7 @@ pub enum MemberRole {
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MemberView {
     /// The name of the member. While a member is being replaced, the old and the new one have the
     /// same name.
@@ -49,6 +51,7 @@ pub struct MemberView {
 
 /// The role that a member will have after the current change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RoleAfterChange {
     /// The member will receive the log but not vote.
@@ -64,6 +67,7 @@ pub enum RoleAfterChange {
 
 /// The phase of a change of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ChangePhase {
     /// The new voters receive the log. They get their votes when they have caught up.
@@ -78,6 +82,7 @@ pub enum ChangePhase {
 
 /// The answer to `GET /v1/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MembersAnswer {
     /// The members, in order of their names.
     pub members: Vec<MemberView>,
@@ -98,6 +103,7 @@ pub struct MembersAnswer {
 
 /// The progress of a member that will vote but does not yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NewcomerView {
     /// The name of the member.
     pub name: String,
@@ -118,6 +124,7 @@ pub struct NewcomerView {
 /// A member to have after the change: the name of a present member, or an object with a name and an
 /// address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum WantedMember {
     /// The name of a present member.
@@ -129,6 +136,7 @@ pub enum WantedMember {
 
 /// The name and the address of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MemberAddress {
     /// The name of the node, as in its certificate.
@@ -139,6 +147,7 @@ pub struct MemberAddress {
 
 /// The body of `PUT /v1/members`: all members to have after the change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct MembersRequest {
     /// All members that will vote.
@@ -157,6 +166,7 @@ pub struct MembersRequest {
 
 /// A message about the progress of `PUT /v1/members`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum MembersMessage {
     /// The new voters receive the log. They get their votes when they have caught up.
@@ -189,6 +199,7 @@ pub enum MembersMessage {
 
 /// The result of a completed change of members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChangeDone {
     /// The log index of the entry that set the new members.
     pub index: u64,
@@ -203,6 +214,7 @@ pub struct ChangeDone {
 
 /// The body of `POST /v1/leader`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct LeaderRequest {
     /// The name of the voter that will lead. Default: the voter that is best prepared.
@@ -212,6 +224,7 @@ pub struct LeaderRequest {
 
 /// The answer to `POST /v1/leader`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeaderAnswer {
     /// The name of the new leader.
     pub leader: String,

@@ -1,11 +1,14 @@
 //! The JSON of the local API as Rust types, which the server and `client/` share.
 //!
 //! Requests refuse unknown fields, so that a typing error never drops a precondition. Answers
-//! ignore unknown fields, and their enums have an `Unknown` variant, so that an older client can talk
-//! to a newer daemon, and a newer client to an older daemon.
+//! ignore unknown fields, and their enums have an `Unknown` variant, so that an older client can
+//! talk to a newer daemon, and a newer client to an older daemon.
 //!
 //! Bytes that are valid UTF-8 are in the fields `key`, `value` and `name`. Other bytes are in
 //! `key_base64`, `value_base64` and `name_base64`.
+//!
+//! `tests/openapi.rs` writes the schemas of `docs/openapi.yaml` from these types, so their comments
+//! are also read by people who know no Rust.
 
 mod access;
 mod barrier;

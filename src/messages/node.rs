@@ -6,6 +6,7 @@ use crate::messages::{HexId, Incarnation, MemberRole, MemberView};
 
 /// The role of a node in consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRole {
     /// The node requests votes in order to become the leader.
@@ -27,6 +28,7 @@ pub enum NodeRole {
 
 /// The relation of a node to its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
     /// The node is a member.
@@ -45,6 +47,7 @@ pub enum NodeState {
 
 /// A problem, or a note, that an operator should know about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HealthNote {
     /// The kind of the problem: `access_empty`, `ca_expires`, `ca_missing`, `ca_on_learner`,
     /// `ca_outdated`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`,
@@ -59,6 +62,7 @@ pub struct HealthNote {
 
 /// The disk space and the memory that this node uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct StorageView {
     /// The path of the data directory.
@@ -83,6 +87,7 @@ pub struct StorageView {
 
 /// A certificate that a node uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CertificateView {
     /// True for the certificate of the node, false for the certificate of a trusted authority.
     pub own: bool,
@@ -94,6 +99,7 @@ pub struct CertificateView {
 
 /// The connection from this node to another member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LinkView {
     /// The name of the other member.
     pub name: String,
@@ -106,6 +112,7 @@ pub struct LinkView {
 
 /// A snapshot of the state that is being sent to or received from another member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SnapshotView {
     /// The name of the other member.
     pub member: String,
@@ -127,6 +134,7 @@ pub struct SnapshotView {
 
 /// The answer to `POST /v1/reload`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReloadAnswer {
     /// The settings and files that have changed. Empty if nothing has.
     pub changed: Vec<String>,
@@ -134,6 +142,7 @@ pub struct ReloadAnswer {
 
 /// The answer to `GET /v1/status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatusAnswer {
     /// The name of this node.
     pub node: String,
@@ -210,6 +219,7 @@ pub struct StatusAnswer {
 
 /// One member in the answer to `GET /v1/cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClusterMemberView {
     /// The name of the member.
     pub name: String,
@@ -232,6 +242,7 @@ pub struct ClusterMemberView {
 
 /// The answer to `GET /v1/cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClusterAnswer {
     /// The name of the node that asked all members.
     pub node: String,

@@ -6,6 +6,7 @@ use crate::messages::Place;
 
 /// The kind of an error, with the HTTP status that it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Code {
     /// 409: too few participants arrived at the barrier in time.
@@ -59,6 +60,7 @@ pub enum Code {
 
 /// States if a failed write was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Applied {
     /// The write may have been applied. Retry it with the same `Idempotency-Key`.
@@ -71,6 +73,7 @@ pub enum Applied {
 
 /// A description of an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Problem {
     /// `/problems/<code>`. In the last message of a stream, `type` is `error` or absent.
     #[serde(rename = "type", default, skip_serializing_if = "Option::is_none")]

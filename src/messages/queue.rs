@@ -4,11 +4,12 @@ use bytes::Bytes;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::text::{entry, optional, required};
+use super::text::{self, entry, optional};
 use crate::messages::{DurationText, HexId, KeyName, PastHolder, Problem};
 
 /// Determines what keeps a lease alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Bind {
     /// The daemon keeps the lease alive until the connection that requested it closes.
@@ -23,6 +24,7 @@ pub enum Bind {
 
 /// The body of `POST /v1/leases`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct GrantLeaseRequest {
     /// Time to live: the lease expires if it is not renewed for so long. From `1s` to `24h`;
@@ -43,6 +45,7 @@ pub struct GrantLeaseRequest {
 
 /// The answer to `POST /v1/leases` with `bind` `none` or `process`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeaseAnswer {
     /// The id of the new lease.
     pub lease: HexId,
@@ -59,6 +62,7 @@ pub struct LeaseAnswer {
 
 /// The answer to `POST /v1/leases/{id}/keepalive`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct KeepaliveAnswer {
     /// The id of the lease that was renewed.
     pub lease: HexId,
@@ -71,6 +75,7 @@ pub struct KeepaliveAnswer {
 
 /// The answer to `DELETE /v1/leases/{id}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RevokeAnswer {
     /// The id of the lease that was revoked.
     pub lease: HexId,
@@ -80,6 +85,7 @@ pub struct RevokeAnswer {
 
 /// A lease, as `GET /v1/leases/{id}` and `GET /v1/leases` return it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeaseView {
     /// The id of the lease.
     pub lease: HexId,
@@ -111,6 +117,7 @@ pub struct LeaseView {
 
 /// The answer to `GET /v1/leases`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeasesAnswer {
     /// The leases of this page, in order of their ids, without their keys.
     pub leases: Vec<LeaseView>,
@@ -123,6 +130,7 @@ pub struct LeasesAnswer {
 
 /// The state of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum LeaseState {
     /// The lease is valid.
@@ -142,6 +150,7 @@ pub enum LeaseState {
 /// A message about the state of a lease. `GET /v1/leases/{id}/events` streams them, and so does
 /// `POST /v1/leases` with `"bind": "connection"`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeaseMessage {
     /// The state of the lease.
     pub state: LeaseState,
@@ -167,6 +176,7 @@ pub struct LeaseMessage {
 
 /// The mode in which a lock is held.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
     /// The lock has only as many holders as slots, usually one.
@@ -178,6 +188,7 @@ pub enum Mode {
 
 /// The body of `POST /v1/locks/{name}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AcquireRequest {
     /// The id of an existing lease under which to hold the lock. Default: a new lease, which `ttl`,
@@ -200,6 +211,7 @@ pub struct AcquireRequest {
     /// Number of holders that the lock can have at once. All callers must pass the same number.
     /// Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 10_000)))]
     pub slots: Option<u32>,
     /// The mode in which to hold the lock. Default: `exclusive`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -211,7 +223,9 @@ pub struct AcquireRequest {
 
 /// The body of `POST /v1/elections/{name}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "CampaignFields")]
+#[cfg_attr(feature = "schema", schemars(!try_from, deny_unknown_fields))]
 pub struct CampaignRequest {
     /// The value that the candidate publishes. Default: empty.
     pub value: Bytes,
@@ -283,9 +297,13 @@ fn some<M: SerializeMap, T: Serialize>(
 }
 
 /// A place in the queue of a lock, an election or a barrier.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "PlaceFields")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Place {
+    /// The value that a candidate of an election publishes. Absent in other queues.
+    #[serde(flatten, with = "text::value")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
+    pub value: Option<Bytes>,
     /// The fencing token of the place. Every later place in the queue has a greater one.
     pub token: u64,
     /// The id of the lease that the place belongs to. The place ends with it.
@@ -299,69 +317,20 @@ pub struct Place {
     /// The id of the user who requested the lease. Null if the lease has ended.
     pub uid: Option<u32>,
     /// A description for people.
+    #[serde(default)]
     pub info: String,
     /// The mode in which a lock is held. Absent in other queues.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
-    /// The value that a candidate of an election publishes. Absent in other queues.
-    pub value: Option<Bytes>,
     /// When the place began to hold, in milliseconds since 1970. Absent while it waits, for shared
     /// places, and in barriers.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
-}
-
-#[derive(Deserialize)]
-struct PlaceFields {
-    token: u64,
-    lease: HexId,
-    node: Option<String>,
-    pid: Option<u32>,
-    uid: Option<u32>,
-    #[serde(default)]
-    info: String,
-    mode: Option<Mode>,
-    value: Option<String>,
-    value_base64: Option<String>,
-    since_ms: Option<u64>,
-}
-
-impl TryFrom<PlaceFields> for Place {
-    type Error = String;
-
-    fn try_from(fields: PlaceFields) -> Result<Self, String> {
-        Ok(Self {
-            token: fields.token,
-            lease: fields.lease,
-            node: fields.node,
-            pid: fields.pid,
-            uid: fields.uid,
-            info: fields.info,
-            mode: fields.mode,
-            value: optional(fields.value, fields.value_base64, "value")?,
-            since_ms: fields.since_ms,
-        })
-    }
-}
-
-impl Serialize for Place {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        if let Some(value) = &self.value {
-            entry(&mut map, "value", "value_base64", value)?;
-        }
-        map.serialize_entry("token", &self.token)?;
-        map.serialize_entry("lease", &self.lease)?;
-        map.serialize_entry("node", &self.node)?;
-        map.serialize_entry("pid", &self.pid)?;
-        map.serialize_entry("uid", &self.uid)?;
-        map.serialize_entry("info", &self.info)?;
-        some(&mut map, "mode", self.mode.as_ref())?;
-        some(&mut map, "since_ms", self.since_ms.as_ref())?;
-        map.end()
-    }
 }
 
 /// A message to a caller that waits for a lock or an election, or holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum PlaceMessage {
     /// The place still holds, but the renewal of its lease is overdue.
@@ -434,10 +403,12 @@ pub enum PlaceMessage {
 
 /// The only answer to a caller that acquires a lock or an election under an existing lease, or
 /// binds it to a process. It is sent when the place holds.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "HeldFields")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeldAnswer {
     /// The name of the lock or election.
+    #[serde(flatten, with = "text::name")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub name: Bytes,
     /// The fencing token of the place. Every later holder has a greater one.
     pub token: u64,
@@ -449,44 +420,9 @@ pub struct HeldAnswer {
     pub revision: u64,
 }
 
-#[derive(Deserialize)]
-struct HeldFields {
-    name: Option<String>,
-    name_base64: Option<String>,
-    token: u64,
-    lease: HexId,
-    valid_for_ms: u64,
-    revision: u64,
-}
-
-impl TryFrom<HeldFields> for HeldAnswer {
-    type Error = String;
-
-    fn try_from(fields: HeldFields) -> Result<Self, String> {
-        Ok(Self {
-            name: required(fields.name, fields.name_base64, "name")?,
-            token: fields.token,
-            lease: fields.lease,
-            valid_for_ms: fields.valid_for_ms,
-            revision: fields.revision,
-        })
-    }
-}
-
-impl Serialize for HeldAnswer {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        entry(&mut map, "name", "name_base64", &self.name)?;
-        map.serialize_entry("token", &self.token)?;
-        map.serialize_entry("lease", &self.lease)?;
-        map.serialize_entry("valid_for_ms", &self.valid_for_ms)?;
-        map.serialize_entry("revision", &self.revision)?;
-        map.end()
-    }
-}
-
 /// The answer to `DELETE /v1/locks/{name}`, and to `PUT` and `DELETE` of `/v1/elections/{name}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReleaseAnswer {
     /// The token that the request named.
     pub token: u64,
@@ -495,67 +431,32 @@ pub struct ReleaseAnswer {
 }
 
 /// A lock, as `GET /v1/locks/{name}` and `GET /v1/locks` return it.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "LockFields")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LockView {
     /// The name of the lock.
+    #[serde(flatten, with = "text::name")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub name: Bytes,
     /// Number of holders that the lock can have at once. 1 if nobody holds or waits.
     pub slots: u32,
     /// The places that hold the lock, oldest first.
+    #[serde(default)]
     pub holders: Vec<Place>,
     /// The places that wait for the lock, in the order in which they will hold it.
+    #[serde(default)]
     pub waiters: Vec<Place>,
     /// The last holders before the present ones, newest first. Absent in `GET /v1/locks`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<Vec<PastHolder>>,
     /// The store's revision that this answer reflects.
+    #[serde(default)]
     pub revision: u64,
-}
-
-#[derive(Deserialize)]
-struct LockFields {
-    name: Option<String>,
-    name_base64: Option<String>,
-    slots: u32,
-    #[serde(default)]
-    holders: Vec<Place>,
-    #[serde(default)]
-    waiters: Vec<Place>,
-    history: Option<Vec<PastHolder>>,
-    #[serde(default)]
-    revision: u64,
-}
-
-impl TryFrom<LockFields> for LockView {
-    type Error = String;
-
-    fn try_from(fields: LockFields) -> Result<Self, String> {
-        Ok(Self {
-            name: required(fields.name, fields.name_base64, "name")?,
-            slots: fields.slots,
-            holders: fields.holders,
-            waiters: fields.waiters,
-            history: fields.history,
-            revision: fields.revision,
-        })
-    }
-}
-
-impl Serialize for LockView {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        entry(&mut map, "name", "name_base64", &self.name)?;
-        map.serialize_entry("slots", &self.slots)?;
-        map.serialize_entry("holders", &self.holders)?;
-        map.serialize_entry("waiters", &self.waiters)?;
-        some(&mut map, "history", self.history.as_ref())?;
-        map.serialize_entry("revision", &self.revision)?;
-        map.end()
-    }
 }
 
 /// The answer to `GET /v1/locks`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LocksAnswer {
     /// The locks of this page that somebody holds or waits for, in order of their names.
     pub locks: Vec<LockView>,
@@ -567,61 +468,29 @@ pub struct LocksAnswer {
 }
 
 /// An election, as `GET /v1/elections/{name}` and `GET /v1/elections` return it.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "ElectionFields")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ElectionView {
     /// The name of the election.
+    #[serde(flatten, with = "text::name")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub name: Bytes,
     /// The place of the leader, with the value that it publishes. Null if there is no leader.
     pub leader: Option<Place>,
     /// The places of the other candidates, in the order in which they will lead.
+    #[serde(default)]
     pub candidates: Vec<Place>,
     /// The last leaders before the present one, newest first. Absent in `GET /v1/elections`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<Vec<PastHolder>>,
     /// The store's revision that this answer reflects.
+    #[serde(default)]
     pub revision: u64,
-}
-
-#[derive(Deserialize)]
-struct ElectionFields {
-    name: Option<String>,
-    name_base64: Option<String>,
-    leader: Option<Place>,
-    #[serde(default)]
-    candidates: Vec<Place>,
-    history: Option<Vec<PastHolder>>,
-    #[serde(default)]
-    revision: u64,
-}
-
-impl TryFrom<ElectionFields> for ElectionView {
-    type Error = String;
-
-    fn try_from(fields: ElectionFields) -> Result<Self, String> {
-        Ok(Self {
-            name: required(fields.name, fields.name_base64, "name")?,
-            leader: fields.leader,
-            candidates: fields.candidates,
-            history: fields.history,
-            revision: fields.revision,
-        })
-    }
-}
-
-impl Serialize for ElectionView {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        entry(&mut map, "name", "name_base64", &self.name)?;
-        map.serialize_entry("leader", &self.leader)?;
-        map.serialize_entry("candidates", &self.candidates)?;
-        some(&mut map, "history", self.history.as_ref())?;
-        map.serialize_entry("revision", &self.revision)?;
-        map.end()
-    }
 }
 
 /// The answer to `GET /v1/elections`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ElectionsAnswer {
     /// The elections of this page that have a leader, in order of their names.
     pub elections: Vec<ElectionView>,
@@ -634,6 +503,7 @@ pub struct ElectionsAnswer {
 
 /// A message of `GET /v1/elections/{name}?watch=true`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum ElectionMessage {
     /// The stream ends for this reason. This is the last message.

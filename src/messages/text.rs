@@ -16,6 +16,8 @@ use crate::base::Span;
 /// A duration: whole numbers with the units `d`, `h`, `m`, `s` and `ms`, such as `10s`, `250ms` or
 /// `1m30s`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(with = "String"))]
 pub struct DurationText(pub Duration);
 
 /// The error for a text that is not a duration.
@@ -58,6 +60,8 @@ impl<'de> Deserialize<'de> for DurationText {
 
 /// An id or a hash: 1 to 16 lower-case hexadecimal digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(with = "String", extend("pattern" = "^[0-9a-f]{1,16}$")))]
 pub struct HexId(pub u64);
 
 impl FromStr for HexId {
@@ -95,6 +99,8 @@ impl<'de> Deserialize<'de> for HexId {
 /// The identity of a node's data directory: 16 lower-case hexadecimal digits with leading zeros, so
 /// that two of them can be compared as text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(with = "String", extend("pattern" = "^[0-9a-f]{16}$")))]
 pub struct Incarnation(pub u64);
 
 impl fmt::Display for Incarnation {
@@ -116,31 +122,53 @@ impl<'de> Deserialize<'de> for Incarnation {
 }
 
 /// The name of a key in a list: `{"key": …}`, or `{"key_base64": …}` if it is not valid UTF-8.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "KeyNameFields")]
-pub struct KeyName(pub Bytes);
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(with = "KeyNameSchema"))]
+pub struct KeyName(#[serde(with = "key")] pub Bytes);
 
-#[derive(Deserialize)]
-struct KeyNameFields {
-    key: Option<String>,
-    key_base64: Option<String>,
+#[cfg(feature = "schema")]
+#[derive(schemars::JsonSchema)]
+#[schemars(inline)]
+#[expect(dead_code, reason = "only its schema is used")]
+struct KeyNameSchema {
+    /// The name of the key.
+    key: Bytes,
 }
 
-impl TryFrom<KeyNameFields> for KeyName {
-    type Error = String;
+/// Defines a module for `#[serde(flatten, with = "…")]`, which keeps bytes in one of two fields.
+/// Requests cannot use it, because serde refuses no unknown fields beside `flatten`.
+macro_rules! text_or_base64 {
+    ($plain:ident, $encoded:ident, $bytes:ty, $read:ident) => {
+        pub(super) mod $plain {
+            use bytes::Bytes;
+            use serde::ser::SerializeMap;
+            use serde::{Deserialize, Deserializer, Serializer};
 
-    fn try_from(fields: KeyNameFields) -> Result<Self, String> {
-        Ok(Self(required(fields.key, fields.key_base64, "key")?))
-    }
+            pub fn serialize<S: Serializer>(bytes: &$bytes, to: S) -> Result<S::Ok, S::Error> {
+                let mut map = to.serialize_map(None)?;
+                if let Some(bytes) = Option::<&Bytes>::from(bytes) {
+                    super::entry(&mut map, stringify!($plain), stringify!($encoded), bytes)?;
+                }
+                map.end()
+            }
+
+            pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<$bytes, D::Error> {
+                #[derive(Deserialize)]
+                struct Fields {
+                    $plain: Option<String>,
+                    $encoded: Option<String>,
+                }
+                let Fields { $plain, $encoded } = Fields::deserialize(from)?;
+                super::$read($plain, $encoded, stringify!($plain)).map_err(serde::de::Error::custom)
+            }
+        }
+    };
 }
 
-impl Serialize for KeyName {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(1))?;
-        entry(&mut map, "key", "key_base64", &self.0)?;
-        map.end()
-    }
-}
+text_or_base64!(key, key_base64, Bytes, required);
+text_or_base64!(name, name_base64, Bytes, required);
+text_or_base64!(value, value_base64, Option<Bytes>, optional);
 
 /// Writes bytes as text in the field `plain` if they are valid UTF-8, otherwise as base64 in the
 /// field `encoded`.

@@ -6,6 +6,7 @@ use crate::messages::{DurationText, MemberRole};
 
 /// The body of `POST /v1/tokens`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
     /// The highest role that the host may get: `learner` or `voter`. Default: `learner`.
@@ -24,6 +25,7 @@ pub struct TokenRequest {
 
 /// The answer to `POST /v1/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenAnswer {
     /// The token itself. It is a secret that no later request returns.
     pub token: String,
@@ -34,6 +36,7 @@ pub struct TokenAnswer {
 
 /// A join token without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenView {
     /// The id of the token, with which it can be revoked.
     pub id: String,
@@ -58,6 +61,7 @@ pub struct TokenView {
 
 /// The state of a join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TokenPhase {
     /// The token expired before a host used it.
@@ -75,6 +79,7 @@ pub enum TokenPhase {
 
 /// The answer to `GET /v1/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokensAnswer {
     /// The tokens, in order of their ids.
     pub tokens: Vec<TokenView>,

@@ -1,12 +1,12 @@
 //! The JSON of watches. Each message is one line of NDJSON or one Server-Sent Event.
 
-use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::messages::{Problem, Record};
+use crate::messages::{KeyName, Problem, Record};
 
 /// A message of `GET /v1/watch`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum WatchMessage {
     /// All changes of one revision to the watched keys.
@@ -62,8 +62,9 @@ pub enum WatchMessage {
     Unknown,
 }
 
-/// The change of one key.
+/// The change of one key. After a deletion, only the name of the key is present.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WatchEvent {
     /// The kind of the change.
     #[serde(rename = "type")]
@@ -77,6 +78,7 @@ pub struct WatchEvent {
 
 /// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum WatchEventKind {
     /// The key was deleted.
@@ -87,17 +89,20 @@ pub enum WatchEventKind {
 
 impl Serialize for WatchEvent {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        map.serialize_entry("type", &self.kind)?;
+        #[derive(Serialize)]
+        struct Event<'a, K> {
+            r#type: WatchEventKind,
+            #[serde(flatten)]
+            key: K,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            prev: Option<&'a Record>,
+        }
+        let (r#type, prev) = (self.kind, self.prev.as_ref());
         match self.kind {
             WatchEventKind::Delete => {
-                super::text::entry(&mut map, "key", "key_base64", &self.record.key)?;
+                Event { r#type, key: KeyName(self.record.key.clone()), prev }.serialize(serializer)
             }
-            WatchEventKind::Put => self.record.entries(&mut map)?,
+            WatchEventKind::Put => Event { r#type, key: &self.record, prev }.serialize(serializer),
         }
-        if let Some(previous) = &self.prev {
-            map.serialize_entry("prev", previous)?;
-        }
-        map.end()
     }
 }
