@@ -1,6 +1,6 @@
 //! Handles `/v1/access`: shows the access rules, and explains what they allow to a process.
 //!
-//! `permit.rs` applies the same rules to each request.
+//! `shared/permit.rs` applies the same rules to each request.
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -11,17 +11,18 @@ use crate::messages::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
 };
 
-use super::context::{ApiRequest, Context};
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
-use super::reservation;
+use super::shared::context::Context;
+use super::shared::reservation;
 
 /// `GET /v1/access`
 pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
     ask.params(&[])?.timeout()?;
-    let rules = context.host.access().list().map(rule_view).collect();
+    let rules = context.services.host.access().list().map(rule_view).collect();
     let answer = AccessAnswer { rules, sees_all_users: sees_all_users() };
     Ok(json(StatusCode::OK, &answer, StoreVersion::of(&context.node.view())))
 }
@@ -53,7 +54,7 @@ pub(super) async fn check(context: &Context, ask: ApiRequest) -> Result<Response
         context.permit(&ask.subject, vec![RequiredRight::Admin])?;
     }
     let subject = described.as_ref().unwrap_or(&ask.subject);
-    let decision = context.host.access().decide(subject, &wanted);
+    let decision = context.services.host.access().decide(subject, &wanted);
     let facts = subject.facts();
     let answer = AccessCheckAnswer {
         allowed: decision.allowed_by.is_some() && reservation::is_free(context, &wanted),

@@ -5,7 +5,7 @@
 //! the keys. So the whole backup has been read and checked before that.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
@@ -15,7 +15,7 @@ use crate::base::{Epoch, Revision, Span, WallMillis, limits};
 use crate::host::RequiredRight;
 use crate::messages::RestoreAnswer;
 use crate::node::{Clock, Consistency};
-use crate::os::random_u64;
+use crate::os::{millis_since_1970, random_u64};
 use crate::replica::RequestError;
 use crate::state::{
     BackupRecord, EpochStart, IdempotencyKey, Operation, Outcome, RangeContent, RangeQuery, Record,
@@ -23,13 +23,13 @@ use crate::state::{
 };
 use crate::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
 
-use super::context::{ApiRequest, Context};
 use super::http::answer::{StoreVersion, json, stamp};
 use super::http::body::RequestBody;
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
-use super::kv::read_page;
-use super::status::since_1970;
+use super::shared::context::Context;
+use super::shared::page::read_page;
 
 /// Number of records in one list while a backup is collected. A single list of a million records
 /// would be moved again and again while it grows, and the replica would wait for that.
@@ -95,7 +95,7 @@ pub(super) async fn collect(
                 cluster_name: context.node.status().cluster_name.clone(),
                 revision: store_version.revision,
                 epoch: store_version.epoch,
-                wall: WallMillis(since_1970(SystemTime::now())),
+                wall: WallMillis(millis_since_1970(SystemTime::now())),
                 keys: pages.iter().map(|page| page.len() as u64).sum(),
             };
             return Ok((header, pages, store_version));
@@ -268,7 +268,7 @@ impl Upload {
 
     /// Receives the next bytes. Returns false at the end of the body.
     async fn receive(&mut self) -> Result<bool, ApiError> {
-        let limit = Duration::from_micros(limits::BODY_TIMEOUT.as_micros());
+        let limit = limits::BODY_TIMEOUT.as_duration();
         let frame = tokio::select! {
             frame = tokio::time::timeout(limit, self.body.frame()) => frame,
             () = self.context.stopped() => return Err(ApiError::shutting_down()),

@@ -1,6 +1,6 @@
 //! `/v1/barriers`: participants wait until their number is complete.
 //!
-//! `state/` decides when a barrier opens. `place.rs` waits for it.
+//! `state/` decides when a barrier opens. `shared/place.rs` waits for it.
 
 use std::sync::Arc;
 
@@ -13,15 +13,17 @@ use crate::node::NodeStatus;
 use crate::replica::View;
 use crate::state::{Mode, QueueEntry, QueueKind, QueueName};
 
-use super::context::{ApiRequest, Context, place_view};
 use super::http::answer::json;
 use super::http::body;
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
-use super::lease::check_info;
-use super::lock::{self, names, requested_queue};
-use super::permit::use_queue;
-use super::place::{self, Head, PlaceRequest};
+use super::shared::context::Context;
+use super::shared::new_lease::check_info;
+use super::shared::permit::use_queue;
+use super::shared::place::{self, Head, PlaceRequest};
+use super::shared::queue::{self, names, requested_queue};
+use super::shared::views::place_view;
 
 /// `POST /v1/barriers/{name}`
 pub(super) async fn enter(
@@ -93,7 +95,7 @@ pub(super) async fn remove_place(
     context: &Context,
     ask: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let (place, revision) = lock::remove_place(context, &ask, QueueKind::Barrier, "place").await?;
+    let (place, revision) = queue::remove_place(context, &ask, QueueKind::Barrier, "place").await?;
     let answer = BarrierLeaveAnswer { place: place.get(), revision: revision.get() };
     Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
 }

@@ -2,30 +2,29 @@
 //!
 //! `enroll/` performs the rotation.
 
-use std::sync::Arc;
-
 use http::{Response, StatusCode};
 
-use crate::enroll::{CaMember, CaStatus, Enrolment, Phase};
+use crate::enroll::{CaMember, CaStatus, Phase};
 use crate::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 
-use super::context::{ApiRequest, Context};
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
+use super::shared::context::Context;
 
 /// `GET /v1/ca`
 pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
     ask.params(&[])?.timeout()?;
-    Ok(answer(context, enrolment(context)?.ca()))
+    Ok(answer(context, context.services.enrolment.ca()))
 }
 
 /// `POST /v1/ca/rotate`
 pub(super) async fn rotate(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
     ask.params(&[])?.timeout()?;
     body::json::<EmptyBody>(ask.body, context.options.request_bytes_max).await?;
-    let seen = enrolment(context)?.rotate().await?;
+    let seen = context.services.enrolment.rotate().await?;
     Ok(answer(context, seen))
 }
 
@@ -39,7 +38,7 @@ pub(super) async fn finish(context: &Context, ask: ApiRequest) -> Result<Respons
              members have not completed it",
         ));
     }
-    let seen = enrolment(context)?.force_rotation().await?;
+    let seen = context.services.enrolment.force_rotation().await?;
     Ok(answer(context, seen))
 }
 
@@ -47,12 +46,6 @@ pub(super) async fn finish(context: &Context, ask: ApiRequest) -> Result<Respons
 #[derive(Default, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EmptyBody {}
-
-/// Returns the service that issues certificates, and asks other members for their status.
-pub(super) fn enrolment(context: &Context) -> Result<&Arc<Enrolment>, ApiError> {
-    let none = || ApiError::unavailable("this daemon is still starting: try again");
-    context.host.enrolment().ok_or_else(none)
-}
 
 fn answer(context: &Context, seen: CaStatus) -> Response<Body> {
     let CaStatus { pin, signers, rotation, members } = seen;

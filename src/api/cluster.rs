@@ -11,18 +11,18 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::base::limits;
-use crate::enroll::{Enrolment, StatusSource};
-use crate::host::Host;
+use crate::enroll::Enrolment;
 use crate::messages::{ClusterAnswer, ClusterMemberView, Incarnation, MemberView, StatusAnswer};
+use crate::os::millis_since_1970;
 
-use super::ca::enrolment;
-use super::context::{ApiRequest, Context};
 use super::http::answer::{StoreVersion, json};
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
-use super::kv::duration;
-use super::members::member_views;
-use super::status::{since_1970, status_of};
+use super::shared::context::Context;
+use super::shared::services::Services;
+use super::shared::views::member_views;
+use super::status::status_of;
 
 /// `GET /v1/cluster`. The members are asked at the same time. If the caller disconnects, the
 /// remaining ones are not asked.
@@ -30,14 +30,14 @@ pub(super) async fn cluster(
     context: &Context,
     ask: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let time_limit = duration(ask.params(&[])?.timeout()?);
-    let enrolment = enrolment(context)?;
+    let time_limit = ask.params(&[])?.timeout()?.as_duration();
+    let enrolment = &context.services.enrolment;
     let status = context.node.status();
     let permits = Arc::new(Semaphore::new(limits::MEMBERS_ASKED_AT_ONCE_MAX));
     let mut asking = JoinSet::new();
     for member in member_views(&status) {
         if member.incarnation == Incarnation(status.replica.node.get()) {
-            let own = shorten(status_of(&context.host));
+            let own = shorten(status_of(&context.services));
             asking.spawn(async { view(member, Ok((own, 0))) });
             continue;
         }
@@ -46,8 +46,11 @@ pub(super) async fn cluster(
             let asked = async {
                 // The semaphore is never closed.
                 let _permit = permits.acquire().await;
-                timeout(duration(limits::MEMBER_STATUS_TIMEOUT), ask_member(&enrolment, &member))
-                    .await
+                timeout(
+                    limits::MEMBER_STATUS_TIMEOUT.as_duration(),
+                    ask_member(&enrolment, &member),
+                )
+                .await
             };
             let late = || "it did not answer in time".to_owned();
             let answer = timeout(time_limit, asked).await;
@@ -66,9 +69,9 @@ async fn ask_member(
     enrolment: &Enrolment,
     member: &MemberView,
 ) -> Result<(StatusAnswer, i64), String> {
-    let before = since_1970(SystemTime::now());
+    let before = millis_since_1970(SystemTime::now());
     let text = enrolment.member_status(&member.name, &member.address).await?;
-    let after = since_1970(SystemTime::now());
+    let after = millis_since_1970(SystemTime::now());
     let status: StatusAnswer = serde_json::from_slice(&text).map_err(|error| {
         format!("its answer cannot be understood ({error}): compare the versions of both nodes")
     })?;
@@ -106,13 +109,10 @@ fn view(member: MemberView, answer: Result<(StatusAnswer, i64), String>) -> Clus
     }
 }
 
-/// Returns the function that answers members that ask for the status of this node.
-pub(super) fn status_source(host: &Host) -> Arc<StatusSource> {
-    let host = host.clone();
-    Arc::new(move || {
-        let status = shorten(status_of(&host));
-        Bytes::from(serde_json::to_vec(&status).expect("the types of the API can be serialized"))
-    })
+/// Returns the status of this node as JSON, for another member that asks for it.
+pub fn status_for_member(services: &Services) -> Bytes {
+    let status = shorten(status_of(services));
+    Bytes::from(serde_json::to_vec(&status).expect("the types of the API can be serialized"))
 }
 
 /// Removes what is the same on all members, and limits the length of the rest. With 1,000 members,

@@ -18,16 +18,16 @@ use crate::state::{
 };
 use crate::watch::{Delivery, Filter, WatchEnd, WatchRequest};
 
-use super::context::{ApiRequest, Context, StreamSlot, place_view};
-use super::history::past_holders;
 use super::http::answer::{StoreVersion, json, stamp};
 use super::http::body;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
-use super::kv::{duration, idempotency_conflict};
-use super::lock::{names, release_place, token};
-use super::permit::{AccessPermit, Requester, read_queue, use_queue};
-use super::place::{self, Head, PlaceRequest};
+use super::shared::context::{Context, StreamSlot};
+use super::shared::permit::{AccessPermit, Requester, read_queue, use_queue};
+use super::shared::place::{self, Head, PlaceRequest};
+use super::shared::queue::{names, release_place, token};
+use super::shared::views::{past_holders, place_view};
 
 /// `POST /v1/elections/{name}`
 pub(super) async fn campaign(
@@ -183,7 +183,7 @@ struct LeaderStream {
 
 impl LeaderStream {
     async fn run(mut self, sender: &MessageSender, permit: &AccessPermit) {
-        let silence = duration(limits::PROGRESS_INTERVAL);
+        let silence = limits::PROGRESS_INTERVAL.as_duration();
         let context = self.context.clone();
         let stopped = context.must_end(permit);
         tokio::pin!(stopped);

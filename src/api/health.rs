@@ -1,13 +1,14 @@
 //! Handles `/healthz` and `/readyz`, which are for supervisors.
 
-use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
 
 use crate::replica::{RequestError, UnavailableReason};
 
-use super::context::{ApiRequest, Context};
+use super::http::answer::text;
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
+use super::shared::context::Context;
 
 /// `GET /healthz`
 pub(super) async fn healthz(
@@ -44,11 +45,4 @@ pub(super) async fn readyz(
         return Err(RequestError::NotReady.into());
     }
     Ok(text("ready\n", HeaderValue::from_static("text/plain; charset=utf-8")))
-}
-
-/// Returns an answer with text of this media type.
-pub(super) fn text(text: impl Into<bytes::Bytes>, media_type: HeaderValue) -> Response<Body> {
-    let mut response = Response::new(Body::full(text));
-    response.headers_mut().insert(CONTENT_TYPE, media_type);
-    response
 }

@@ -2,17 +2,18 @@
 
 use http::{HeaderValue, Response};
 
-use super::context::{ApiRequest, Context};
-use super::health;
+use super::http::answer;
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
+use super::shared::context::Context;
 
 const TROUBLESHOOTING: &str = include_str!("../../docs/troubleshooting.md");
 
 /// `GET /problems/{code}`
 pub(super) async fn problem(_: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
     let text = section(&ask.rest).ok_or_else(ApiError::no_such_route)?;
-    Ok(health::text(text, HeaderValue::from_static("text/markdown; charset=utf-8")))
+    Ok(answer::text(text, HeaderValue::from_static("text/markdown; charset=utf-8")))
 }
 
 /// Returns the section about an error code, with its heading.

@@ -1,28 +1,28 @@
 //! Handles `/v1/kv`: reads, writes, deletes and lists keys.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use tokio::time::Instant;
 
 use crate::base::{Revision, Span, limits};
-use crate::messages::{DeleteAnswer, HexId, ListAnswer, PutAnswer, Record as RecordView};
-use crate::state::{
-    Condition, Operation, Outcome, Page, PageReader, QueryError, RangeContent, RangeQuery, Record,
-    Selection,
-};
+use crate::messages::{DeleteAnswer, ListAnswer, PutAnswer, Record as RecordView};
+use crate::state::{Condition, Operation, Outcome, RangeContent, RangeQuery, Record, Selection};
 use crate::watch::{Delivery, Filter, WatchRequest};
 
-use super::context::{ApiRequest, Context};
 use super::http::answer::{StoreVersion, etag, json, stamp};
 use super::http::body;
 use super::http::params::{self, IfNoneMatch, accepts};
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
-use super::permit::{AccessPermit, Requester, read_key, read_prefix, write_key, write_prefix};
-use super::reservation;
+use super::shared::context::Context;
+use super::shared::page::{limit, read_page};
+use super::shared::permit::{
+    AccessPermit, Requester, read_key, read_prefix, write_key, write_prefix,
+};
+use super::shared::reservation;
+use super::shared::views::record_view;
 
 const CREATE_REVISION: HeaderName = HeaderName::from_static("quorumd-create-revision");
 const MOD_REVISION: HeaderName = HeaderName::from_static("quorumd-mod-revision");
@@ -42,7 +42,7 @@ pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<B
     }
     let timeout = params.timeout()?;
     let permit = context.permit(&ask.subject, vec![read_key(&key)])?;
-    let deadline = Instant::now() + duration(timeout);
+    let deadline = Instant::now() + timeout.as_duration();
     let freshness = params.consistency()?;
     context.wait_until_fresh(freshness, timeout).await?;
     let as_json = accepts(&ask.parts.headers, "application/json");
@@ -292,79 +292,10 @@ pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<
     Ok(json(StatusCode::OK, &answer, store_version))
 }
 
-/// Reads a page in several steps, and releases the view between them, because the replica needs the
-/// same lock for every entry. If the revision is compacted meanwhile, the page starts over, unless
-/// the caller requested this revision.
-pub(super) async fn read_page(
-    context: &Context,
-    query: &RangeQuery,
-) -> Result<(Page, StoreVersion), QueryError> {
-    let mut compacted = 0;
-    let mut reader = PageReader::new(query.clone());
-    loop {
-        {
-            let view = context.node.view();
-            match reader.step(&view.machine) {
-                Ok(true) => return Ok((reader.into_page(), StoreVersion::of(&view))),
-                Ok(false) => {}
-                Err(QueryError::Compacted { .. })
-                    if query.at.is_none() && compacted < PAGE_RESTARTS_MAX =>
-                {
-                    compacted += 1;
-                    reader = PageReader::new(query.clone());
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        tokio::task::yield_now().await;
-    }
-}
-
-/// Largest number of restarts for one page. After that, the caller receives `compacted`.
-const PAGE_RESTARTS_MAX: u32 = 10;
-
-/// Returns the largest number of items on a page.
-pub(super) fn limit(params: &params::Params<'_>) -> Result<usize, ApiError> {
-    let max = limits::LIST_KEYS_MAX;
-    match params.number("limit")? {
-        None => Ok(limits::LIST_KEYS_DEFAULT),
-        Some(limit) => usize::try_from(limit)
-            .ok()
-            .filter(|limit| (1..=max).contains(limit))
-            .ok_or_else(|| ApiError::invalid(format!("\"limit\" must be from 1 to {max}"))),
-    }
-}
-
 fn check_prefix(context: &Context, prefix: &[u8]) -> Result<(), ApiError> {
     let max = context.options.key_bytes_max;
     match prefix.len() > max {
         true => Err(ApiError::too_large("the prefix", max, "bytes")),
         false => Ok(()),
     }
-}
-
-/// Returns a record as the API shows it.
-pub(super) fn record_view(record: &Record) -> RecordView {
-    RecordView {
-        key: record.key.clone(),
-        value: Some(record.value.clone()),
-        create_revision: record.create_revision.get(),
-        mod_revision: record.mod_revision.get(),
-        version: record.version,
-        lease: record.lease.map(|lease| HexId(lease.get())),
-    }
-}
-
-/// Returns the error for an outcome that does not fit the operation: the `Idempotency-Key` was used
-/// for another request before.
-pub(super) fn idempotency_conflict(outcome: &Outcome) -> ApiError {
-    match outcome {
-        Outcome::Duplicate => crate::replica::RequestError::OutcomeUnknown.into(),
-        _ => ApiError::idempotency_key_reused(),
-    }
-}
-
-/// Converts a span for use with tokio.
-pub(super) fn duration(span: Span) -> Duration {
-    Duration::from_micros(span.as_micros())
 }

@@ -6,31 +6,31 @@
 use std::sync::Arc;
 
 use http::{Response, StatusCode};
-use tokio::time::{Duration, Instant};
+use tokio::time::Instant;
 
 use crate::base::{LeaseId, Revision, Span, limits};
-use crate::host::{Caller, Process, ProcessIdentity, RequiredRight, TargetError};
+use crate::host::RequiredRight;
 use crate::messages::{
     Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, KeyName, LeaseAnswer,
     LeaseMessage, LeaseState, LeaseView, LeasesAnswer, RevokeAnswer,
 };
-use crate::node::{Node, NodeStatus};
+use crate::node::NodeStatus;
 use crate::replica::{Promise, PromiseState};
-use crate::state::{Bind, Lease, NewLease, Operation, Outcome};
+use crate::state::{Bind, Lease, Operation, Outcome};
 
-use super::bound::ReleaseGuard;
-use super::changes::Changes;
-use super::context::{ApiRequest, Context, node_name};
 use super::http::answer::{StoreVersion, json, stamp};
 use super::http::body;
 use super::http::params;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
-use super::kv::{duration, idempotency_conflict, limit};
-use super::permit::{AccessPermit, Requester};
-
-/// A holder is informed this long before its promise ends, so that the message arrives in time.
-pub(super) const LOST_MESSAGE_MARGIN: Span = Span::from_millis(25);
+use super::shared::changes::Changes;
+use super::shared::context::Context;
+use super::shared::new_lease::{bind, follow_process, new_lease, target};
+use super::shared::page::limit;
+use super::shared::permit::{AccessPermit, Requester};
+use super::shared::promise::{ENDED, LeaseReport, valid_for, wait_for_promise_end, when};
+use super::shared::views::node_name;
 
 /// `POST /v1/leases`
 pub(super) async fn grant(
@@ -98,87 +98,6 @@ fn granted(outcome: Outcome) -> Result<(LeaseId, Revision), ApiError> {
         Outcome::Granted { lease, revision } => Ok((lease, revision)),
         other => Err(idempotency_conflict(&other)),
     }
-}
-
-/// Returns the process to bind a lease to. `None` if the lease is not bound to a process.
-pub(super) fn target(
-    caller: &Caller,
-    bind: Bind,
-    pid: Option<u32>,
-) -> Result<Option<Arc<Process>>, ApiError> {
-    if bind != Bind::Process {
-        return Ok(None);
-    }
-    let refused = |error: TargetError| match error {
-        TargetError::Foreign(_) => ApiError::forbidden(error.to_string()),
-        _ => ApiError::invalid(error.to_string()),
-    };
-    caller.target(pid).map(Some).map_err(refused)
-}
-
-/// Binds the lease to the process instead of the guard of the request.
-pub(super) fn follow_process(
-    context: &Context,
-    lease: LeaseId,
-    process: &Arc<Process>,
-    guard: ReleaseGuard,
-) -> Result<(), ApiError> {
-    let status = context.node.status();
-    let own = (status.replica.node, status.replica.boot);
-    let record = {
-        let view = context.node.view();
-        let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
-        (lease.node, lease.boot) == own && lease.pid.unwrap_or(0) == process.pid()
-    };
-    // A repeated request may return a lease of another process or node. That lease is bound
-    // already.
-    if record {
-        context.host.bindings().bind(lease, process).map_err(|error| {
-            ApiError::too_many(format!("this node can watch no more processes: {error}"))
-        })?;
-    }
-    guard.disarm();
-    Ok(())
-}
-
-/// Converts `bind` of a request. Refuses values that only answers may have.
-pub(super) fn bind(bind: BindView, pid: Option<u32>) -> Result<Bind, ApiError> {
-    match bind {
-        BindView::Process => Ok(Bind::Process),
-        BindView::Node => Err(ApiError::invalid("\"bind\": only the daemon uses \"node\"")),
-        _ if pid.is_some() => Err(ApiError::invalid("\"pid\" requires \"bind\": \"process\"")),
-        BindView::Connection => Ok(Bind::Connection),
-        BindView::None => Ok(Bind::None),
-    }
-}
-
-/// Returns the lease to grant to a caller.
-pub(super) fn new_lease(
-    caller: &Caller,
-    ttl: Option<Span>,
-    bind: Bind,
-    info: Option<String>,
-    process: Option<&Process>,
-) -> Result<NewLease, ApiError> {
-    let ttl = ttl.unwrap_or(limits::TTL_DEFAULT);
-    if ttl < limits::TTL_MIN || ttl > limits::TTL_MAX {
-        return Err(ApiError::invalid("\"ttl\" must be from 1s to 24h"));
-    }
-    let info = info.unwrap_or_default();
-    check_info(&info)?;
-    let pid = match process {
-        Some(process) => Some(process.pid()).filter(|pid| *pid > 0),
-        None => caller.pid,
-    };
-    let identity = process.map(Process::identity).filter(|identity| identity.is_comparable());
-    let process = identity.map(ProcessIdentity::to_string);
-    Ok(NewLease { ttl, bind, pid, uid: caller.uid, info, process })
-}
-
-/// Refuses a description that is too long.
-pub(super) fn check_info(info: &str) -> Result<(), ApiError> {
-    let max = limits::INFO_BYTES_MAX;
-    if info.len() > max { Err(ApiError::too_large("\"info\"", max, "bytes")) } else { Ok(()) }
 }
 
 /// `POST /v1/leases/{id}/keepalive`
@@ -311,11 +230,6 @@ fn times(promise: Option<Promise>, ttl_ms: u64) -> (Option<u64>, Option<u64>) {
     }
 }
 
-/// Returns the remaining time of a promise in milliseconds, or 0 if there is no promise.
-pub(super) fn valid_for(promise: Option<Promise>) -> u64 {
-    promise.map_or(0, |promise| promise.valid_for.as_millis())
-}
-
 /// `GET /v1/leases/{id}/events`
 pub(super) async fn events(
     context: &Arc<Context>,
@@ -403,7 +317,7 @@ impl LeaseStates {
                     message = LeaseMessage { ttl_ms: first.ttl_ms, bind: first.bind, ..message };
                     message.revision = first.revision;
                 }
-                let valid_for = duration(Span::from_millis(message.valid_for_ms));
+                let valid_for = Span::from_millis(message.valid_for_ms).as_duration();
                 reported = Some((lease_report.state, now, valid_for));
                 sender.send(self.framing.encode(None, &message)).await;
             }
@@ -436,63 +350,6 @@ impl LeaseStates {
     }
 }
 
-/// Waits until the promise of a lease ends.
-///
-/// The holder has just been informed that the daemon stops. It can still finish its work before
-/// anyone else holds. When it has finished, it closes its connection, which drops this future. The
-/// future is also dropped at the end of the daemon's grace period.
-pub(super) async fn wait_for_promise_end(node: &Node, lease: LeaseId) {
-    let promised = node.promise(lease).map_or(Span::ZERO, |promise| promise.valid_for);
-    tokio::time::sleep(duration(promised)).await;
-}
-
-/// The reason for a lease that no longer exists.
-pub(super) const ENDED: &str = "the lease has ended";
-/// The reason for a lease whose promise has ended.
-pub(super) const UNCONFIRMED: &str = "the lease could not be confirmed in time";
-/// The reason for a lease whose confirmation is late.
-pub(super) const OVERDUE: &str = "a confirmation of the lease is overdue";
-
-/// The state of a lease that this node may report now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LeaseReport {
-    pub(super) state: LeaseState,
-    /// Remaining time of the promise. `None` if this node has promised nothing.
-    pub(super) valid_for: Option<Span>,
-    /// The reason for the state. `None` if the lease is simply active.
-    pub(super) reason: Option<&'static str>,
-}
-
-impl LeaseReport {
-    fn lost(reason: &'static str) -> Self {
-        Self { state: LeaseState::Lost, valid_for: Some(Span::ZERO), reason: Some(reason) }
-    }
-
-    /// Returns the state for a promise. The lease counts as lost shortly before the promise ends.
-    pub(super) fn of(promise: Promise) -> Self {
-        let valid_for = Some(promise.valid_for);
-        if promise.state == PromiseState::Lost || promise.valid_for <= LOST_MESSAGE_MARGIN {
-            return Self::lost(UNCONFIRMED);
-        }
-        match promise.state {
-            PromiseState::Active => Self { state: LeaseState::Active, valid_for, reason: None },
-            _ => Self { state: LeaseState::AtRisk, valid_for, reason: Some(OVERDUE) },
-        }
-    }
-
-    fn message(&self, lease: LeaseId) -> LeaseMessage {
-        LeaseMessage {
-            state: self.state,
-            lease: HexId(lease.get()),
-            valid_for_ms: self.valid_for.unwrap_or_default().as_millis(),
-            ttl_ms: None,
-            bind: None,
-            revision: None,
-            reason: self.reason.map(str::to_owned),
-        }
-    }
-}
-
 fn message(
     lease: LeaseId,
     state: LeaseState,
@@ -507,35 +364,5 @@ fn message(
         bind: None,
         revision: None,
         reason: reason.map(str::to_owned),
-    }
-}
-
-/// Decides if a message about the state is due, and when to check again.
-///
-/// The next check is before the promise ends. An active lease is reported again when half of the
-/// last reported time has passed, so that the reader always knows a recent promise.
-pub(super) fn when(
-    reported: Option<(LeaseState, Instant, Duration)>,
-    state: LeaseState,
-    valid_for: Option<Span>,
-    now: Instant,
-) -> (bool, Instant) {
-    let far = now + Duration::from_secs(3_600);
-    let end = valid_for.map_or(far, |span| now + duration(span.less(LOST_MESSAGE_MARGIN)));
-    let refresh = |at: Instant, valid_for: Duration| match valid_for.is_zero() {
-        true => far,
-        false => at + valid_for / 2,
-    };
-    match reported {
-        Some((reported, ..)) if reported == state && state != LeaseState::Active => (false, end),
-        Some((reported, at, reported_valid_for))
-            if reported == state && refresh(at, reported_valid_for) > now =>
-        {
-            (false, end.min(refresh(at, reported_valid_for)))
-        }
-        _ => {
-            let reported_valid_for = valid_for.map_or(Duration::ZERO, duration);
-            (true, end.min(refresh(now, reported_valid_for)))
-        }
     }
 }

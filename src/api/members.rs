@@ -13,23 +13,23 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::base::{Index, NodeId, Span, limits};
 use crate::messages::{
-    ChangeDone, ChangePhase, Incarnation, LeaderAnswer, LeaderRequest, MemberAddress, MemberRole,
-    MemberView, MembersAnswer, MembersMessage, MembersRequest, NewcomerView, RoleAfterChange,
-    WantedMember,
+    ChangeDone, ChangePhase, Incarnation, LeaderAnswer, LeaderRequest, MemberAddress,
+    MembersAnswer, MembersMessage, MembersRequest, NewcomerView, WantedMember,
 };
 use crate::node::{
     ChangeReport, Goal, Member, MembersAction, MembersRefusal, MembersReply, Membership, Newcomer,
     NodeStatus, Topic, WantedMembers,
 };
-use crate::replica::{MemberStatus, RequestError};
+use crate::replica::RequestError;
 
-use super::context::{ApiRequest, Context, node_name};
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::params::accepts;
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
-use super::kv::duration;
+use super::shared::context::Context;
+use super::shared::views::{member_views, node_name};
 
 /// Interval between two checks of a change. Some of its progress is visible only on the leader.
 const POLL_INTERVAL: Span = Span::from_millis(500);
@@ -62,7 +62,7 @@ pub(super) async fn put(
     ask: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
     let timeout = ask.params(&[])?.timeout()?;
-    let deadline = Instant::now() + duration(timeout);
+    let deadline = Instant::now() + timeout.as_duration();
     let framing = Framing::of(&ask.parts.headers);
     let wants_json = accepts(&ask.parts.headers, "application/json");
     let request: MembersRequest = body::json(ask.body, context.options.request_bytes_max).await?;
@@ -114,7 +114,7 @@ pub(super) async fn edit_members(
     let reply = context.node.order(MembersAction::Change(wanted), timeout).await?;
     let index = accepted_report(context, reply)?.index;
     let change = Change { context: context.clone(), goal, index, warnings: Vec::new() };
-    let done = tokio::time::timeout(duration(timeout), change.until_done(None)).await;
+    let done = tokio::time::timeout(timeout.as_duration(), change.until_done(None)).await;
     done.map_err(|_| change.outcome_unknown())??;
     Ok(true)
 }
@@ -134,7 +134,7 @@ pub(super) async fn cancel(
     let goal = Goal { voters: membership.voters().clone(), learners };
     let change =
         Change { context: context.clone(), goal, index: report.index, warnings: Vec::new() };
-    let done = tokio::time::timeout(duration(timeout), change.until_done(None)).await;
+    let done = tokio::time::timeout(timeout.as_duration(), change.until_done(None)).await;
     let done = done.map_err(|_| change.outcome_unknown())??;
     Ok(json(StatusCode::OK, &done, stamp_of(&context.node.status())))
 }
@@ -163,7 +163,7 @@ pub(super) async fn lead(
     to: Option<NodeId>,
     timeout: Span,
 ) -> Result<(LeaderAnswer, Arc<NodeStatus>), ApiError> {
-    let deadline = Instant::now() + duration(timeout);
+    let deadline = Instant::now() + timeout.as_duration();
     let mut follower = context.node.follow(Topic::Status);
     let reply = context.node.order(MembersAction::Transfer { to }, timeout).await?;
     accepted_report(context, reply)?;
@@ -191,7 +191,7 @@ async fn leader_members(
     context: &Context,
     timeout: Span,
 ) -> Result<(Arc<NodeStatus>, Index), ApiError> {
-    let deadline = Instant::now() + duration(timeout);
+    let deadline = Instant::now() + timeout.as_duration();
     let mut follower = context.node.follow(Topic::Status);
     let reply = context.node.order(MembersAction::Report, timeout).await?;
     let report = accepted_report(context, reply)?;
@@ -403,7 +403,7 @@ impl Change {
                 }),
                 ChangeProgress::NotReceived => None,
             };
-            let is_due = last_sent_at.elapsed() >= duration(limits::PROGRESS_INTERVAL);
+            let is_due = last_sent_at.elapsed() >= limits::PROGRESS_INTERVAL.as_duration();
             if let (Some(message), Some((framing, sender))) = (message, output)
                 && (is_due || last_message.as_ref() != Some(&message))
             {
@@ -413,7 +413,7 @@ impl Change {
             tokio::select! {
                 () = &mut stopped => return Err(self.outcome_unknown()),
                 () = follower.changed() => {}
-                () = tokio::time::sleep(duration(POLL_INTERVAL)) => {}
+                () = tokio::time::sleep(POLL_INTERVAL.as_duration()) => {}
             }
         }
     }
@@ -497,39 +497,6 @@ impl Change {
 
 fn stamp_of(status: &NodeStatus) -> StoreVersion {
     StoreVersion { revision: status.revision, epoch: status.epoch }
-}
-
-/// Returns all members in order of their names, each with its role after the current change.
-pub(super) fn member_views(status: &NodeStatus) -> Vec<MemberView> {
-    let membership = &status.replica.membership;
-    let becomes = |node: NodeId| {
-        let (voters, learners) = match membership.goal() {
-            Some(goal) => (&goal.voters, &goal.learners),
-            None if membership.is_joint() => (membership.voters(), membership.learners()),
-            None => return None,
-        };
-        let now = membership.voters().contains(&node) && membership.goal().is_some();
-        match (voters.contains(&node), learners.contains(&node)) {
-            (true, _) if now => None,
-            (true, _) => Some(RoleAfterChange::Voter),
-            (_, true) if !membership.is_voter(node) => None,
-            (_, true) => Some(RoleAfterChange::Learner),
-            (false, false) => Some(RoleAfterChange::Removed),
-        }
-    };
-    let view = |member: &MemberStatus| MemberView {
-        name: member.name.clone(),
-        incarnation: Incarnation(member.node.get()),
-        role: if member.voter { MemberRole::Voter } else { MemberRole::Learner },
-        address: member.address.clone(),
-        leader: member.leader,
-        becomes: becomes(member.node),
-        matched_index: member.progress.map(|progress| progress.matched.get()),
-        active: member.progress.map(|progress| progress.recent_active),
-    };
-    let mut members: Vec<MemberView> = status.replica.members.iter().map(view).collect();
-    members.sort_by(|one, other| one.name.cmp(&other.name));
-    members
 }
 
 fn newcomer_views(status: &NodeStatus, report: &ChangeReport) -> Vec<NewcomerView> {

@@ -5,35 +5,29 @@
 //! reads of `node/`, and their outcomes into answers and streams. It contains no rules about keys,
 //! leases or queues.
 //!
-//! A request passes through these files:
+//! Each file here has the handlers of one resource. A request passes through:
 //!
-//! - `server.rs` accepts the connection and enforces the limits of connections.
-//! - `route.rs` finds the handler.
-//! - `params.rs` and `body.rs` parse the query, the headers and the body.
-//! - `permit.rs` asks the access rules.
-//! - The file of the resource, such as `kv.rs`, contains the handler.
-//! - `problem.rs` maps errors to HTTP statuses. Only this file chooses between 503 (not applied)
-//!   and 504 (unknown).
+//! - `http/server.rs`, which accepts the connection, and `http/route.rs`, which finds the handler;
+//! - the handler, such as `kv::put`, which parses the request with `http/`, and asks the access
+//!   rules and the node with `shared/`;
+//! - `http/problem.rs` if it fails. Only that file chooses between 503 (not applied) and 504
+//!   (unknown).
 //!
-//! A stream is a future in the body of its response (`stream.rs`). When the peer disconnects, hyper
-//! drops the future. The guards of `bound.rs` are dropped with it, and end the leases and places
-//! that were bound to the connection.
+//! A stream is a future in the body of its response, which hyper drops when the peer disconnects.
+//! The guards of `shared/bound.rs` are dropped with it, and end the leases and places that were
+//! bound to the connection.
 //!
 //! `etcd/` answers the same requests in the protocol of etcd, on a port of its own.
 
 mod access;
 mod backup;
 mod barrier;
-mod bound;
 mod ca;
-mod changes;
 mod cluster;
-mod context;
 mod election;
 mod etcd;
 mod health;
 mod help;
-mod history;
 #[cfg(test)]
 mod hostile_test;
 mod http;
@@ -46,13 +40,11 @@ mod members;
 mod metrics;
 #[cfg(test)]
 mod openapi_test;
-mod permit;
 #[cfg(test)]
 mod permit_test;
-mod place;
 #[cfg(test)]
 mod place_test;
-mod reservation;
+mod shared;
 #[cfg(test)]
 mod socket_test;
 mod status;
@@ -60,9 +52,11 @@ mod tokens;
 mod txn;
 mod watch;
 
-pub use context::Options;
+pub use cluster::status_for_member;
 pub use http::server::{Listeners, serve};
 pub use http::starting::answer_not_ready;
+pub use shared::context::Options;
+pub use shared::services::{ReloadRequest, Services};
 
 /// Another path to [`crate::messages`], which released programs import.
 pub use crate::messages as types;

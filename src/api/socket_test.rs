@@ -13,17 +13,19 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::base::fuzz_test::{mutate, run_cases};
-use crate::host::Host;
+use crate::enroll::{EnrollOptions, Enrolment, MemberFile};
+use crate::host::{AccessOptions, AccessRules, Host};
 use crate::node::{Node, Topic};
-use crate::pki::{Authority, Credentials, LiveTls, Validity};
+use crate::peer::join_queue;
+use crate::pki::{Authority, Credentials, GuardedFiles, LiveTls, Validity};
 use crate::replica::Seed;
 use crate::state::{QueueKind, QueueName};
 
-use super::{Listeners, Options, serve};
+use super::{Listeners, Options, Services, serve};
 
 /// Starts a node that is the only member of its cluster.
 async fn cluster_of_one(directory: &Path) -> Node {
@@ -44,12 +46,31 @@ async fn cluster_of_one(directory: &Path) -> Node {
         replica: crate::replica::Options::default(),
     };
     let starting = crate::node::Starting::new(&options.name, &options.cluster_name);
-    let node = Node::start(options, listener, tls, &starting).await.unwrap();
+    let node = Node::start(options, listener, tls, join_queue().0, &starting).await.unwrap();
     let mut status = node.follow(Topic::Status);
     while !node.status().replica.ready {
         status.changed().await;
     }
     node
+}
+
+/// Returns the services of a daemon that has no authority, and no files to reload.
+fn services(node: &Node, directory: &Path) -> Services {
+    let (certificate, config) = (directory.join("n1.pem"), directory.join("quorumd.yaml"));
+    let options = EnrollOptions {
+        authority: None,
+        roots: directory.join("ca.pem"),
+        guarded: GuardedFiles::default(),
+        renewed: None,
+        listed: BTreeMap::new(),
+        member_file: MemberFile::new("test", "n1", &certificate, &config),
+    };
+    Services {
+        host: Host::new(node.clone(), AccessRules::new(&AccessOptions::default())),
+        enrolment: Enrolment::start(node, watch::channel(options.into()).1),
+        reloads: mpsc::channel(1).0,
+        reload_refused: watch::channel(None).1,
+    }
 }
 
 /// The API of a daemon, on its own socket.
@@ -129,15 +150,15 @@ impl Server {
         let unix = UnixListener::bind(&socket).unwrap();
         let node = cluster_of_one(directory.path()).await;
         let (stop, stopped) = oneshot::channel();
-        let host = Host::new(node.clone());
-        let serving = host.clone();
+        let services = services(&node, directory.path());
+        let host = services.host.clone();
         let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = tcp.local_addr().unwrap().port();
         let tcp = Some((tcp, watch::channel("secret".to_owned()).1));
         let listeners = Listeners { unix, tcp, metrics: None, etcd: None };
         let task = tokio::spawn(async move {
             let stopped = async move { drop(stopped.await) };
-            serve(serving, listeners, watch::channel(options).1, stopped).await.unwrap();
+            serve(services, listeners, watch::channel(options).1, stopped).await.unwrap();
         });
         Self { host, node, socket, port, stop: Some(stop), task: Some(task), _directory: directory }
     }

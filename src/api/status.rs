@@ -1,30 +1,34 @@
 //! Handles `/v1/status` and `/v1/reload`.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use tokio::sync::oneshot;
 
 use crate::base::{Epoch, NodeId, Revision, limits};
-use crate::host::Host;
 use crate::messages::{
     CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
     SnapshotView, StatusAnswer, StorageView,
 };
 use crate::node::{CertificateStatus, NodeStatus, StartPhase, StartStatus};
+use crate::os::millis_since_1970;
 use crate::replica::{Role, SnapshotPhase, SnapshotStatus};
 
-use super::context::{ApiRequest, Context, node_name};
 use super::http::answer::{StoreVersion, json};
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
-use super::members::{change_waits, member_views};
-use super::permit::read_prefix;
+use super::members::change_waits;
+use super::shared::context::Context;
+use super::shared::permit::read_prefix;
+use super::shared::services::Services;
+use super::shared::views::{member_views, node_name};
 
 /// `GET /v1/status`
 pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
     ask.params(&[])?.timeout()?;
-    let mut view = status_of(&context.host);
+    let mut view = status_of(&context.services);
     // Digests from before and after a write would confirm a guess of the written value.
     if !context.may(&ask.subject, read_prefix(&Bytes::new())) {
         view.digest = HexId(0);
@@ -35,13 +39,15 @@ pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Respons
 }
 
 /// Returns the status of this node.
-pub(super) fn status_of(host: &Host) -> StatusAnswer {
+pub(super) fn status_of(services: &Services) -> StatusAnswer {
+    let Services { host, enrolment, reload_refused, .. } = services;
     let mut view = status_view(&host.node().status());
-    let more = host.enrolment().map(|it| it.health()).unwrap_or_default();
+    let more = enrolment.health();
     view.health.extend(
         more.into_iter().map(|(code, detail)| HealthNote { code: code.to_owned(), detail }),
     );
-    view.notes = notes(host);
+    let differ = |detail| HealthNote { code: "members_differ".to_owned(), detail };
+    view.notes.extend(enrolment.members_differ().map(differ));
     view.bound_processes = host.bindings().processes() as u64;
     view.health.extend(
         host.access().empty_section().map(|warning| HealthNote {
@@ -49,7 +55,7 @@ pub(super) fn status_of(host: &Host) -> StatusAnswer {
             detail: warning.to_owned(),
         }),
     );
-    view.health.extend(host.reload_refused().map(|reasons| HealthNote {
+    view.health.extend(reload_refused.borrow().as_ref().map(|reasons| HealthNote {
         code: "reload_failed".to_owned(),
         detail: format!(
             "configuration not reloaded, still using the previous one: {}",
@@ -62,10 +68,14 @@ pub(super) fn status_of(host: &Host) -> StatusAnswer {
 /// `POST /v1/reload`: reads the files of the daemon again.
 pub(super) async fn reload(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
     ask.params(&[])?.timeout()?;
-    let report = context.host.reload().await.map_err(ApiError::precondition_unmet)?;
+    let (request, answer) = oneshot::channel();
+    // A closed queue drops the request, which ends the wait for its answer.
+    let _ = context.services.reloads.send(request).await;
+    let stopping = |_| Err("the daemon cannot reload its files now: it is stopping".to_owned());
+    let changed = answer.await.unwrap_or_else(stopping).map_err(ApiError::precondition_unmet)?;
     let status = context.node.status();
     let store_version = StoreVersion { revision: status.revision, epoch: status.epoch };
-    Ok(json(StatusCode::OK, &ReloadAnswer { changed: report.changed }, store_version))
+    Ok(json(StatusCode::OK, &ReloadAnswer { changed }, store_version))
 }
 
 fn status_view(status: &NodeStatus) -> StatusAnswer {
@@ -118,7 +128,7 @@ fn status_view(status: &NodeStatus) -> StatusAnswer {
             last_write_ms: status.storage.last_write.as_millis(),
         },
         certificates: status.certificates.iter().map(certificate_view).collect(),
-        time_ms: since_1970(SystemTime::now()),
+        time_ms: millis_since_1970(SystemTime::now()),
     }
 }
 
@@ -126,14 +136,8 @@ fn certificate_view(certificate: &CertificateStatus) -> CertificateView {
     CertificateView {
         own: certificate.own,
         subject: certificate.subject.clone(),
-        not_after_ms: since_1970(certificate.not_after),
+        not_after_ms: millis_since_1970(certificate.not_after),
     }
-}
-
-/// Returns the milliseconds between 1970 and `time`, or 0 if `time` is earlier.
-pub(super) fn since_1970(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn link_view(link: &crate::node::LinkStatus) -> LinkView {
@@ -203,15 +207,8 @@ pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
         notes: Vec::new(),
         storage: StorageView::default(),
         certificates: Vec::new(),
-        time_ms: since_1970(SystemTime::now()),
+        time_ms: millis_since_1970(SystemTime::now()),
     }
-}
-
-/// Returns notes that need no action.
-fn notes(host: &Host) -> Vec<HealthNote> {
-    let differs = host.enrolment().and_then(|it| it.members_differ());
-    let note = |detail| HealthNote { code: "members_differ".to_owned(), detail };
-    differs.map(note).into_iter().collect()
 }
 
 /// Returns the problems that an operator should know about. Empty if there are none.

@@ -12,11 +12,12 @@ use crate::messages::{
     DurationText, MemberRole, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
 };
 
-use super::context::{ApiRequest, Context};
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
+use super::shared::context::Context;
 
 /// The life of a token if the request contains none.
 const LIFE_DEFAULT: Span = Span::from_secs(60 * 60);
@@ -29,9 +30,7 @@ pub(super) async fn create(context: &Context, ask: ApiRequest) -> Result<Respons
         return Err(ApiError::invalid(sentence));
     }
     let request: TokenRequest = body::json(ask.body, context.options.request_bytes_max).await?;
-    let life = |DurationText(ttl): DurationText| {
-        Span::from_micros(u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX))
-    };
+    let life = |DurationText(ttl): DurationText| Span::from_duration(ttl);
     let order = NewToken {
         role: match request.role {
             Some(MemberRole::Voter) => Role::Voter,

@@ -15,14 +15,15 @@ use crate::state::{
     TxnOperation, TxnResult,
 };
 
-use super::context::{ApiRequest, Context};
 use super::http::answer::json;
 use super::http::body;
 use super::http::params;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
 use super::http::stream::Body;
-use super::kv::{idempotency_conflict, record_view};
-use super::permit::{Requester, write_key};
+use super::shared::context::Context;
+use super::shared::permit::{Requester, write_key};
+use super::shared::views::record_view;
 
 /// `POST /v1/txn`
 pub(super) async fn txn(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
@@ -34,14 +35,13 @@ pub(super) async fn txn(context: &Context, ask: ApiRequest) -> Result<Response<B
     context.permit(&ask.subject, wanted)?;
     let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_lease_owners(&requester, leases).await?;
-    let reads = txn.then.iter().chain(&txn.or_else).filter_map(|operation| match operation {
-        TxnOperation::Get(selection) => Some(selection.clone()),
-        _ => None,
-    });
-    let reads: Vec<Selection> = reads.collect();
+    // Only a request with an idempotency key can receive a stored answer.
+    let reads = idempotency.is_some().then(|| reads_of(&txn));
     let outcome = run_txn(context, txn, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
-        Outcome::Txn { results, .. } if !has_read_only(&results, &reads) => {
+        Outcome::Txn { results, .. }
+            if reads.as_ref().is_some_and(|it| !has_read_only(&results, it)) =>
+        {
             Err(ApiError::idempotency_key_reused())
         }
         Outcome::Txn { succeeded, revision, results } => {
@@ -55,6 +55,14 @@ pub(super) async fn txn(context: &Context, ask: ApiRequest) -> Result<Response<B
         }
         other => Err(idempotency_conflict(&other)),
     }
+}
+
+fn reads_of(txn: &Txn) -> Vec<Selection> {
+    let reads = txn.then.iter().chain(&txn.or_else).filter_map(|operation| match operation {
+        TxnOperation::Get(selection) => Some(selection.clone()),
+        _ => None,
+    });
+    reads.collect()
 }
 
 /// Returns true if the results contain only keys that the request reads. A stored answer can come

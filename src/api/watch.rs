@@ -16,13 +16,14 @@ use crate::node::{Clock, Consistency, Topic, Watcher};
 use crate::state::{EventKind, RevisionEvents};
 use crate::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
 
-use super::context::{ApiRequest, Context};
 use super::http::answer::{StoreVersion, stamp};
 use super::http::params::Params;
 use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
-use super::kv::{duration, record_view};
-use super::permit::{AccessPermit, read_key, read_prefix};
+use super::shared::context::Context;
+use super::shared::permit::{AccessPermit, read_key, read_prefix};
+use super::shared::views::record_view;
 
 /// Size of one part of a snapshot. It is small, so that a thousand readers at the same time need
 /// little memory.
@@ -150,7 +151,7 @@ impl Stream {
         mut status: crate::node::Subscription,
         permit: &AccessPermit,
     ) {
-        let silence = duration(limits::PROGRESS_INTERVAL);
+        let silence = limits::PROGRESS_INTERVAL.as_duration();
         let mut sent = Instant::now();
         let stop = self.context.clone();
         let stopped = stop.must_end(permit);

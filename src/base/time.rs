@@ -3,6 +3,7 @@
 //!
 //! `node/clock.rs` reads the clocks of a real process. The simulator has simulated clocks.
 
+use core::time::Duration;
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
 
@@ -63,6 +64,16 @@ impl Span {
     /// Returns the span in milliseconds, rounded down, so that a promised time never gets longer.
     pub const fn as_millis(self) -> u64 {
         self.0 / 1_000
+    }
+
+    /// Returns the span for a timer.
+    pub const fn as_duration(self) -> Duration {
+        Duration::from_micros(self.0)
+    }
+
+    /// Returns the whole microseconds of a duration, or the longest span if they are too many.
+    pub fn from_duration(duration: Duration) -> Self {
+        Self(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
     }
 
     /// Returns the span multiplied by `factor`, or the longest possible span on overflow.

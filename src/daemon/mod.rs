@@ -29,6 +29,7 @@ mod prompt;
 mod recover;
 mod reload;
 mod run;
+mod services;
 mod signals;
 mod sockets;
 mod watchdog;

@@ -12,14 +12,14 @@ use std::time::{Duration, SystemTime};
 
 use ring::digest::{SHA256, digest};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use crate::api;
+use crate::api::{self, ReloadRequest};
 use crate::config::{Config, empty_access};
 use crate::enroll::EnrollOptions;
 use crate::file_watch::FileWatch;
-use crate::host::{AccessRules, Host, ReloadReport, ReloadRequest, check_open_files};
+use crate::host::{AccessRules, Host, check_open_files};
 use crate::pki::{Credentials, LiveTls};
 use crate::telemetry::LogControl;
 
@@ -43,7 +43,7 @@ pub(super) struct Reloader {
     token: watch::Sender<String>,
     hangup: Signal,
     /// The reason why the current files are not in force. `None` if they are.
-    refused: Option<String>,
+    refused: watch::Sender<Option<String>>,
     /// The contents of the files at the last check.
     checked_contents: Option<Contents>,
     /// The urgency with which the expiry of each certificate was last reported.
@@ -91,7 +91,7 @@ impl Reloader {
             enroll_options,
             token: watch::Sender::new(token.unwrap_or_default()),
             hangup: signal(SignalKind::hangup())?,
-            refused: None,
+            refused: watch::Sender::new(None),
             checked_contents: None,
             reported_urgency: BTreeMap::new(),
         })
@@ -117,9 +117,17 @@ impl Reloader {
         self.token.subscribe()
     }
 
+    /// Returns a receiver for the reason why the current files are not in force.
+    pub fn refused(&self) -> watch::Receiver<Option<String>> {
+        self.refused.subscribe()
+    }
+
     /// Reloads the files whenever they change or somebody requests it. Runs until it is dropped.
-    pub async fn run(&mut self, host: &Host) -> Infallible {
-        let mut requests = host.reload_requests();
+    pub async fn run(
+        &mut self,
+        host: &Host,
+        mut requests: mpsc::Receiver<ReloadRequest>,
+    ) -> Infallible {
         let (mut watched, mut watch) = (self.paths(), self.watch());
         loop {
             // The files may have changed since the start read them.
@@ -131,7 +139,7 @@ impl Reloader {
             self.log_expiries();
             let cause = tokio::select! {
                 _ = self.hangup.recv() => Cause::Signal,
-                request = requests.next() => Cause::Caller(request),
+                Some(request) = requests.recv() => Cause::Caller(request),
                 () = changed(watch.as_mut()) => Cause::Files,
             };
             match cause {
@@ -141,8 +149,8 @@ impl Reloader {
                     let _ = self.reload(host).await;
                 }
                 Cause::Caller(request) => {
-                    let result = self.reload(host).await;
-                    request.answer(result.map(|changed| ReloadReport { changed }));
+                    // The caller may have left.
+                    let _ = request.send(self.reload(host).await);
                 }
             }
         }
@@ -173,12 +181,15 @@ impl Reloader {
     async fn reload_if_changed(&mut self, host: &Host) {
         let paths = self.paths();
         let contents = blocking(move || contents(&paths)).await;
-        if self.refused.is_none() && contents.is_some() && contents == self.checked_contents {
+        if self.refused.borrow().is_none()
+            && contents.is_some()
+            && contents == self.checked_contents
+        {
             return;
         }
         self.checked_contents = contents;
         // Do not log the same reasons again.
-        let before = self.refused.clone();
+        let before = self.refused.borrow().clone();
         match self.check_and_apply(host, Intent::Unknown).await {
             Err(reasons) if before.as_ref() == Some(&reasons) => {
                 tracing::debug!(reasons, "the files are still invalid");
@@ -192,7 +203,7 @@ impl Reloader {
         notify::reloading();
         let paths = self.paths();
         self.checked_contents = blocking(move || contents(&paths)).await;
-        let before = self.refused.is_some();
+        let before = self.refused.borrow().is_some();
         let result = self.check_and_apply(host, Intent::Requested).await;
         self.log_result(&result, before);
         if result.as_ref().is_ok_and(Vec::is_empty) && !before {
@@ -228,8 +239,7 @@ impl Reloader {
             Some(Err(failure)) => Err(format!("{:#}", failure.error)),
             Some(Ok(checked_files)) => self.apply(host, checked_files, intent),
         };
-        self.refused = result.as_ref().err().cloned();
-        host.set_reload_refused(self.refused.clone());
+        self.refused.send_replace(result.as_ref().err().cloned());
         result
     }
 

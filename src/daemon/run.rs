@@ -12,13 +12,13 @@ use anyhow::{Context, anyhow};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::api;
+use crate::api::{self, ReloadRequest, Services};
 use crate::config::Config;
-use crate::enroll::{self, EnrollOptions, Enrolment};
-use crate::host::{AccessRules, Host, check_open_files, sees_all_users};
+use crate::enroll::{self, EnrollOptions};
+use crate::host::check_open_files;
 use crate::node::{self, Node, NodeStatus, Starting, Topic};
 use crate::peer;
 use crate::pki::LiveTls;
@@ -30,7 +30,7 @@ use super::exit::{ExitCode, Failure, report_result};
 use super::reload::Reloader;
 use super::signals::StopSignals;
 use super::watchdog::WatchdogTask;
-use super::{check, dev_files, notify, parent, sockets};
+use super::{check, dev_files, notify, parent, services, sockets};
 
 /// Maximum number of runtime threads. They only carry the bytes of callers and peers, because the
 /// node has threads of its own. Few are enough, and leave the cores of a large host to its
@@ -155,8 +155,10 @@ async fn serve(
     let watchdog_task = WatchdogTask::while_starting();
     let enroll = reloader.enroll_options().borrow().clone();
     let starting = Starting::new(&config.name, &config.cluster).with_past(enroll::past(&enroll));
+    let (joins, mut join_requests) = peer::join_queue();
     let node = tokio::select! {
-        node = Node::start(node_options(config, &enroll), peers, tls, &starting) => node,
+        node = Node::start(node_options(config, &enroll), peers, tls, joins, &starting) => node,
+        never = join_requests.refuse() => match never {},
         never = api::answer_not_ready(&local.listener, &starting) => match never {},
         never = report_start(&starting) => match never {},
         signal = signals.next() => {
@@ -169,12 +171,12 @@ async fn serve(
         Ok(node) => {
             drop(watchdog_task);
             let _watchdog_task = WatchdogTask::of(&node);
-            let host = Host::new(node);
-            let adopting = host.clone();
+            let (services, reloads) = services::start(node, &reloader, join_requests);
+            let adopting = services.host.clone();
             tokio::spawn(async move { adopting.bindings().adopt(descriptors.processes).await });
             let tcp = http.map(|listener| (listener, reloader.token()));
             let listeners = api::Listeners { unix: local.listener, tcp, metrics, etcd };
-            serve_until_stopped(&host, listeners, &mut reloader, &mut signals).await
+            serve_until_stopped(services, reloads, listeners, &mut reloader, &mut signals).await
         }
         Err(error) => Err(Failure::from(error)),
     };
@@ -209,25 +211,18 @@ fn node_options(config: &Config, enroll: &EnrollOptions) -> node::Options {
 
 /// Serves callers until a stop signal arrives or the node fails, then stops everything in order.
 async fn serve_until_stopped(
-    host: &Host,
+    services: Services,
+    reloads: mpsc::Receiver<ReloadRequest>,
     listeners: api::Listeners,
     reloader: &mut Reloader,
     signals: &mut StopSignals,
 ) -> Result<(), Failure> {
-    let node = host.node();
+    let node = services.host.node();
     let (stop, stopping) = oneshot::channel::<()>();
     // The server also stops if this function returns early, because that drops the sender.
     let stopped = async move { stopping.await.unwrap_or_default() };
-    let config = reloader.config();
-    host.set_access(AccessRules::new(&config.access_options()));
-    if !sees_all_users() {
-        tracing::warn!(
-            "this daemon runs in its own user namespace (PrivateUsers=?): it cannot distinguish \
-             users that are not mapped there, and no access rule matches them"
-        );
-    }
-    host.set_enrolment(Enrolment::start(node, reloader.enroll_options()));
-    let mut server = tokio::spawn(api::serve(host.clone(), listeners, reloader.options(), stopped));
+    let mut server =
+        tokio::spawn(api::serve(services.clone(), listeners, reloader.options(), stopped));
     let signal = tokio::select! {
         signal = signals.next() => signal,
         ended = node.ended() => return Err(Failure::from(ended.as_ref())),
@@ -235,7 +230,7 @@ async fn serve_until_stopped(
             return Err(anyhow!("the local API server ended unexpectedly: {ended:?}").into());
         }
         never = report_status(node) => match never {},
-        never = reloader.run(host) => match never {},
+        never = reloader.run(&services.host, reloads) => match never {},
     };
     let config = reloader.config();
     tracing::info!(signal, "stopping; a second signal stops at once");

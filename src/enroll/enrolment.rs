@@ -1,9 +1,8 @@
-//! [`Enrolment`]: starts the join handler and the tasks of this folder, and reports the state of
-//! the authority.
+//! [`Enrolment`]: starts the tasks of this folder, and reports the state of the authority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -19,13 +18,13 @@ use crate::enroll::records::{
 };
 use crate::enroll::store::{Change, Stored, find, list};
 use crate::enroll::{
-    EnrollError, MemberFile, StatusSource, add_members, listed, member_file, member_status, renew,
-    rotation,
+    EnrollError, MemberFile, add_members, listed, member_file, member_status, renew, rotation,
 };
 use crate::node::{Node, Topic};
-use crate::peer::JoinHandler;
+use crate::peer::JoinRequester;
 use crate::pki::GuardedFiles;
 use crate::replica::Seed;
+use crate::wire::{JoinAnswer, JoinRequest};
 
 /// Wait between two checks of this node's record as a signer.
 const ANNOUNCE_EVERY: Duration = Duration::from_secs(2);
@@ -88,18 +87,18 @@ pub struct CaMember {
     pub not_after_ms: Option<u64>,
 }
 
-/// The join handler and the tasks of this folder. Dropping it stops both.
+/// The issuer of certificates and the tasks of this folder, which end when it is dropped.
 pub struct Enrolment {
     node: Node,
     keyring: Arc<Keyring>,
     options: LiveOptions,
-    issuer: Arc<Issuer>,
+    issuer: Issuer,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl Enrolment {
-    /// Starts answering requests for certificates, and starts the tasks. If the authority's key
-    /// cannot be used, the log and [`health`](Self::health) say why; everything else works.
+    /// Starts the tasks. If the authority's key cannot be used, the log and
+    /// [`health`](Self::health) say why; everything else works.
     pub fn start(node: &Node, options: LiveOptions) -> Arc<Self> {
         // The file must exist before any caller is served. Its task reports a failure.
         let _ = options.borrow().member_file.update(&node.status());
@@ -107,14 +106,8 @@ impl Enrolment {
         if let Err(error) = keyring.load() {
             tracing::warn!(%error, "cannot use the key of the authority (`ca`)");
         }
-        let issuer = Arc::new(Issuer {
-            node: node.clone(),
-            keyring: keyring.clone(),
-            options: options.clone(),
-            status_source: OnceLock::new(),
-        });
-        let join_handler: Weak<dyn JoinHandler> = Arc::<Issuer>::downgrade(&issuer);
-        node.set_join_handler(join_handler);
+        let issuer =
+            Issuer { node: node.clone(), keyring: keyring.clone(), options: options.clone() };
         let tasks = vec![
             tokio::spawn(add_members::run(node.clone())),
             tokio::spawn(announce(node.clone(), keyring.clone())),
@@ -177,14 +170,17 @@ impl Enrolment {
         signers
     }
 
-    /// Sets the function that answers members that ask for the status of this node. The caller must
-    /// keep the function alive. Only the first call has an effect.
-    pub fn set_status_source(&self, source: Weak<StatusSource>) {
-        let _ = self.issuer.status_source.set(source);
+    /// Answers a host that asks for a certificate, or a member that asks for `own_status`.
+    pub async fn answer(
+        &self,
+        requester: &JoinRequester,
+        request: &JoinRequest,
+        own_status: impl FnOnce() -> Bytes,
+    ) -> JoinAnswer {
+        self.issuer.decide(requester, request, own_status).await.unwrap_or_else(JoinAnswer::Refused)
     }
 
-    /// Returns the status of another member, as its [`StatusSource`] returns it, or the reason why
-    /// there is none. May take some seconds.
+    /// Returns the status of another member as JSON, or why there is none. May take some seconds.
     pub async fn member_status(&self, name: &str, address: &str) -> Result<Bytes, String> {
         member_status::ask(&self.node, name, address).await
     }

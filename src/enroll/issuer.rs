@@ -3,8 +3,7 @@
 //!
 //! `add_members.rs` then makes the hosts with new certificates members.
 
-use std::pin::Pin as Pinned;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
@@ -15,14 +14,13 @@ use tokio::time::sleep;
 use crate::base::{Revision, Span, limits};
 use crate::enroll::enrolment::LiveOptions;
 use crate::enroll::keyring::{Keyring, Signer};
-use crate::enroll::member_status::StatusSource;
 use crate::enroll::records::{
     JOINS, JoinRecord, NODES, NodeRecord, Role, SIGNERS, SignerRecord, TOKENS, TokenRecord,
     TokenState,
 };
 use crate::enroll::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
 use crate::node::{Member, Node, NodeStatus};
-use crate::peer::{JoinHandler, JoinRequester};
+use crate::peer::JoinRequester;
 use crate::pki::{CheckedRequest, Identity, is_token_id, is_valid_proof, read_pem};
 use crate::replica::MemberStatus;
 use crate::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
@@ -45,55 +43,30 @@ pub(super) struct Issuer {
     pub(super) node: Node,
     pub(super) keyring: Arc<Keyring>,
     pub(super) options: LiveOptions,
-    /// Returns the status of this node. Empty until the local API has started.
-    pub(super) status_source: OnceLock<Weak<StatusSource>>,
-}
-
-impl JoinHandler for Issuer {
-    fn answer<'a>(
-        &'a self,
-        requester: JoinRequester,
-        request: JoinRequest,
-    ) -> Pinned<Box<dyn Future<Output = JoinAnswer> + Send + 'a>> {
-        Box::pin(async move {
-            match self.decide(&requester, &request).await {
-                Ok(answer) => answer,
-                Err(refusal) => JoinAnswer::Refused(refusal),
-            }
-        })
-    }
 }
 
 impl Issuer {
-    async fn decide(
+    pub(super) async fn decide(
         &self,
         requester: &JoinRequester,
         request: &JoinRequest,
+        own_status: impl FnOnce() -> Bytes,
     ) -> Result<JoinAnswer, JoinRefusal> {
         let status = self.node.status();
         match (request, self.keyring.signer(&self.node, &status)) {
-            (JoinRequest::Status, _) => self.status(requester, &status),
+            (JoinRequest::Status, _) => {
+                member_of(requester, &status)?;
+                match requester.expired {
+                    Some(_) => Err(JoinRefusal::NotMember),
+                    None => Ok(JoinAnswer::Status { json: own_status() }),
+                }
+            }
             (_, None) => self.others(&status),
             (JoinRequest::Join(order), Some(signer)) => self.join(&signer, requester, order).await,
             (JoinRequest::Renew { request }, Some(signer)) => {
                 self.renew(&signer, requester, request).await
             }
         }
-    }
-
-    /// Returns the status of this node to another member. Needs no leader.
-    fn status(
-        &self,
-        requester: &JoinRequester,
-        status: &NodeStatus,
-    ) -> Result<JoinAnswer, JoinRefusal> {
-        member_of(requester, status)?;
-        if requester.expired.is_some() {
-            return Err(JoinRefusal::NotMember);
-        }
-        let source = self.status_source.get().and_then(Weak::upgrade);
-        let json = source.ok_or(JoinRefusal::NotReady)?();
-        Ok(JoinAnswer::Status { json })
     }
 
     /// Returns the addresses of voters that can sign.

@@ -7,9 +7,6 @@ use bytes::Bytes;
 use crate::node::Node;
 use crate::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 
-/// A function that returns the status of this node, for another member.
-pub type StatusSource = dyn Fn() -> Bytes + Send + Sync;
-
 /// Returns the status of the member `name` at `address`, or the reason why there is none.
 pub(super) async fn ask(node: &Node, name: &str, address: &str) -> Result<Bytes, String> {
     match node.ask_member(name, address, &JoinRequest::Status).await {

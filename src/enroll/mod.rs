@@ -68,6 +68,5 @@ mod tokens;
 pub use enrolment::{AuthorityOptions, CaMember, CaStatus, EnrollOptions, Enrolment};
 pub use error::EnrollError;
 pub use member_file::{MemberFile, past};
-pub use member_status::StatusSource;
 pub use records::{Phase, Role, TokenState};
 pub use tokens::{NewToken, TokenInfo, create_token, list_tokens, revoke_token};

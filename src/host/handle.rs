@@ -1,17 +1,14 @@
 //! The handle through which the local API and the daemon use this folder.
 
-use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::enroll::Enrolment;
 use crate::host::Bindings;
 use crate::node::Node;
 
 use super::refusal_log::RefusalLog;
-use super::reload::Reloads;
-use super::{AccessOptions, AccessRules, Denied};
+use super::{AccessRules, Denied};
 
 /// The services that one daemon offers on its host. Clones are cheap and share the same state.
 #[derive(Clone, Debug)]
@@ -19,6 +16,7 @@ pub struct Host {
     shared: Arc<Shared>,
 }
 
+#[derive(Debug)]
 struct Shared {
     node: Node,
     bindings: Bindings,
@@ -26,38 +24,15 @@ struct Shared {
     /// Only the newest value matters.
     access: watch::Sender<Arc<AccessRules>>,
     refusals: RefusalLog,
-    enrolment: OnceLock<Arc<Enrolment>>,
-    reloads: Reloads,
-}
-
-impl fmt::Debug for Shared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared").field("node", &self.node).finish_non_exhaustive()
-    }
 }
 
 impl Host {
-    /// Creates the services of a running node. Until other rules are set, only root and the
-    /// daemon's own user may use the socket. Needs a running tokio runtime.
-    pub fn new(node: Node) -> Self {
-        let rules = AccessRules::new(&AccessOptions::default());
+    /// Creates the services of a running node. Needs a running tokio runtime.
+    pub fn new(node: Node, rules: AccessRules) -> Self {
+        warn_of_hidden_cgroups(&rules);
         let access = watch::Sender::new(Arc::new(rules));
-        let bindings = Bindings::new(node.clone());
-        Self {
-            shared: Arc::new(Shared {
-                node,
-                bindings,
-                access,
-                refusals: RefusalLog::default(),
-                enrolment: OnceLock::new(),
-                reloads: Reloads::default(),
-            }),
-        }
-    }
-
-    /// Returns the queue of callers that requested a reload.
-    pub(super) fn reloads(&self) -> &Reloads {
-        &self.shared.reloads
+        let (bindings, refusals) = (Bindings::new(node.clone()), RefusalLog::default());
+        Self { shared: Arc::new(Shared { node, bindings, access, refusals }) }
     }
 
     /// Returns the node.
@@ -77,16 +52,7 @@ impl Host {
 
     /// Replaces the access rules, for new requests and for open streams.
     pub fn set_access(&self, rules: AccessRules) {
-        let by_cgroup = rules.list().filter(|rule| rule.unit.is_some() || rule.cgroup.is_some());
-        let by_cgroup: Vec<&str> = by_cgroup.map(|rule| rule.name.as_str()).collect();
-        if !by_cgroup.is_empty() && !super::credentials::sees_cgroups() {
-            tracing::warn!(
-                rules = by_cgroup.join(", "),
-                "access rules with `unit` or `cgroup` match no program of the host, because this \
-                 daemon cannot see their control groups: start its container with --pid=host \
-                 --cgroupns=host"
-            );
-        }
+        warn_of_hidden_cgroups(&rules);
         self.shared.access.send_replace(Arc::new(rules));
     }
 
@@ -99,14 +65,17 @@ impl Host {
     pub fn log_refusal(&self, denied: &Denied, pid: Option<u32>) {
         self.shared.refusals.note(denied, pid, std::time::Instant::now());
     }
+}
 
-    /// Returns the service that issues and renews certificates. `None` before it is set.
-    pub fn enrolment(&self) -> Option<&Arc<Enrolment>> {
-        self.shared.enrolment.get()
-    }
-
-    /// Sets the service that issues and renews certificates. Only the first call has an effect.
-    pub fn set_enrolment(&self, enrolment: Arc<Enrolment>) {
-        let _ = self.shared.enrolment.set(enrolment);
+fn warn_of_hidden_cgroups(rules: &AccessRules) {
+    let by_cgroup = rules.list().filter(|rule| rule.unit.is_some() || rule.cgroup.is_some());
+    let by_cgroup: Vec<&str> = by_cgroup.map(|rule| rule.name.as_str()).collect();
+    if !by_cgroup.is_empty() && !super::credentials::sees_cgroups() {
+        tracing::warn!(
+            rules = by_cgroup.join(", "),
+            "access rules with `unit` or `cgroup` match no program of the host, because this \
+             daemon cannot see their control groups: start its container with --pid=host \
+             --cgroupns=host"
+        );
     }
 }

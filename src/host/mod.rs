@@ -10,7 +10,6 @@
 //! - [`Process`]: a process that stays the same even if its number is reused. [`ProcessIdentity`]
 //!   tells the process from all others after a restart.
 //! - [`TargetError`]: the reason why a lease cannot be bound to a process.
-//! - [`ReloadRequest`]: a caller that asks the daemon to read its configuration again.
 //! - [`Host`]: the handle through which the local API and the daemon use this folder.
 
 mod access;
@@ -27,7 +26,6 @@ mod open_files;
 mod proc_files;
 mod process;
 mod refusal_log;
-mod reload;
 mod resource;
 mod socket_owner;
 mod target;
@@ -46,6 +44,5 @@ pub use handle::Host;
 pub use identity::{InvalidIdentity, ProcessIdentity};
 pub use open_files::{check_open_files, is_reserved_file};
 pub use process::{Found, Process};
-pub use reload::{ReloadReport, ReloadRequest, ReloadRequests};
 pub use resource::percent_decoded;
 pub use target::TargetError;

@@ -4,14 +4,12 @@
 //! The leader decides whether a node is added.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use crate::base::NodeId;
 use crate::node::Node;
 use crate::node::peer_auth::NodePeerAuth;
-use crate::peer::{
-    JoinCall, JoinHandler, JoinHandlerSlot, PeerAuth, PeerError, PeerFault, introduce,
-};
+use crate::peer::{JoinCall, PeerAuth, PeerError, PeerFault, introduce};
 use crate::pki::LiveTls;
 use crate::wire::{Claim, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass};
 
@@ -21,7 +19,6 @@ pub(super) struct Introducer {
     pub(super) cluster_name: String,
     pub(super) name: String,
     pub(super) peer_auth: Arc<NodePeerAuth>,
-    pub(super) join_handler: Arc<JoinHandlerSlot>,
 }
 
 impl fmt::Debug for Introducer {
@@ -105,11 +102,5 @@ impl Node {
     /// Returns the current TLS settings, which may be replaced while the node runs.
     pub fn tls(&self) -> &LiveTls {
         &self.shared.introducer.tls
-    }
-
-    /// Sets the handler for hosts that request a certificate. The caller must keep the handler
-    /// alive: this node holds only a weak reference.
-    pub fn set_join_handler(&self, join_handler: Weak<dyn JoinHandler>) {
-        self.shared.introducer.join_handler.set(join_handler);
     }
 }

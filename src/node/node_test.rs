@@ -89,7 +89,8 @@ impl Cluster {
             reserve_bytes: 0,
             replica: crate::replica::Options::default(),
         };
-        Node::start(options, listener, host.tls.clone(), starting).await
+        Node::start(options, listener, host.tls.clone(), crate::peer::join_queue().0, starting)
+            .await
     }
 
     async fn start_all(&mut self) -> Vec<Node> {

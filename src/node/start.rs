@@ -16,7 +16,7 @@ use crate::node::peer_auth::{NodePeerAuth, PeerReport};
 use crate::node::threads::{Stores, spawn};
 use crate::node::{Clock, Node, Past, StartPhase, Starting};
 use crate::os::random_u64;
-use crate::peer::Links;
+use crate::peer::{JoinSender, Links};
 use crate::pki::LiveTls;
 use crate::replica::{Bootstrap, Event, KnownPeers, Recovery, Replica, Seed};
 use crate::state::{Row, StateMachine};
@@ -54,6 +54,7 @@ impl Node {
         options: Options,
         listener: TcpListener,
         tls: LiveTls,
+        joins: JoinSender,
         starting: &Starting,
     ) -> Result<Node, StartError> {
         make_directory(&options.data_dir)?;
@@ -73,9 +74,9 @@ impl Node {
         let consensus = ConsensusThread::start().map_err(peer_port)?;
         let link_options =
             crate::peer::Options::new(&options.cluster_name, &options.name, random_u64());
-        let links = consensus
-            .enter(|| Links::start(listener, link_options, tls.clone(), peer_auth.clone(), sender))
-            .map_err(peer_port)?;
+        let start_links =
+            || Links::start(listener, link_options, tls.clone(), peer_auth.clone(), sender, joins);
+        let links = consensus.enter(start_links).map_err(peer_port)?;
         if log.genesis.is_none() {
             let newcomer = BlankNode {
                 cluster_name: options.cluster_name.clone(),
@@ -108,7 +109,6 @@ impl Node {
             cluster_name: options.cluster_name.clone(),
             name: options.name.clone(),
             peer_auth,
-            join_handler: links.join_handler(),
         };
         let node = spawn(options, replica, stores, links, introducer, (consensus, inbound));
         let shared = Arc::clone(&node.shared);

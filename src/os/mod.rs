@@ -1,11 +1,13 @@
-//! Small helpers for the operating system: replacing a file, random bytes, text and scripts.
+//! Small helpers for the operating system: replacing a file, random bytes, text, scripts and times.
 
 mod random;
 mod replace_file;
 mod script;
 mod text;
+mod time;
 
 pub use random::{random_bytes, random_u64};
 pub use replace_file::{ReplacedFile, replace_file};
 pub use script::script_fault;
 pub use text::{NotText, decode_text, is_invisible, without_byte_order_mark};
+pub use time::{millis_since_1970, since_1970};

@@ -124,8 +124,15 @@ impl Cluster {
         let classes = Arc::clone(&peer_auth.classes);
         let (sender, events) = mpsc::channel(inbound);
         let tls = LiveTls::new(credentials).unwrap();
-        let links =
-            Links::start(socket, options, tls.clone(), Arc::new(peer_auth), sender).unwrap();
+        let links = Links::start(
+            socket,
+            options,
+            tls.clone(),
+            Arc::new(peer_auth),
+            sender,
+            super::join_queue().0,
+        )
+        .unwrap();
         Node { links, events, classes, tls }
     }
 

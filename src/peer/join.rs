@@ -1,7 +1,7 @@
 //! The connection on which a host asks for a certificate, or a member for the status of this node:
 //! one request, one answer.
 //!
-//! The [`JoinHandler`](crate::peer::JoinHandler) decides what the answer is.
+//! `join_queue.rs` fetches the answer from the daemon.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -103,7 +103,7 @@ pub(super) async fn receive(
     Ok(ReceivedJoinRequest { stream, requester, request })
 }
 
-/// Passes the request to the join handler and sends the answer. The handshake has ended, so its
+/// Passes the request to the daemon and sends the answer. The handshake has ended, so its
 /// place is free for other connections. At most [`AT_ONCE_MAX`] requests are answered at once.
 pub(super) async fn answer(
     shared: &Shared,
@@ -111,14 +111,11 @@ pub(super) async fn answer(
 ) -> Result<(), PeerError> {
     let ReceivedJoinRequest { mut stream, requester, request } = received_request;
     let place = shared.joins.try_acquire();
-    let answer = match (place.is_ok(), shared.join_handler.join_handler()) {
-        (false, _) => JoinAnswer::Refused(JoinRefusal::Busy),
-        (true, None) => JoinAnswer::Refused(JoinRefusal::NotReady),
-        (true, Some(join_handler)) => {
-            timeout(ANSWER_TIMEOUT, join_handler.answer(requester, request))
-                .await
-                .unwrap_or(JoinAnswer::Refused(JoinRefusal::NotReady))
-        }
+    let answer = if place.is_ok() {
+        let answer = timeout(ANSWER_TIMEOUT, shared.join_queue.ask(requester, request)).await;
+        answer.ok().flatten().unwrap_or(JoinAnswer::Refused(JoinRefusal::NotReady))
+    } else {
+        JoinAnswer::Refused(JoinRefusal::Busy)
     };
     let sending = async {
         stream.write_all(&encode_join_answer(&answer)).await?;

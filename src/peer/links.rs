@@ -16,7 +16,7 @@ use crate::base::{NodeId, Span, limits};
 use crate::peer::hello::Accepted;
 use crate::peer::outbox::Outbox;
 use crate::peer::refusals::RefusalLog;
-use crate::peer::{JoinHandlerSlot, PeerAuth, PeerError, Refusal, bulk, join, link, listener};
+use crate::peer::{JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener};
 use crate::pki::LiveTls;
 use crate::wire::PeerMessage;
 
@@ -142,7 +142,7 @@ pub(super) struct Shared {
     pub(super) refusals: RefusalLog,
     /// The addresses of all unfinished handshakes.
     pub(super) handshakes: Mutex<Vec<IpAddr>>,
-    pub(super) join_handler: Arc<JoinHandlerSlot>,
+    pub(super) join_queue: JoinSender,
     /// Limits how many requests for certificates are answered at once.
     pub(super) joins: Semaphore,
     /// The targets, and other nodes that have dialed this node.
@@ -183,6 +183,7 @@ impl Links {
         tls: LiveTls,
         peer_auth: Arc<dyn PeerAuth>,
         inbound: mpsc::Sender<Inbound>,
+        join_queue: JoinSender,
     ) -> io::Result<Links> {
         let identity = tls.identity();
         if identity.cluster() != options.cluster_name || identity.name() != options.name {
@@ -205,19 +206,13 @@ impl Links {
             inbound,
             refusals: RefusalLog::default(),
             handshakes: Mutex::default(),
-            join_handler: Arc::default(),
+            join_queue,
             joins: Semaphore::new(join::AT_ONCE_MAX),
             peers: Mutex::default(),
             tasks: Mutex::default(),
         });
         let listener = shared.spawn(listener::run(Arc::clone(&shared), socket));
         Ok(Links { shared, local_addr, listener })
-    }
-
-    /// The slot in which the node sets its join handler. Requests for certificates are refused
-    /// until then.
-    pub fn join_handler(&self) -> Arc<JoinHandlerSlot> {
-        Arc::clone(&self.shared.join_handler)
     }
 
     /// The address on which this node listens.

@@ -32,7 +32,7 @@
 //! A host that has no certificate yet may only request one, with the application protocol
 //! `quorumd-join/1` (`join.rs`). The listener reads the protocol from the first bytes of TLS,
 //! before it demands a certificate. The limits of a handshake apply to such a connection until the
-//! request has been received. The [`JoinHandler`] answers the request.
+//! request has been received. The daemon takes it from [`JoinRequests`].
 //!
 //! A member asks any other member for its status in the same way, also if they have no link.
 //!
@@ -101,7 +101,7 @@ mod connection;
 mod error;
 mod hello;
 mod join;
-mod join_handler;
+mod join_queue;
 mod link;
 mod links;
 mod listener;
@@ -123,7 +123,7 @@ mod refused_test;
 pub use error::{PeerError, PeerFault};
 pub use hello::introduce;
 pub use join::JoinCall;
-pub use join_handler::{JoinHandler, JoinHandlerSlot, JoinRequester};
+pub use join_queue::{JoinRequester, JoinRequests, JoinSender, join_queue};
 pub use links::{Inbound, Links, LinksStatus, Options, PeerStatus, Target};
 pub use peer_auth::PeerAuth;
 pub use refusals::Refusal;

@@ -392,7 +392,9 @@ async fn options_that_differ_from_the_certificate() {
     let peer_auth = Arc::new(TestPeerAuth::of("alpha"));
     let (sender, _events) = mpsc::channel(1);
     let tls = cluster.start("alpha").tls.clone();
-    let error = Links::start(listener, options, tls, peer_auth, sender).err().unwrap();
+    let error = Links::start(listener, options, tls, peer_auth, sender, super::join_queue().0)
+        .err()
+        .unwrap();
     assert!(
         error.to_string().contains("its certificate names spiffe://blue/node/alpha"),
         "{error}"

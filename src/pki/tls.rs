@@ -128,7 +128,7 @@ fn join_server(credentials: &Credentials) -> Result<ServerConfig, Error> {
 }
 
 /// Like [`ChainVerifier`], but a client may have no certificate, or an expired one that it wants
-/// to renew. `peer/` tells the join handler which it is.
+/// to renew. `peer/` tells the issuer which it is.
 #[derive(Debug)]
 struct OptionalClientAuth(ChainVerifier);
 

@@ -49,7 +49,7 @@ pub const LAYERS: &[Layer] = &[
     // `enroll/` uses `raft/` only to see whether this node leads.
     impure("enroll", &["base", "raft", "state", "wire", "replica", "pki", "peer", "node"]),
     // The promises and request errors that `node/` returns have the types of `replica/`.
-    impure("host", &["base", "state", "watch", "replica", "node", "enroll"]),
+    impure("host", &["base", "state", "watch", "replica", "node"]),
     impure("file_watch", &[]),
     impure("telemetry", &["base", "raft", "replica", "node"]),
     impure("messages", &["base"]),
@@ -62,6 +62,7 @@ pub const LAYERS: &[Layer] = &[
             "watch",
             "wire::Backup*",
             "replica",
+            "os::millis_since_1970",
             "os::random_u64",
             "os::without_byte_order_mark",
             "node",

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::api::kv::read_page;
+use crate::api::shared::page::read_page;
 use crate::api::txn::{required_access, run_txn};
 use crate::base::{LeaseId, Revision, limits};
 use crate::host::RequiredRight;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio::task::JoinSet;
 
-use crate::api::lease::new_lease;
+use crate::api::shared::new_lease::new_lease;
 use crate::base::{LeaseId, Span, limits};
 use crate::host::RequiredRight;
 use crate::node::Consistency;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::api::permit::{read_queue, use_queue};
-use crate::api::place::{PlaceRequest, hold};
+use crate::api::shared::permit::{read_queue, use_queue};
+use crate::api::shared::place::{PlaceRequest, hold};
 use crate::base::{LeaseId, Token, limits};
 use crate::messages::HexId;
 use crate::node::{Consistency, Topic};

@@ -26,11 +26,11 @@ use tonic::server::{Grpc, StreamingService, UnaryService};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::api::context::Context;
 use crate::api::http::body::{self, RequestBody};
 use crate::api::http::connection::{Activity, Phase};
 use crate::api::http::loopback::{is_from_web_page, is_loopback_name};
-use crate::api::permit::{AccessPermit, Requester};
+use crate::api::shared::context::Context;
+use crate::api::shared::permit::{AccessPermit, Requester};
 use crate::base::{Revision, Span, limits};
 use crate::host::{Caller, Denied, RequiredRight, Subject};
 use crate::node::Consistency;
@@ -250,10 +250,15 @@ pub(in crate::api) async fn serve_connection<S>(
     activity.enter(Phase::Unused);
     let (context, subject) = (contexts.borrow().clone(), client.subject.clone());
     // The database of users may be slow.
-    let known = tokio::task::spawn_blocking(move || context.host.access().has_rule_for(&subject));
+    let known =
+        tokio::task::spawn_blocking(move || context.services.host.access().has_rule_for(&subject));
     if !known.await.unwrap_or(false) {
         let (uid, what) = (client.caller.uid, "use the port for etcd");
-        contexts.borrow().host.log_refusal(&Denied { uid, what, name: None, rule: None }, None);
+        contexts
+            .borrow()
+            .services
+            .host
+            .log_refusal(&Denied { uid, what, name: None, rule: None }, None);
         return;
     }
     let service = service_fn(|request: Request<Incoming>| {

@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 
-use crate::api::context::StreamSlot;
-use crate::api::permit::AccessPermit;
+use crate::api::shared::context::StreamSlot;
+use crate::api::shared::permit::AccessPermit;
 use crate::base::{KeyRange, Revision};
 use crate::host::RequiredRight;
 use crate::node::{Consistency, Topic, Watcher};

@@ -11,33 +11,33 @@ use crate::replica::View;
 use super::stream::Body;
 
 /// The header with the store's revision that an answer reflects.
-pub(crate) const REVISION: HeaderName = HeaderName::from_static("quorumd-revision");
+pub const REVISION: HeaderName = HeaderName::from_static("quorumd-revision");
 /// The header with the epoch that this revision belongs to.
-pub(crate) const EPOCH: HeaderName = HeaderName::from_static("quorumd-epoch");
+pub const EPOCH: HeaderName = HeaderName::from_static("quorumd-epoch");
 
 /// The version of the store that an answer reflects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StoreVersion {
-    pub(crate) revision: Revision,
+pub struct StoreVersion {
+    pub revision: Revision,
     /// The epoch that the revision belongs to.
-    pub(crate) epoch: Epoch,
+    pub epoch: Epoch,
 }
 
 impl StoreVersion {
     /// Returns the version of the present state.
-    pub(crate) fn of(view: &View) -> Self {
+    pub fn of(view: &View) -> Self {
         Self { revision: view.machine.revision(), epoch: view.machine.epoch() }
     }
 }
 
 /// Adds the headers with revision and epoch.
-pub(crate) fn stamp(headers: &mut HeaderMap, stamp: StoreVersion) {
+pub fn stamp(headers: &mut HeaderMap, stamp: StoreVersion) {
     headers.insert(REVISION, HeaderValue::from(stamp.revision.get()));
     headers.insert(EPOCH, HeaderValue::from(stamp.epoch.get()));
 }
 
 /// Returns a JSON answer that reflects the version `store_version`.
-pub(crate) fn json<T: Serialize>(
+pub fn json<T: Serialize>(
     status: StatusCode,
     value: &T,
     store_version: StoreVersion,
@@ -53,7 +53,14 @@ pub(crate) fn json<T: Serialize>(
 }
 
 /// Adds the entity tag of a key that `revision` last changed.
-pub(crate) fn etag(headers: &mut HeaderMap, revision: Revision) {
+pub fn etag(headers: &mut HeaderMap, revision: Revision) {
     let tag = HeaderValue::from_maybe_shared(bytes::Bytes::from(format!("\"{revision}\"")));
     headers.insert(ETAG, tag.expect("digits in quotes are a legal header"));
+}
+
+/// Returns an answer with text of this media type.
+pub fn text(text: impl Into<bytes::Bytes>, media_type: HeaderValue) -> Response<Body> {
+    let mut response = Response::new(Body::full(text));
+    response.headers_mut().insert(CONTENT_TYPE, media_type);
+    response
 }

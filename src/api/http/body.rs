@@ -18,22 +18,22 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The body of a request. If it is dropped before its end, a task reads and discards the rest,
 /// because many clients read no answer before they have sent everything, and would report a broken
 /// pipe instead of the reason for the refusal.
-pub(crate) struct RequestBody {
+pub struct RequestBody {
     /// `None` after the end.
     rest: Option<Incoming>,
 }
 
 impl RequestBody {
-    pub(crate) fn new(body: Incoming) -> Self {
+    pub fn new(body: Incoming) -> Self {
         Self { rest: Some(body).filter(|body| !body.is_end_stream()) }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.rest.is_none()
     }
 
     /// Returns the next part, or `None` at the end. Cancel-safe.
-    pub(crate) async fn frame(&mut self) -> Option<hyper::Result<Frame<Bytes>>> {
+    pub async fn frame(&mut self) -> Option<hyper::Result<Frame<Bytes>>> {
         let frame = self.rest.as_mut()?.frame().await;
         if !matches!(frame, Some(Ok(_))) {
             self.rest = None;
@@ -54,12 +54,12 @@ impl Drop for RequestBody {
 }
 
 /// Reads a body of at most `max` bytes. `what` is the name of the body in error messages.
-pub(crate) async fn read(body: RequestBody, max: usize, what: &str) -> Result<Bytes, ApiError> {
+pub async fn read(body: RequestBody, max: usize, what: &str) -> Result<Bytes, ApiError> {
     let Some(rest) = &body.rest else { return Ok(Bytes::new()) };
     if rest.size_hint().lower() > max as u64 {
         return Err(ApiError::too_large(what, max, "bytes"));
     }
-    let limit = Duration::from_micros(limits::BODY_TIMEOUT.as_micros());
+    let limit = limits::BODY_TIMEOUT.as_duration();
     match tokio::time::timeout(limit, collect(body, max, what)).await {
         Ok(result) => result,
         Err(_) => {
@@ -96,10 +96,7 @@ async fn collect(mut body: RequestBody, max: usize, what: &str) -> Result<Bytes,
 
 /// Reads a JSON body. An empty body counts as `{}`. The `Content-Type` is ignored, because curl
 /// sends the media type of forms by default.
-pub(crate) async fn json<T: DeserializeOwned>(
-    body: RequestBody,
-    max: usize,
-) -> Result<T, ApiError> {
+pub async fn json<T: DeserializeOwned>(body: RequestBody, max: usize) -> Result<T, ApiError> {
     let text = read(body, max, "the request").await?;
     let text = if text.is_empty() { b"{}".as_slice() } else { without_byte_order_mark(&text) };
     // serde also accepts a list with the fields in the order of the Rust type. That order may

@@ -27,7 +27,7 @@ const SILENT_AFTER: Span = Span::from_secs(1);
 /// The task of the connection writes these fields, with a few relaxed stores for each request. The
 /// server checks them about once a second. So no request needs a timer.
 #[derive(Debug)]
-pub(crate) struct Activity {
+pub struct Activity {
     started: Instant,
     phase: AtomicU8,
     since_millis: AtomicU64,
@@ -40,7 +40,7 @@ pub(crate) struct Activity {
 
 /// The activity of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub enum Phase {
     /// Waits for the next request.
     Idle = 0,
     /// Receives the head of a request.
@@ -53,7 +53,7 @@ pub(crate) enum Phase {
 
 /// A command to the task of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CloseCommand {
+pub enum CloseCommand {
     /// Finish the current request, then close the connection.
     Close,
     /// Close the connection immediately.
@@ -62,7 +62,7 @@ pub(crate) enum CloseCommand {
 
 impl Activity {
     /// Creates the activity of a new connection.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             started: Instant::now(),
             phase: AtomicU8::new(Phase::Idle as u8),
@@ -75,13 +75,13 @@ impl Activity {
     }
 
     /// Sets the phase, which starts now.
-    pub(crate) fn enter(&self, phase: Phase) {
+    pub fn enter(&self, phase: Phase) {
         self.since_millis.store(self.millis(), Ordering::Relaxed);
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
     /// Returns true if the connection exceeds a time limit.
-    pub(crate) fn is_overdue(&self) -> bool {
+    pub fn is_overdue(&self) -> bool {
         let now = self.millis();
         let blocked = self.blocked_millis.load(Ordering::Relaxed);
         if blocked > 0 && now.saturating_sub(blocked) > WRITE_TIMEOUT.as_millis() {
@@ -98,7 +98,7 @@ impl Activity {
 
     /// Returns for how many milliseconds the connection has waited for a request, if that is long
     /// enough to close it in favour of a new one.
-    pub(crate) fn silence(&self) -> Option<u64> {
+    pub fn silence(&self) -> Option<u64> {
         if self.phase.load(Ordering::Relaxed) == Phase::Request as u8
             || self.blocked_millis.load(Ordering::Relaxed) > 0
             || self.killed.load(Ordering::Relaxed)
@@ -110,7 +110,7 @@ impl Activity {
     }
 
     /// Sends a command to the task of the connection.
-    pub(crate) fn command(&self, command: CloseCommand) {
+    pub fn command(&self, command: CloseCommand) {
         match command {
             CloseCommand::Close => self.closing.store(true, Ordering::Relaxed),
             CloseCommand::Kill => self.killed.store(true, Ordering::Relaxed),
@@ -119,7 +119,7 @@ impl Activity {
     }
 
     /// Serves the connection until it ends or a command ends it.
-    pub(crate) async fn serve<C>(&self, connection: C)
+    pub async fn serve<C>(&self, connection: C)
     where
         C: GracefulConnection<Error: Display>,
     {
@@ -179,7 +179,7 @@ impl Activity {
 }
 
 /// A socket that records reads and writes in an [`Activity`].
-pub(crate) struct MonitoredSocket<S> {
+pub struct MonitoredSocket<S> {
     io: TokioIo<S>,
     activity: std::sync::Arc<Activity>,
     is_vectored: bool,
@@ -187,13 +187,13 @@ pub(crate) struct MonitoredSocket<S> {
 
 impl<S> MonitoredSocket<S> {
     /// Wraps a socket.
-    pub(crate) fn new(socket: S, activity: std::sync::Arc<Activity>) -> Self {
+    pub fn new(socket: S, activity: std::sync::Arc<Activity>) -> Self {
         Self { io: TokioIo::new(socket), activity, is_vectored: true }
     }
 
     /// Makes HTTP/2 copy small messages, so that it sends an answer with one write. Otherwise it
     /// sends the trailers of gRPC with a second one.
-    pub(crate) fn with_copied_messages(self) -> Self {
+    pub fn with_copied_messages(self) -> Self {
         Self { is_vectored: false, ..self }
     }
 }
@@ -251,13 +251,13 @@ impl<S: AsyncWrite + Unpin> Write for MonitoredSocket<S> {
 mod tests {
     use std::sync::atomic::Ordering;
     use std::task::Poll;
-    use std::time::{Duration, Instant};
+    use std::time::Instant;
 
     use super::{Activity, Phase, WRITE_TIMEOUT};
     use crate::base::{Span, limits};
 
     fn aged(phase: Phase, span: Span) -> Activity {
-        let age = Duration::from_micros(span.as_micros());
+        let age = span.as_duration();
         let started = Instant::now().checked_sub(age).expect("the clock started earlier");
         let activity = Activity { started, ..Activity::new() };
         activity.phase.store(phase as u8, Ordering::Relaxed);

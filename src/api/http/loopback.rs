@@ -16,19 +16,19 @@ use super::problem::ApiError;
 
 /// The checks for requests on the port.
 #[derive(Clone)]
-pub(crate) struct LoopbackAuth {
+pub struct LoopbackAuth {
     token: watch::Receiver<String>,
     port: u16,
 }
 
 impl LoopbackAuth {
     /// Creates the checks for a port. `token` always has the current token.
-    pub(crate) fn new(port: u16, token: watch::Receiver<String>) -> Self {
+    pub fn new(port: u16, token: watch::Receiver<String>) -> Self {
         Self { token, port }
     }
 
     /// Refuses a request without a valid token or local `Host`, and a request from a web page.
-    pub(crate) fn check(&self, parts: &Parts) -> Result<(), ApiError> {
+    pub fn check(&self, parts: &Parts) -> Result<(), ApiError> {
         if is_from_web_page(&parts.headers) {
             return Err(ApiError::forbidden("web pages may not use this port"));
         }
@@ -59,14 +59,14 @@ impl LoopbackAuth {
 }
 
 /// Returns true for the names of this host that no DNS server can give to a web page.
-pub(crate) fn is_loopback_name(name: &str) -> bool {
+pub fn is_loopback_name(name: &str) -> bool {
     name.eq_ignore_ascii_case("localhost")
         || name == "[::1]"
         || name.parse().is_ok_and(|address: Ipv4Addr| address.is_loopback())
 }
 
 /// Returns true if a browser sent the request for a web page.
-pub(crate) fn is_from_web_page(headers: &HeaderMap) -> bool {
+pub fn is_from_web_page(headers: &HeaderMap) -> bool {
     headers.contains_key(ORIGIN) || headers.contains_key("sec-fetch-site")
 }
 

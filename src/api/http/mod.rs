@@ -1,4 +1,10 @@
 //! HTTP itself: connections, routes, parameters, bodies, errors and streams.
+//!
+//! - Before a handler: `server.rs` accepts connections (`starting.rs` until the node has started),
+//!   `connection.rs` closes silent ones, `loopback.rs` checks the token of the TCP port, and
+//!   `route.rs` finds the handler.
+//! - What a handler reads: `request.rs`, `params.rs` and `body.rs`.
+//! - What it returns: `answer.rs`, `stream.rs` or `problem.rs`.
 
 pub(super) mod answer;
 pub(super) mod body;
@@ -8,6 +14,7 @@ pub(super) mod params;
 #[cfg(test)]
 mod params_test;
 pub(super) mod problem;
+pub(super) mod request;
 pub(super) mod route;
 pub(super) mod server;
 pub(super) mod starting;

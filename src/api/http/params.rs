@@ -19,13 +19,13 @@ use super::problem::ApiError;
 
 /// The parameters of a query. Each is known to the handler and occurs once.
 #[derive(Debug)]
-pub(crate) struct Params<'a> {
+pub struct Params<'a> {
     pairs: Vec<(&'a str, Cow<'a, [u8]>)>,
 }
 
 impl<'a> Params<'a> {
     /// Parses a query. The request may use the parameters in `allowed`, and `timeout`.
-    pub(crate) fn parse(query: Option<&'a str>, allowed: &[&str]) -> Result<Self, ApiError> {
+    pub fn parse(query: Option<&'a str>, allowed: &[&str]) -> Result<Self, ApiError> {
         let mut pairs: Vec<(&str, Cow<'a, [u8]>)> = Vec::new();
         for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
@@ -46,12 +46,12 @@ impl<'a> Params<'a> {
     }
 
     /// Returns the bytes of a parameter.
-    pub(crate) fn bytes(&self, name: &str) -> Option<Bytes> {
+    pub fn bytes(&self, name: &str) -> Option<Bytes> {
         self.raw(name).map(Bytes::copy_from_slice)
     }
 
     /// Returns a parameter that is a number.
-    pub(crate) fn number(&self, name: &str) -> Result<Option<u64>, ApiError> {
+    pub fn number(&self, name: &str) -> Result<Option<u64>, ApiError> {
         let Some(raw) = self.raw(name) else { return Ok(None) };
         let digits = !raw.is_empty() && raw.iter().all(u8::is_ascii_digit);
         let number = std::str::from_utf8(raw).ok().and_then(|text| text.parse().ok());
@@ -62,12 +62,12 @@ impl<'a> Params<'a> {
     }
 
     /// Returns a parameter that is a revision.
-    pub(crate) fn revision(&self, name: &str) -> Result<Option<Revision>, ApiError> {
+    pub fn revision(&self, name: &str) -> Result<Option<Revision>, ApiError> {
         Ok(self.number(name)?.map(Revision))
     }
 
     /// Returns a parameter that is `true` or `false`. An absent one is false.
-    pub(crate) fn flag(&self, name: &str) -> Result<bool, ApiError> {
+    pub fn flag(&self, name: &str) -> Result<bool, ApiError> {
         match self.raw(name) {
             None | Some(b"false") => Ok(false),
             Some(b"true") => Ok(true),
@@ -76,12 +76,12 @@ impl<'a> Params<'a> {
     }
 
     /// Returns a parameter that is the id of a lease.
-    pub(crate) fn lease(&self, name: &str) -> Result<Option<LeaseId>, ApiError> {
+    pub fn lease(&self, name: &str) -> Result<Option<LeaseId>, ApiError> {
         self.raw(name).map(|raw| lease_id(raw, name)).transpose()
     }
 
     /// Returns the longest time that the request may take.
-    pub(crate) fn timeout(&self) -> Result<Span, ApiError> {
+    pub fn timeout(&self) -> Result<Span, ApiError> {
         let Some(raw) = self.raw("timeout") else { return Ok(limits::TIMEOUT_DEFAULT) };
         let text = String::from_utf8_lossy(raw);
         let duration: DurationText = text
@@ -96,7 +96,7 @@ impl<'a> Params<'a> {
     }
 
     /// Returns how new the state must be for a read.
-    pub(crate) fn consistency(&self) -> Result<Freshness, ApiError> {
+    pub fn consistency(&self) -> Result<Freshness, ApiError> {
         let local = match self.raw("consistency") {
             None | Some(b"linearizable") => false,
             Some(b"local") => true,
@@ -114,16 +114,16 @@ impl<'a> Params<'a> {
 
 /// The requirements of a read on the state that it reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Freshness {
+pub struct Freshness {
     /// True if the state of this node is sufficient, even if other nodes have a newer one.
-    pub(crate) local: bool,
+    pub local: bool,
     /// The state must have this revision or a later one.
-    pub(crate) min_revision: Option<Revision>,
+    pub min_revision: Option<Revision>,
 }
 
 impl Freshness {
     /// Returns the steps to wait for before the read, in order.
-    pub(crate) fn read_barriers(self) -> impl Iterator<Item = Consistency> {
+    pub fn read_barriers(self) -> impl Iterator<Item = Consistency> {
         let confirmed = (!self.local).then_some(Consistency::Linearizable);
         let own = (self.local || self.min_revision.is_some())
             .then_some(Consistency::Local { min_revision: self.min_revision });
@@ -132,12 +132,12 @@ impl Freshness {
 }
 
 /// Converts a duration. One that is too long becomes the longest span.
-pub(crate) fn span(duration: DurationText) -> Span {
-    Span::from_micros(u64::try_from(duration.0.as_micros()).unwrap_or(u64::MAX))
+pub fn span(duration: DurationText) -> Span {
+    Span::from_duration(duration.0)
 }
 
 /// Parses the id of a lease. `name` is the name of the parameter in error messages.
-pub(crate) fn lease_id(raw: &[u8], name: &str) -> Result<LeaseId, ApiError> {
+pub fn lease_id(raw: &[u8], name: &str) -> Result<LeaseId, ApiError> {
     let text = String::from_utf8_lossy(raw);
     let id: HexId =
         text.parse().map_err(|error| ApiError::invalid(format!("\"{name}\": {text:?} {error}")))?;
@@ -146,7 +146,7 @@ pub(crate) fn lease_id(raw: &[u8], name: &str) -> Result<LeaseId, ApiError> {
 
 /// Returns the name at the end of a path, percent-decoded once. `what` describes it in error
 /// messages.
-pub(crate) fn path_bytes(raw: &str, what: &str) -> Result<Bytes, ApiError> {
+pub fn path_bytes(raw: &str, what: &str) -> Result<Bytes, ApiError> {
     match decode(raw, PlusMeaning::IsPlus) {
         Some(decoded) if decoded.is_empty() => {
             Err(ApiError::invalid(format!("the {what} is empty")))
@@ -175,7 +175,7 @@ fn decode(text: &str, plus: PlusMeaning) -> Option<Cow<'_, [u8]>> {
 }
 
 /// Parses `If-Match` and `If-None-Match` of a write.
-pub(crate) fn condition(headers: &HeaderMap) -> Result<Condition, ApiError> {
+pub fn condition(headers: &HeaderMap) -> Result<Condition, ApiError> {
     let (matches, none) =
         (single_header(headers, IF_MATCH)?, single_header(headers, IF_NONE_MATCH)?);
     match (matches, none) {
@@ -197,7 +197,7 @@ pub(crate) fn condition(headers: &HeaderMap) -> Result<Condition, ApiError> {
 
 /// The `If-None-Match` header of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum IfNoneMatch {
+pub enum IfNoneMatch {
     /// The header is absent.
     Absent,
     /// `*`: the caller has some revision, and any one is good enough.
@@ -208,7 +208,7 @@ pub(crate) enum IfNoneMatch {
 
 impl IfNoneMatch {
     /// Parses the header.
-    pub(crate) fn parse(headers: &HeaderMap) -> Result<Self, ApiError> {
+    pub fn parse(headers: &HeaderMap) -> Result<Self, ApiError> {
         if headers.contains_key(IF_MATCH) {
             return Err(ApiError::invalid("only writes accept \"If-Match\""));
         }
@@ -226,7 +226,7 @@ impl IfNoneMatch {
     }
 
     /// Returns true if the caller already has this revision.
-    pub(crate) fn holds(&self, revision: Revision) -> bool {
+    pub fn holds(&self, revision: Revision) -> bool {
         match self {
             Self::Absent => false,
             Self::Any => true,
@@ -254,10 +254,7 @@ fn single_header(headers: &HeaderMap, name: http::HeaderName) -> Result<Option<&
 }
 
 /// Parses the `Idempotency-Key` header.
-pub(crate) fn idempotency(
-    headers: &HeaderMap,
-    uid: u32,
-) -> Result<Option<IdempotencyKey>, ApiError> {
+pub fn idempotency(headers: &HeaderMap, uid: u32) -> Result<Option<IdempotencyKey>, ApiError> {
     const NAME: http::HeaderName = http::HeaderName::from_static("idempotency-key");
     let Some(text) = single_header(headers, NAME)? else { return Ok(None) };
     let visible = text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -270,7 +267,7 @@ pub(crate) fn idempotency(
 }
 
 /// Returns true if the `Accept` header names this media type.
-pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
+pub fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
     headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).any(|value| {
         value.split(',').any(|range| {
             let name = range.split(';').next().unwrap_or_default().trim();

@@ -11,7 +11,7 @@ use crate::host::Denied;
 use crate::messages::{Applied, Code, Place, Problem, write_json_line};
 use crate::node::StartPhase;
 use crate::replica::{Removal, RequestError, UnavailableReason};
-use crate::state::{Limit, QueryError, Refusal};
+use crate::state::{Limit, Outcome, QueryError, Refusal};
 use crate::watch::WatchError;
 
 use super::answer::{StoreVersion, stamp};
@@ -19,7 +19,7 @@ use super::stream::Body;
 
 /// An error that a request is answered with, or that ends a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ApiError(Box<Inner>);
+pub struct ApiError(Box<Inner>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Inner {
@@ -51,17 +51,17 @@ impl ApiError {
     }
 
     /// 400: the request is malformed. `detail` names the field or parameter.
-    pub(crate) fn invalid(detail: impl Into<String>) -> Self {
+    pub fn invalid(detail: impl Into<String>) -> Self {
         Self::new(Code::InvalidRequest, detail)
     }
 
     /// 403: the caller may not do this.
-    pub(crate) fn forbidden(detail: impl Into<String>) -> Self {
+    pub fn forbidden(detail: impl Into<String>) -> Self {
         Self::new(Code::Forbidden, detail)
     }
 
     /// 403: the key is reserved for the daemon.
-    pub(crate) fn reserved() -> Self {
+    pub fn reserved() -> Self {
         Self::forbidden(
             "keys that begin with \"_\" are reserved for the daemon; the only exception is PUT and \
              DELETE of /v1/kv/_access/{name}",
@@ -69,7 +69,7 @@ impl ApiError {
     }
 
     /// 404: the key does not exist in the state that `stamp` describes.
-    pub(crate) fn key_not_found(stamp: StoreVersion) -> Self {
+    pub fn key_not_found(stamp: StoreVersion) -> Self {
         let mut failure = Self::new(Code::KeyNotFound, "the key does not exist");
         failure.0.problem.revision = Some(stamp.revision.get());
         failure.0.stamp = Some(stamp);
@@ -77,32 +77,32 @@ impl ApiError {
     }
 
     /// 404: the lease does not exist.
-    pub(crate) fn lease_not_found() -> Self {
+    pub fn lease_not_found() -> Self {
         Self::new(Code::LeaseNotFound, "there is no such lease: it has ended, or never existed")
     }
 
     /// 404: no place in the queue has this token.
-    pub(crate) fn token_not_held() -> Self {
+    pub fn token_not_held() -> Self {
         Self::not_held("no place has this token: it was released, or its lease has ended")
     }
 
     /// 404: the caller has no place in the queue, for the reason in `detail`.
-    pub(crate) fn not_held(detail: impl Into<String>) -> Self {
+    pub fn not_held(detail: impl Into<String>) -> Self {
         Self::new(Code::LockNotHeld, detail)
     }
 
     /// 404: the join token does not exist.
-    pub(crate) fn token_not_found(detail: impl Into<String>) -> Self {
+    pub fn token_not_found(detail: impl Into<String>) -> Self {
         Self::new(Code::KeyNotFound, detail)
     }
 
     /// 404: the path does not exist.
-    pub(crate) fn no_such_route() -> Self {
+    pub fn no_such_route() -> Self {
         Self::new(Code::NoSuchRoute, "this path does not exist; docs/api.md lists all paths")
     }
 
     /// 405: the path exists, but not with this method. `allow` lists its methods.
-    pub(crate) fn method_not_allowed(allow: &str) -> Self {
+    pub fn method_not_allowed(allow: &str) -> Self {
         let detail = format!("this path accepts only {allow}");
         let mut failure = Self::new(Code::MethodNotAllowed, detail);
         failure.0.allow = HeaderValue::from_str(allow).ok();
@@ -110,17 +110,17 @@ impl ApiError {
     }
 
     /// 409: the request conflicts with the present state.
-    pub(crate) fn conflict(detail: impl Into<String>) -> Self {
+    pub fn conflict(detail: impl Into<String>) -> Self {
         Self::new(Code::Conflict, detail)
     }
 
     /// 409: the `Idempotency-Key` belongs to another request.
-    pub(crate) fn idempotency_key_reused() -> Self {
+    pub fn idempotency_key_reused() -> Self {
         Self::conflict("this Idempotency-Key was used for another request: use a new one")
     }
 
     /// 409: others hold the lock or election, and the caller's wait has timed out.
-    pub(crate) fn lock_held(holders: Vec<Place>) -> Self {
+    pub fn lock_held(holders: Vec<Place>) -> Self {
         let detail = match holders.len() {
             1 => "another caller is the holder".to_owned(),
             many => format!("all slots are taken by {many} holders"),
@@ -132,13 +132,13 @@ impl ApiError {
 
     /// 409: too few participants arrived at the barrier in time. `present` does not count the
     /// caller.
-    pub(crate) fn barrier_incomplete(present: u64, count: u32) -> Self {
+    pub fn barrier_incomplete(present: u64, count: u32) -> Self {
         let detail = format!("besides the caller, {present}/{count} participants arrived in time");
         Self::new(Code::BarrierIncomplete, detail)
     }
 
     /// 410: the history no longer contains the revision, or the revision belongs to another epoch.
-    pub(crate) fn compacted(compact_revision: Revision) -> Self {
+    pub fn compacted(compact_revision: Revision) -> Self {
         let detail = format!(
             "the revision was compacted, or belongs to another epoch; the oldest readable revision \
              is {compact_revision}"
@@ -160,37 +160,37 @@ impl ApiError {
     }
 
     /// 412: the present state does not allow the request, for the reason in `detail`.
-    pub(crate) fn precondition_unmet(detail: impl Into<String>) -> Self {
+    pub fn precondition_unmet(detail: impl Into<String>) -> Self {
         Self::new(Code::PreconditionFailed, detail)
     }
 
     /// 504: the request was accepted but is not complete yet.
-    pub(crate) fn outcome_unknown(detail: impl Into<String>) -> Self {
+    pub fn outcome_unknown(detail: impl Into<String>) -> Self {
         Self::new(Code::OutcomeUnknown, detail)
     }
 
     /// 503: the request was not applied, for the reason in `detail`.
-    pub(crate) fn unavailable(detail: impl Into<String>) -> Self {
+    pub fn unavailable(detail: impl Into<String>) -> Self {
         Self::new(Code::Unavailable, detail)
     }
 
     /// 413: `what` exceeds its limit.
-    pub(crate) fn too_large(what: &str, max: usize, unit: &str) -> Self {
+    pub fn too_large(what: &str, max: usize, unit: &str) -> Self {
         Self::new(Code::TooLarge, format!("{what} exceeds the limit of {max} {unit}"))
     }
 
     /// 429: a limit on the number of something is reached.
-    pub(crate) fn too_many(detail: impl Into<String>) -> Self {
+    pub fn too_many(detail: impl Into<String>) -> Self {
         Self::new(Code::TooManyRequests, detail)
     }
 
     /// 503: there is no leader.
-    pub(crate) fn no_leader() -> Self {
+    pub fn no_leader() -> Self {
         RequestError::NoLeader.into()
     }
 
     /// Ends a stream whose reader is too slow.
-    pub(crate) fn lagged(last_sent: Revision) -> Self {
+    pub fn lagged(last_sent: Revision) -> Self {
         let detail = format!(
             "the reader was too slow, and the history no longer has the next change; everything up \
              to revision {last_sent} was sent: resume after it, or start over with initial=true"
@@ -201,14 +201,14 @@ impl ApiError {
     }
 
     /// Ends a stream because the daemon stops.
-    pub(crate) fn shutting_down() -> Self {
+    pub fn shutting_down() -> Self {
         Self::new(Code::ShuttingDown, "this daemon is stopping: resume later, or on another node")
     }
 
     /// Marks this as the error of a write. If `applied` is not set yet, it becomes `maybe` for an
     /// unknown outcome or a timeout, and `no` for all other errors.
     #[must_use]
-    pub(crate) fn with_applied(mut self) -> Self {
+    pub fn with_applied(mut self) -> Self {
         let unknown = matches!(self.0.problem.code, Code::OutcomeUnknown | Code::Timeout);
         let applied = if unknown { Applied::Maybe } else { Applied::No };
         self.0.problem.applied.get_or_insert(applied);
@@ -218,10 +218,7 @@ impl ApiError {
     /// Adds the headers for the state that the error depends on. Does nothing if the error does not
     /// depend on the state, or has the headers already.
     #[must_use]
-    pub(crate) fn with_store_version(
-        mut self,
-        store_version: impl FnOnce() -> StoreVersion,
-    ) -> Self {
+    pub fn with_store_version(mut self, store_version: impl FnOnce() -> StoreVersion) -> Self {
         let of_the_store = matches!(
             self.0.problem.code,
             Code::Compacted
@@ -238,12 +235,12 @@ impl ApiError {
     }
 
     /// Returns the JSON document, for the last message of a stream.
-    pub(crate) fn into_problem(self) -> Problem {
+    pub fn into_problem(self) -> Problem {
         self.0.problem
     }
 
     /// Returns the whole HTTP response.
-    pub(crate) fn into_response(self) -> Response<Body> {
+    pub fn into_response(self) -> Response<Body> {
         let Inner { mut problem, allow, stamp: store_version } = *self.0;
         let (status, _, name) = describe_code(problem.code);
         problem.type_uri = Some(format!("/problems/{name}"));
@@ -268,14 +265,14 @@ impl ApiError {
 
     /// Returns the code, so that tests can check it.
     #[cfg(test)]
-    pub(crate) fn code(&self) -> Code {
+    pub fn code(&self) -> Code {
         self.0.problem.code
     }
 }
 
 /// All codes, for tests that must not miss one.
 #[cfg(test)]
-pub(crate) const CODES: &[Code] = &[
+pub const CODES: &[Code] = &[
     Code::BarrierIncomplete,
     Code::Compacted,
     Code::Conflict,
@@ -451,6 +448,15 @@ impl From<WatchError> for ApiError {
                 failure
             }
         }
+    }
+}
+
+/// Returns the error for an outcome that does not fit the operation: the `Idempotency-Key` was used
+/// for another request before.
+pub fn idempotency_conflict(outcome: &Outcome) -> ApiError {
+    match outcome {
+        Outcome::Duplicate => RequestError::OutcomeUnknown.into(),
+        _ => ApiError::idempotency_key_reused(),
     }
 }
 

@@ -11,8 +11,9 @@ use crate::host::RequiredRight;
 
 use super::answer::StoreVersion;
 use super::problem::ApiError;
+use super::request::ApiRequest;
 use super::stream::Body;
-use crate::api::context::{ApiRequest, Context};
+use crate::api::shared::context::Context;
 use crate::api::{
     access, backup, barrier, ca, cluster, election, health, help, kv, lease, lock, members,
     metrics, status, tokens, txn, watch,
@@ -20,7 +21,7 @@ use crate::api::{
 
 /// Who may send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Access {
+pub enum Access {
     /// Administrators.
     Administrator,
     /// Everybody who may connect.
@@ -34,11 +35,11 @@ pub(crate) enum Access {
 type Answer<'a> = Pin<Box<dyn Future<Output = Result<Response<Body>, ApiError>> + Send + 'a>>;
 
 /// One method of one path.
-pub(crate) struct Route {
-    pub(crate) method: Method,
+pub struct Route {
+    pub method: Method,
     /// The path as `matchit` reads it. The part called `rest` is in [`ApiRequest::rest`].
-    pub(crate) pattern: &'static str,
-    pub(crate) access: Access,
+    pub pattern: &'static str,
+    pub access: Access,
     handler: for<'a> fn(&'a Arc<Context>, ApiRequest) -> Answer<'a>,
 }
 
@@ -55,7 +56,7 @@ macro_rules! routes {
 
 /// All routes. Every `GET` route also answers `HEAD`.
 #[rustfmt::skip]
-pub(crate) const ROUTES: &[Route] = routes! {
+pub const ROUTES: &[Route] = routes! {
     GET    "/v1/kv/{*rest}"                Rules         kv::get;
     PUT    "/v1/kv/{*rest}"                Rules         kv::put;
     DELETE "/v1/kv/{*rest}"                Rules         kv::delete;
@@ -142,7 +143,7 @@ fn allow(routes: &[&Route]) -> String {
 }
 
 /// Answers a request.
-pub(crate) async fn answer(context: &Arc<Context>, mut ask: ApiRequest) -> Response<Body> {
+pub async fn answer(context: &Arc<Context>, mut ask: ApiRequest) -> Response<Body> {
     let start = Instant::now();
     let route = match find(&ask.parts.method, ask.parts.uri.path()) {
         Ok((route, rest)) => {
@@ -151,12 +152,17 @@ pub(crate) async fn answer(context: &Arc<Context>, mut ask: ApiRequest) -> Respo
         }
         Err(failure) => {
             let response = failure.into_response();
-            context.metrics.answered(None, response.status(), start.elapsed());
+            context.metrics.answered("other", "other", response.status(), start.elapsed());
             return response;
         }
     };
     let response = answer_route(context, ask, route).await;
-    context.metrics.answered(Some(route), response.status(), start.elapsed());
+    context.metrics.answered(
+        route.method.as_str(),
+        route.pattern,
+        response.status(),
+        start.elapsed(),
+    );
     response
 }
 

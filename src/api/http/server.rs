@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `serve` | the listeners | after `stop`, at the latest after the grace period |
 //! | one for each connection | its socket and its current request | with the connection |
-//! | one for each abandoned request (`bound.rs`) | that request | with its answer |
+//! | one for each abandoned request (`shared/bound.rs`) | that request | with its answer |
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -27,19 +27,19 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::base::limits;
-use crate::host::{Caller, Host, Subject, is_reserved_file};
+use crate::host::{Caller, Subject, is_reserved_file};
 
 use super::body::RequestBody;
 use super::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
 use super::loopback::LoopbackAuth;
 use super::problem::ApiError;
+use super::request::ApiRequest;
 use super::route;
 use super::stream::Body;
-use crate::api::cluster;
-use crate::api::context::{ApiRequest, Context, Options};
 use crate::api::etcd;
-use crate::api::kv::duration;
-use crate::api::metrics::RequestMetrics;
+use crate::api::shared::context::{Context, Options};
+use crate::api::shared::counters::RequestMetrics;
+use crate::api::shared::services::Services;
 
 /// The sockets on which the API accepts connections.
 pub struct Listeners {
@@ -126,7 +126,7 @@ fn refusal(detail: &str) -> String {
 ///
 /// New `options` apply to all later requests.
 pub async fn serve(
-    host: Host,
+    services: Services,
     listeners: Listeners,
     mut options: watch::Receiver<Options>,
     stop: impl Future<Output = ()> + Send,
@@ -142,12 +142,7 @@ pub async fn serve(
     let first = options.borrow_and_update().clone();
     let metrics = Arc::new(RequestMetrics::default());
     let connections = Arc::new(Connections::new(metrics.connections.clone()));
-    let contexts = watch::Sender::new(Arc::new(Context::new(&host, first, metrics, stopped)));
-    // Lives until this function returns.
-    let status_source = cluster::status_source(&host);
-    if let Some(enrolment) = host.enrolment() {
-        enrolment.set_status_source(Arc::downgrade(&status_source));
-    }
+    let contexts = watch::Sender::new(Arc::new(Context::new(services, first, metrics, stopped)));
     {
         let accepting = accept(&contexts, &connections, &listeners, loopback, stop);
         tokio::select! {
@@ -155,7 +150,7 @@ pub async fn serve(
             never = apply_options(&contexts, options.clone()) => match never {},
         }
     }
-    let grace = duration(options.borrow().grace);
+    let grace = options.borrow().grace.as_duration();
     // The listeners are closed, so no further connection can arrive.
     stopping.send_replace(true);
     connections.command(CloseCommand::Close);

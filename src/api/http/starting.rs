@@ -24,7 +24,6 @@ use super::body::RequestBody;
 use super::problem::ApiError;
 use super::stream::Body;
 use crate::api::health;
-use crate::api::kv::duration;
 use crate::api::status::starting_view;
 
 /// Largest number of connections that are answered at the same time. Further ones wait in the
@@ -55,7 +54,8 @@ pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> I
                 let starting = starting.clone();
                 tokio::spawn(async move {
                     // A caller that sends its request too slowly gets no answer, and can try again.
-                    let _ = timeout(duration(limits::HEAD_TIMEOUT), serve(stream, starting)).await;
+                    let _ =
+                        timeout(limits::HEAD_TIMEOUT.as_duration(), serve(stream, starting)).await;
                     drop(permit);
                 });
             }

@@ -22,7 +22,7 @@ use crate::messages::write_json_line;
 use super::params::accepts;
 
 /// The body of a response.
-pub(crate) enum Body {
+pub enum Body {
     /// The whole body.
     Full(Bytes),
     /// Messages, sent as they are created.
@@ -30,7 +30,7 @@ pub(crate) enum Body {
 }
 
 /// A running stream.
-pub(crate) struct MessageStream {
+pub struct MessageStream {
     run: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     slot: Slot,
 }
@@ -41,17 +41,17 @@ type Slot = Arc<Mutex<Option<Bytes>>>;
 
 impl Body {
     /// Returns a body with these bytes.
-    pub(crate) fn full(bytes: impl Into<Bytes>) -> Self {
+    pub fn full(bytes: impl Into<Bytes>) -> Self {
         Self::Full(bytes.into())
     }
 
     /// Returns an empty body.
-    pub(crate) fn empty() -> Self {
+    pub fn empty() -> Self {
         Self::Full(Bytes::new())
     }
 
     /// Returns a body with all messages that `run` sends.
-    pub(crate) fn stream<F, R>(run: F) -> Self
+    pub fn stream<F, R>(run: F) -> Self
     where
         F: FnOnce(MessageSender) -> R,
         R: Future<Output = ()> + Send + 'static,
@@ -94,7 +94,7 @@ impl HttpBody for Body {
 
 impl MessageStream {
     /// Calls `ended` after the connection has taken the last message.
-    pub(crate) fn at_end(&mut self, ended: impl FnOnce() + Send + 'static) {
+    pub fn at_end(&mut self, ended: impl FnOnce() + Send + 'static) {
         let Some(run) = self.run.take() else { return ended() };
         self.run = Some(Box::pin(async move {
             run.await;
@@ -118,13 +118,13 @@ impl MessageStream {
 }
 
 /// Sends the messages of a stream to its connection.
-pub(crate) struct MessageSender {
+pub struct MessageSender {
     slot: Slot,
 }
 
 impl MessageSender {
     /// Sends a message, and waits until the connection has taken it.
-    pub(crate) async fn send(&self, message: Bytes) {
+    pub async fn send(&self, message: Bytes) {
         let mut message = Some(message);
         std::future::poll_fn(|_| {
             let mut slot = self.slot.lock().expect("no code panics while it holds this lock");
@@ -145,7 +145,7 @@ impl MessageSender {
 
 /// The format of the messages in a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Framing {
+pub enum Framing {
     /// One JSON document per line.
     Ndjson,
     /// Server-Sent Events (WHATWG HTML, section 9.2).
@@ -154,17 +154,17 @@ pub(crate) enum Framing {
 
 impl Framing {
     /// Returns the format that the caller requested; NDJSON by default.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub fn of(headers: &HeaderMap) -> Self {
         if accepts(headers, "text/event-stream") { Self::Sse } else { Self::Ndjson }
     }
 
     /// Returns true if the caller requested a stream by its media type.
-    pub(crate) fn is_stream_requested(headers: &HeaderMap) -> bool {
+    pub fn is_stream_requested(headers: &HeaderMap) -> bool {
         accepts(headers, "application/x-ndjson") || accepts(headers, "text/event-stream")
     }
 
     /// Encodes a message. `id` is the revision after which another stream can resume.
-    pub(crate) fn encode<T: Serialize>(self, id: Option<u64>, message: &T) -> Bytes {
+    pub fn encode<T: Serialize>(self, id: Option<u64>, message: &T) -> Bytes {
         let mut text = Vec::with_capacity(256);
         if self == Self::Sse {
             if let Some(id) = id {
@@ -180,7 +180,7 @@ impl Framing {
     }
 
     /// Returns the response for a stream.
-    pub(crate) fn response(self, status: StatusCode, body: Body) -> Response<Body> {
+    pub fn response(self, status: StatusCode, body: Body) -> Response<Body> {
         let mut response = Response::new(body);
         *response.status_mut() = status;
         let media_type = match self {

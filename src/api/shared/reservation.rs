@@ -13,17 +13,17 @@ use crate::replica::{Origin, Reservations};
 use crate::state::{Condition, Operation, QueueKind, QueueName, Selection};
 
 use super::context::Context;
-use super::http::problem::ApiError;
+use crate::api::http::problem::ApiError;
 
 const PREFIX: &[u8] = b"_access/";
 
 /// Returns the name of the reservation if the key contains one.
-pub(super) fn name(key: &[u8]) -> Option<&[u8]> {
+pub fn name(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(PREFIX)
 }
 
 /// Refuses keys that callers must not write. Reservations are allowed.
-pub(super) fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
+pub fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
     let Some(name) = name(key) else { return context.check_written_key(key) };
     let letter = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
     match (1..=limits::RESERVATION_NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(letter)
@@ -37,7 +37,7 @@ pub(super) fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
 
 /// Returns false if no caller on this node can use a right, because its name is reserved for the
 /// daemons or for other nodes. Asks the leader's rule about an operation that needs this right.
-pub(super) fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
+pub fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
     let delete = |selection| Operation::Delete { selection, condition: Condition::None };
     let release = |kind, name: &Bytes| {
         let queue = QueueName { kind, name: name.clone() };
@@ -65,7 +65,7 @@ pub(super) fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
 }
 
 /// Returns a reservation in the form that is stored, from the JSON that a caller sent.
-pub(super) fn canonical(context: &Context, value: &[u8]) -> Result<Bytes, ApiError> {
+pub fn canonical(context: &Context, value: &[u8]) -> Result<Bytes, ApiError> {
     let max = limits::RESERVATION_BYTES_MAX;
     if value.len() > max {
         return Err(ApiError::too_large("a reservation", max, "bytes"));

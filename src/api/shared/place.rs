@@ -25,14 +25,18 @@ use crate::state::{
 
 use super::bound::ReleaseGuard;
 use super::changes::{Changes, Ending};
-use super::context::{ApiRequest, Context, place_view};
-use super::http::answer::{StoreVersion, json, stamp};
-use super::http::params;
-use super::http::problem::ApiError;
-use super::http::stream::{Body, Framing, MessageSender};
-use super::kv::{duration, idempotency_conflict};
-use super::lease::{self, ENDED, LeaseReport, valid_for, when};
+use super::context::Context;
+use super::new_lease::{bind, follow_process, new_lease, target};
 use super::permit::{AccessPermit, Requester};
+use super::promise::{
+    ENDED, LOST_MESSAGE_MARGIN, LeaseReport, valid_for, wait_for_promise_end, when,
+};
+use super::views::place_view;
+use crate::api::http::answer::{StoreVersion, json, stamp};
+use crate::api::http::params;
+use crate::api::http::problem::{ApiError, idempotency_conflict};
+use crate::api::http::request::ApiRequest;
+use crate::api::http::stream::{Body, Framing, MessageSender};
 
 /// Shortest time between two `waiting` messages to one caller. The holders of a busy lock change
 /// more often than a person or a program can use.
@@ -42,26 +46,26 @@ const WAITING_INTERVAL: Duration = Duration::from_millis(200);
 const WAITING_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The place that a caller asks for.
-pub(super) struct PlaceRequest {
-    pub(super) queue: QueueName,
+pub struct PlaceRequest {
+    pub queue: QueueName,
     /// How many may hold at once. For a barrier: how many participants it waits for.
-    pub(super) slots: u32,
+    pub slots: u32,
     /// Exclusive or shared.
-    pub(super) mode: Mode,
+    pub mode: Mode,
     /// The value of the place.
-    pub(super) value: Bytes,
+    pub value: Bytes,
     /// An existing lease for the place. The next four fields describe a new lease instead.
-    pub(super) lease: Option<HexId>,
-    pub(super) ttl: Option<DurationText>,
-    pub(super) bind: Option<BindView>,
-    pub(super) pid: Option<u32>,
-    pub(super) info: Option<String>,
+    pub lease: Option<HexId>,
+    pub ttl: Option<DurationText>,
+    pub bind: Option<BindView>,
+    pub pid: Option<u32>,
+    pub info: Option<String>,
     /// How long to wait for the place to hold. `None`: without limit.
-    pub(super) wait: Option<DurationText>,
+    pub wait: Option<DurationText>,
 }
 
 /// The caller, and what the head of its request says.
-pub(super) struct Head {
+pub struct Head {
     caller: Caller,
     subject: Arc<Subject>,
     /// How long each step of the request may take, apart from waiting in the queue.
@@ -75,7 +79,7 @@ pub(super) struct Head {
 
 impl Head {
     /// Reads the head of a request.
-    pub(super) fn of(ask: &ApiRequest) -> Result<Self, ApiError> {
+    pub fn of(ask: &ApiRequest) -> Result<Self, ApiError> {
         Ok(Self {
             caller: ask.caller.clone(),
             subject: ask.subject.clone(),
@@ -88,7 +92,7 @@ impl Head {
 }
 
 /// Takes a place in a queue, waits until it holds, and answers.
-pub(super) async fn acquire(
+pub async fn acquire(
     context: &Arc<Context>,
     head: Head,
     request: PlaceRequest,
@@ -111,7 +115,7 @@ pub(super) async fn acquire(
 }
 
 /// Takes a place under an existing lease, and waits until it holds. Returns its token.
-pub(super) async fn hold(
+pub async fn hold(
     context: &Arc<Context>,
     (caller, subject): (Caller, Arc<Subject>),
     timeout: Span,
@@ -231,15 +235,15 @@ fn holder(head: &Head, request: &PlaceRequest) -> Result<(Holder, Option<Arc<Pro
         }
         return Ok((Holder::Existing(LeaseId(lease.0)), None));
     }
-    let bind = lease::bind(request.bind.unwrap_or(BindView::Connection), request.pid)?;
+    let bind = bind(request.bind.unwrap_or(BindView::Connection), request.pid)?;
     if bind == Bind::None {
         return Err(ApiError::invalid(
             "\"bind\": to hold under keepalives, make a lease first and name it in \"lease\"",
         ));
     }
-    let process = lease::target(&head.caller, bind, request.pid)?;
+    let process = target(&head.caller, bind, request.pid)?;
     let (ttl, info) = (request.ttl.map(params::span), request.info.clone());
-    let lease = lease::new_lease(&head.caller, ttl, bind, info, process.as_deref())?;
+    let lease = new_lease(&head.caller, ttl, bind, info, process.as_deref())?;
     Ok((Holder::New(lease), process))
 }
 
@@ -381,7 +385,7 @@ impl Waiting {
                     break error(failure, framing);
                 }
                 sender.send(lost(reason, framing)).await;
-                lease::wait_for_promise_end(&self.context.node, self.lease).await;
+                wait_for_promise_end(&self.context.node, self.lease).await;
                 return;
             }
         };
@@ -399,7 +403,7 @@ impl Waiting {
         match &self.process {
             Some(process) => {
                 self.bind_to(process).await?;
-                lease::follow_process(&self.context, self.lease, process, guard)
+                follow_process(&self.context, self.lease, process, guard)
             }
             None => {
                 guard.disarm();
@@ -587,10 +591,10 @@ fn decide(sent: &Sent, seen: &Seen, deadline: Option<Instant>, now: Instant) -> 
     if deadline.is_some_and(|deadline| deadline <= now) {
         return (Message::Cancel, far);
     }
-    let end = now + duration(promise.valid_for.less(lease::LOST_MESSAGE_MARGIN));
+    let end = now + promise.valid_for.less(LOST_MESSAGE_MARGIN).as_duration();
     let next = deadline.map_or(end, |deadline| deadline.min(end));
     // Often enough that a caller can renew its lease with each message, and needs no timer.
-    let silence = WAITING_SILENCE_MAX.min(duration(ttl) / 3);
+    let silence = WAITING_SILENCE_MAX.min(ttl.as_duration() / 3);
     match sent {
         Sent::Waiting { at, .. } if now < *at + WAITING_INTERVAL => {
             (Message::Nothing, next.min(*at + WAITING_INTERVAL))
@@ -605,7 +609,7 @@ fn decide(sent: &Sent, seen: &Seen, deadline: Option<Instant>, now: Instant) -> 
 
 /// Checks the number of slots of a lock. A lock has one slot unless the caller names another
 /// number.
-pub(super) fn slots(wanted: Option<u32>) -> Result<u32, ApiError> {
+pub fn slots(wanted: Option<u32>) -> Result<u32, ApiError> {
     let slots = wanted.unwrap_or(1);
     match (1..=limits::SLOTS_MAX).contains(&slots) {
         true => Ok(slots),
@@ -622,7 +626,7 @@ mod tests {
     use crate::replica::{Promise, PromiseState, RequestError};
 
     use super::{ENDED, Message, Seen, Sent, WAITING_INTERVAL, decide, unconfirmed};
-    use crate::api::lease::{LOST_MESSAGE_MARGIN, UNCONFIRMED};
+    use crate::api::shared::promise::{LOST_MESSAGE_MARGIN, UNCONFIRMED};
 
     fn seen(ahead: Option<u64>, state: PromiseState, valid_ms: u64) -> Seen {
         let valid_for = Span::from_millis(valid_ms);

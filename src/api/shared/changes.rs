@@ -11,27 +11,27 @@ use crate::node::{Subscription, Topic};
 use crate::state::QueueName;
 
 use super::context::Context;
-use super::http::problem::ApiError;
 use super::permit::AccessPermit;
+use crate::api::http::problem::ApiError;
 
 /// The changes that a waiting request looks at.
-pub(super) struct Changes {
+pub struct Changes {
     lease: Subscription,
     queue: Option<Subscription>,
     must_end: Pin<Box<dyn Future<Output = Ending> + Send>>,
 }
 
 /// Why a request must end before its wait is over.
-pub(super) struct Ending {
+pub struct Ending {
     /// The answer to a caller that holds nothing.
-    pub(super) failure: ApiError,
+    pub failure: ApiError,
     /// The same in a word, for a caller that holds a lease or a place.
-    pub(super) reason: &'static str,
+    pub reason: &'static str,
 }
 
 impl Changes {
     /// Follows a lease.
-    pub(super) fn of_lease(context: &Arc<Context>, lease: LeaseId, permit: &AccessPermit) -> Self {
+    pub fn of_lease(context: &Arc<Context>, lease: LeaseId, permit: &AccessPermit) -> Self {
         let (shared, permit) = (context.clone(), permit.clone());
         let must_end = async move {
             shared.must_end(&permit).await;
@@ -43,13 +43,13 @@ impl Changes {
     }
 
     /// Also follows a queue.
-    pub(super) fn and_queue(mut self, context: &Context, queue: &QueueName) -> Self {
+    pub fn and_queue(mut self, context: &Context, queue: &QueueName) -> Self {
         self.queue = Some(context.node.follow(Topic::Queue(queue.clone())));
         self
     }
 
     /// Also ends the request when a process exits.
-    pub(super) fn and_process(mut self, process: Option<Arc<Process>>) -> Self {
+    pub fn and_process(mut self, process: Option<Arc<Process>>) -> Self {
         let Some(process) = process else { return self };
         let must_end = self.must_end;
         self.must_end = Box::pin(async move {
@@ -70,7 +70,7 @@ impl Changes {
     }
 
     /// Waits for a change, until `latest` at most. Fails when the request must end.
-    pub(super) async fn next(&mut self, latest: Instant) -> Result<(), Ending> {
+    pub async fn next(&mut self, latest: Instant) -> Result<(), Ending> {
         let queue = async {
             match &mut self.queue {
                 Some(queue) => queue.changed().await,

@@ -24,7 +24,7 @@ use crate::replica::RequestError;
 use crate::state::{Holder, IdempotencyKey, Operation, Outcome, QueueName};
 
 /// Creates the guards for leases and places that are bound to connections.
-pub(super) struct ReleaseGuards {
+pub struct ReleaseGuards {
     shared: Arc<Shared>,
 }
 
@@ -42,7 +42,7 @@ struct GuardCounts {
 }
 
 /// The guard of a lease or a place, which ends it when dropped.
-pub(super) struct ReleaseGuard {
+pub struct ReleaseGuard {
     shared: Arc<Shared>,
     guarded_item: GuardedItem,
 }
@@ -55,13 +55,13 @@ enum GuardedItem {
 }
 
 impl ReleaseGuards {
-    pub(super) fn new(host: Host) -> Self {
+    pub fn new(host: Host) -> Self {
         Self { shared: Arc::new(Shared { host, guard_counts: Mutex::default() }) }
     }
 
     /// Submits an operation that creates a lease or a place. Returns the outcome and the guard. If
     /// this future is dropped, the guard is dropped as soon as the outcome is known.
-    pub(super) fn submit(
+    pub fn submit(
         &self,
         operation: Operation,
         idempotency: Option<IdempotencyKey>,
@@ -173,7 +173,7 @@ impl Shared {
 
 impl ReleaseGuard {
     /// Drops the guard without ending the lease or place.
-    pub(super) fn disarm(mut self) {
+    pub fn disarm(mut self) {
         let guarded_item = std::mem::replace(&mut self.guarded_item, GuardedItem::Nothing);
         self.remove_guard(&guarded_item);
     }

@@ -1,31 +1,27 @@
-//! Defines what all handlers share: the parsed request, the node, the limits, the number of
-//! streams, and the signal to stop.
-//!
-//! `server.rs` and `connection.rs` enforce the limits of connections.
+//! The state that all handlers share: the services, the limits, the number of streams, and the
+//! signal to stop.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use http::request::Parts;
 use http::{Response, StatusCode};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::base::{LeaseId, NodeId, Span, limits};
-use crate::host::{Caller, Host, Subject};
+use crate::base::{Span, limits};
 use crate::node::{Node, NodeStatus};
 use crate::replica::View;
-use crate::state::{IdempotencyKey, Mode, Outcome, QueueEntry, QueueKind, QueueName};
+use crate::state::{Outcome, QueueKind};
 
 use super::bound::ReleaseGuards;
-use super::http::answer::{StoreVersion, json};
-use super::http::body::RequestBody;
-use super::http::params::{self, Freshness, Params, lease_id, path_bytes};
-use super::http::problem::ApiError;
-use super::http::stream::Body;
-use super::metrics::RequestMetrics;
-use crate::messages::{HexId, Mode as ModeView, Place};
+use super::counters::RequestMetrics;
+use super::services::Services;
+use super::views::place_view;
+use crate::api::http::answer::{StoreVersion, json};
+use crate::api::http::params::Freshness;
+use crate::api::http::problem::ApiError;
+use crate::api::http::stream::Body;
 
 /// Limits of the local API. A request beyond a limit is answered with 413 or 429.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +46,7 @@ pub struct Options {
 impl Options {
     /// Returns the largest number of streams at the same time. Each stream occupies a connection,
     /// so a quarter of the connections stays free for other requests.
-    pub(super) fn streams_max(&self) -> usize {
+    pub fn streams_max(&self) -> usize {
         self.connections_max - self.connections_max / 4
     }
 }
@@ -69,79 +65,23 @@ impl Default for Options {
     }
 }
 
-/// A request whose body has not been read yet.
-pub(super) struct ApiRequest {
-    pub(super) caller: Caller,
-    /// The caller as the access rules see it. All requests of a connection share it.
-    pub(super) subject: Arc<Subject>,
-    pub(super) parts: Parts,
-    pub(super) body: RequestBody,
-    /// The part of the path that names a key, a queue, a lease or a token, still percent-encoded.
-    pub(super) rest: String,
-}
-
-impl ApiRequest {
-    /// Reads the query parameters of a request that has no conditional headers.
-    ///
-    /// Refuses other parameters than `allowed` and `timeout`, and refuses `If-Match` and
-    /// `If-None-Match`: a precondition that the handler does not know must not be ignored.
-    pub(super) fn params(&self, allowed: &[&str]) -> Result<Params<'_>, ApiError> {
-        for name in ["if-match", "if-none-match"] {
-            if self.parts.headers.contains_key(name) {
-                return Err(ApiError::invalid(format!("this request does not accept {name:?}")));
-            }
-        }
-        self.conditional_params(allowed)
-    }
-
-    /// Reads the query parameters of a request whose handler reads the conditional headers.
-    pub(super) fn conditional_params(&self, allowed: &[&str]) -> Result<Params<'_>, ApiError> {
-        Params::parse(self.parts.uri.query(), allowed)
-    }
-
-    /// Returns the idempotency key, which allows the caller to repeat a write.
-    pub(super) fn idempotency(&self) -> Result<Option<IdempotencyKey>, ApiError> {
-        params::idempotency(&self.parts.headers, self.caller.uid)
-    }
-
-    /// Returns the key that the path names.
-    pub(super) fn key(&self) -> Result<Bytes, ApiError> {
-        path_bytes(&self.rest, "key")
-    }
-
-    /// Returns the queue of this kind that the path names.
-    pub(super) fn queue(&self, kind: QueueKind) -> Result<QueueName, ApiError> {
-        let name = path_bytes(&self.rest, "name")?;
-        let max = limits::NAME_BYTES_MAX;
-        if name.len() > max {
-            return Err(ApiError::too_large("the name", max, "bytes"));
-        }
-        Ok(QueueName { kind, name })
-    }
-
-    /// Returns the lease that the path names.
-    pub(super) fn lease(&self) -> Result<LeaseId, ApiError> {
-        lease_id(self.rest.as_bytes(), "lease")
-    }
-}
-
 /// The state that all handlers share.
-pub(super) struct Context {
-    /// The services for this host, including the access rules.
-    pub(super) host: Host,
-    pub(super) node: Node,
-    pub(super) options: Options,
-    pub(super) metrics: Arc<RequestMetrics>,
+#[derive(Clone)]
+pub struct Context {
+    pub services: Services,
+    pub node: Node,
+    pub options: Options,
+    pub metrics: Arc<RequestMetrics>,
     /// Ends leases and places when their connection closes.
-    pub(super) bound: Arc<ReleaseGuards>,
+    pub bound: Arc<ReleaseGuards>,
     /// True when the daemon stops.
-    pub(super) stop: watch::Receiver<bool>,
+    pub stop: watch::Receiver<bool>,
     /// The number of open streams of each user.
     streams: Arc<Mutex<BTreeMap<u32, usize>>>,
 }
 
 /// The permission for one stream. Dropping it allows another stream.
-pub(super) struct StreamSlot {
+pub struct StreamSlot {
     context: Arc<Context>,
     uid: u32,
 }
@@ -159,28 +99,20 @@ impl Drop for StreamSlot {
 }
 
 impl Context {
-    pub(super) fn new(
-        host: &Host,
+    pub fn new(
+        services: Services,
         options: Options,
         metrics: Arc<RequestMetrics>,
         stop: watch::Receiver<bool>,
     ) -> Self {
-        let node = host.node().clone();
-        let bound = Arc::new(ReleaseGuards::new(host.clone()));
-        Self { host: host.clone(), node, options, metrics, bound, stop, streams: Arc::default() }
+        let node = services.host.node().clone();
+        let bound = Arc::new(ReleaseGuards::new(services.host.clone()));
+        Self { services, node, options, metrics, bound, stop, streams: Arc::default() }
     }
 
     /// Returns the same context with other limits, for later requests.
-    pub(super) fn with(&self, options: Options) -> Self {
-        Self {
-            host: self.host.clone(),
-            node: self.node.clone(),
-            options,
-            metrics: Arc::clone(&self.metrics),
-            bound: Arc::clone(&self.bound),
-            stop: self.stop.clone(),
-            streams: Arc::clone(&self.streams),
-        }
+    pub fn with(&self, options: Options) -> Self {
+        Self { options, ..self.clone() }
     }
 
     fn streams(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
@@ -189,13 +121,13 @@ impl Context {
     }
 
     /// Returns the number of open streams.
-    pub(super) fn open_streams(&self) -> usize {
+    pub fn open_streams(&self) -> usize {
         self.streams().values().sum()
     }
 
     /// Reserves a stream for a user. Refuses if this node serves too many streams already, or if
     /// this user has too many.
-    pub(super) fn stream_slot(self: &Arc<Self>, uid: u32) -> Result<StreamSlot, ApiError> {
+    pub fn stream_slot(self: &Arc<Self>, uid: u32) -> Result<StreamSlot, ApiError> {
         let mut streams = self.streams();
         let (own, all) = (streams.get(&uid).copied().unwrap_or(0), streams.values().sum::<usize>());
         let (own_max, all_max) = (self.options.connections_per_uid_max, self.options.streams_max());
@@ -211,7 +143,7 @@ impl Context {
     }
 
     /// Waits until `node.view()` is as new as the request requires.
-    pub(super) async fn wait_until_fresh(
+    pub async fn wait_until_fresh(
         &self,
         freshness: Freshness,
         timeout: Span,
@@ -223,13 +155,13 @@ impl Context {
     }
 
     /// Returns the revision and the epoch for the answer to a write.
-    pub(super) fn stamp(&self, outcome_revision: crate::base::Revision) -> StoreVersion {
+    pub fn stamp(&self, outcome_revision: crate::base::Revision) -> StoreVersion {
         StoreVersion { revision: outcome_revision, epoch: self.node.view().machine.epoch() }
     }
 
     /// Returns a JSON answer that `look` creates from the present state. `look` must not block,
     /// because it holds the lock of the view.
-    pub(super) fn render<T: Serialize>(
+    pub fn render<T: Serialize>(
         &self,
         look: impl FnOnce(&View, &NodeStatus) -> T,
     ) -> Response<Body> {
@@ -242,7 +174,7 @@ impl Context {
     }
 
     /// Returns the outcome, or an error if the state machine refused the operation.
-    pub(super) fn accepted_outcome(&self, outcome: Outcome) -> Result<Outcome, ApiError> {
+    pub fn accepted_outcome(&self, outcome: Outcome) -> Result<Outcome, ApiError> {
         match outcome {
             Outcome::Refused(refusal) => {
                 let status = self.node.status();
@@ -261,14 +193,14 @@ impl Context {
     }
 
     /// Waits until all streams must end, because the daemon stops.
-    pub(super) async fn stopped(&self) {
+    pub async fn stopped(&self) {
         let mut stop = self.stop.clone();
         // An error means that the sender was dropped with the server.
         let _ = stop.wait_for(|stopped| *stopped).await;
     }
 
     /// Refuses keys that are empty or too long.
-    pub(super) fn check_key(&self, key: &[u8]) -> Result<(), ApiError> {
+    pub fn check_key(&self, key: &[u8]) -> Result<(), ApiError> {
         if key.is_empty() {
             return Err(ApiError::invalid("the key is empty"));
         }
@@ -277,52 +209,14 @@ impl Context {
     }
 
     /// Refuses keys that are empty, too long or reserved for the daemon.
-    pub(super) fn check_written_key(&self, key: &[u8]) -> Result<(), ApiError> {
+    pub fn check_written_key(&self, key: &[u8]) -> Result<(), ApiError> {
         self.check_key(key)?;
         if key.starts_with(b"_") { Err(ApiError::reserved()) } else { Ok(()) }
     }
 
     /// Refuses values that are too long.
-    pub(super) fn check_value(&self, value: &Bytes) -> Result<(), ApiError> {
+    pub fn check_value(&self, value: &Bytes) -> Result<(), ApiError> {
         let max = self.options.value_bytes_max;
         if value.len() > max { Err(ApiError::too_large("the value", max, "bytes")) } else { Ok(()) }
-    }
-}
-
-/// Returns the name of a node, or `None` if it is not a member.
-pub(super) fn node_name(status: &NodeStatus, node: NodeId) -> Option<String> {
-    if status.replica.node == node {
-        return Some(status.name.clone());
-    }
-    status.replica.members.iter().find(|member| member.node == node).map(|found| found.name.clone())
-}
-
-/// Returns a place in a queue as the API shows it.
-pub(super) fn place_view(
-    view: &View,
-    status: &NodeStatus,
-    kind: QueueKind,
-    entry: &QueueEntry,
-) -> Place {
-    let lease = view.machine.lease(entry.lease);
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    Place {
-        token: entry.token.get(),
-        lease: HexId(entry.lease.get()),
-        node: lease.and_then(|lease| node_name(status, lease.node)),
-        pid: lease.and_then(|lease| lease.pid),
-        uid: lease.map(|lease| lease.uid),
-        info: match kind {
-            QueueKind::Barrier | QueueKind::Election => {
-                lease.map(|lease| lease.info.clone()).unwrap_or_default()
-            }
-            QueueKind::Lock => text(&entry.value),
-        },
-        mode: (kind == QueueKind::Lock).then_some(match entry.mode {
-            Mode::Exclusive => ModeView::Exclusive,
-            Mode::Shared => ModeView::Shared,
-        }),
-        value: (kind == QueueKind::Election).then(|| entry.value.clone()),
-        since_ms: view.machine.hold(entry.token).map(|hold| hold.since.0),
     }
 }

@@ -17,58 +17,58 @@ use crate::state::{
 };
 
 use super::context::Context;
-use super::http::problem::ApiError;
+use crate::api::http::problem::ApiError;
 
 /// The accesses that the rules have allowed to a caller. A stream keeps its permit, and ends when
 /// the rules no longer allow it.
 #[derive(Clone, Debug)]
-pub(super) struct AccessPermit {
+pub struct AccessPermit {
     subject: Arc<Subject>,
     wanted: Vec<RequiredRight>,
 }
 
 /// The caller of a request that uses an existing lease or place.
-pub(super) struct Requester<'a> {
-    pub(super) subject: &'a Arc<Subject>,
+pub struct Requester<'a> {
+    pub subject: &'a Arc<Subject>,
     /// The idempotency key of the request, if it has one. A repeated request gets the first answer
     /// again, even if its lease no longer exists.
-    pub(super) idempotency: Option<&'a IdempotencyKey>,
+    pub idempotency: Option<&'a IdempotencyKey>,
     /// Longest time to wait for a state that contains the lease.
-    pub(super) timeout: Span,
+    pub timeout: Span,
 }
 
 /// Returns the access for reading one key.
-pub(super) fn read_key(key: &Bytes) -> RequiredRight {
+pub fn read_key(key: &Bytes) -> RequiredRight {
     RequiredRight::Read(KeyRange::Key(key.clone()))
 }
 
 /// Returns the access for reading all keys with a prefix.
-pub(super) fn read_prefix(prefix: &Bytes) -> RequiredRight {
+pub fn read_prefix(prefix: &Bytes) -> RequiredRight {
     RequiredRight::Read(KeyRange::Prefix(prefix.clone()))
 }
 
 /// Returns the access for writing or deleting one key.
-pub(super) fn write_key(key: &Bytes) -> RequiredRight {
+pub fn write_key(key: &Bytes) -> RequiredRight {
     RequiredRight::Write(KeyRange::Key(key.clone()))
 }
 
 /// Returns the access for deleting all keys with a prefix.
-pub(super) fn write_prefix(prefix: &Bytes) -> RequiredRight {
+pub fn write_prefix(prefix: &Bytes) -> RequiredRight {
     RequiredRight::Write(KeyRange::Prefix(prefix.clone()))
 }
 
 /// Returns the access for showing a queue, which is the same as reading the keys of its places.
-pub(super) fn read_queue(queue: &QueueName) -> RequiredRight {
+pub fn read_queue(queue: &QueueName) -> RequiredRight {
     RequiredRight::Read(KeyRange::Prefix(queue_prefix(queue)))
 }
 
 /// Returns the access for showing all queues of a kind.
-pub(super) fn read_queues(kind: QueueKind) -> RequiredRight {
+pub fn read_queues(kind: QueueKind) -> RequiredRight {
     RequiredRight::Read(KeyRange::Prefix(Bytes::from_static(kind_prefix(kind))))
 }
 
 /// Returns the access for acquiring, changing or releasing a place in a queue.
-pub(super) fn use_queue(queue: &QueueName) -> RequiredRight {
+pub fn use_queue(queue: &QueueName) -> RequiredRight {
     match queue.kind {
         QueueKind::Election => RequiredRight::Campaign(queue.name.clone()),
         QueueKind::Barrier | QueueKind::Lock => RequiredRight::Lock(queue.name.clone()),
@@ -87,7 +87,7 @@ fn end_lease(lease: Option<&Lease>) -> Vec<RequiredRight> {
 
 impl Context {
     /// Returns a permit if the rules allow all of these accesses to the subject.
-    pub(super) fn permit(
+    pub fn permit(
         &self,
         subject: &Arc<Subject>,
         wanted: Vec<RequiredRight>,
@@ -97,20 +97,20 @@ impl Context {
     }
 
     /// Fails if the rules no longer allow what the permit contains.
-    pub(super) fn check(&self, permit: &AccessPermit) -> Result<(), ApiError> {
-        let rules = self.host.access();
+    pub fn check(&self, permit: &AccessPermit) -> Result<(), ApiError> {
+        let rules = self.services.host.access();
         let answer = rules.authorize(&permit.subject, &permit.wanted);
         answer.map_err(|denied| self.denied(&permit.subject, denied))
     }
 
     fn denied(&self, subject: &Subject, denied: Denied) -> ApiError {
-        self.host.log_refusal(&denied, subject.pid());
+        self.services.host.log_refusal(&denied, subject.pid());
         denied.into()
     }
 
     /// Waits until a stream must end: the daemon stops, or the rules no longer allow the stream.
-    pub(super) async fn must_end(&self, permit: &AccessPermit) {
-        let mut changes = self.host.access_changes();
+    pub async fn must_end(&self, permit: &AccessPermit) {
+        let mut changes = self.services.host.access_changes();
         let stopped = self.stopped();
         tokio::pin!(stopped);
         loop {
@@ -127,7 +127,7 @@ impl Context {
     }
 
     /// Returns why a stream must end: as an error, and as one word.
-    pub(super) fn ending(&self, permit: &AccessPermit) -> (ApiError, &'static str) {
+    pub fn ending(&self, permit: &AccessPermit) -> (ApiError, &'static str) {
         match self.check(permit) {
             Err(denied) if !*self.stop.borrow() => (denied, "forbidden"),
             _ => (ApiError::shutting_down(), "shutting_down"),
@@ -135,12 +135,12 @@ impl Context {
     }
 
     /// Returns a permit if the subject may use a lease of the user `owner`.
-    pub(super) fn permit_lease(
+    pub fn permit_lease(
         &self,
         subject: &Arc<Subject>,
         owner: u32,
     ) -> Result<AccessPermit, ApiError> {
-        let answer = self.host.access().authorize_lease(subject, owner);
+        let answer = self.services.host.access().authorize_lease(subject, owner);
         answer.map_err(|denied| self.denied(subject, denied))?;
         let own = subject.uid() == owner;
         let wanted = if own { RequiredRight::Lease } else { RequiredRight::Admin };
@@ -148,17 +148,17 @@ impl Context {
     }
 
     /// Returns true if the subject may use the leases of all users.
-    pub(super) fn may_use_all_leases(&self, subject: &Subject) -> bool {
+    pub fn may_use_all_leases(&self, subject: &Subject) -> bool {
         self.may(subject, RequiredRight::Admin)
     }
 
     /// Returns true if the subject has a right. Logs no refusal.
-    pub(super) fn may(&self, subject: &Subject, wanted: RequiredRight) -> bool {
-        self.host.access().authorize(subject, &[wanted]).is_ok()
+    pub fn may(&self, subject: &Subject, wanted: RequiredRight) -> bool {
+        self.services.host.access().authorize(subject, &[wanted]).is_ok()
     }
 
     /// Returns the keys of a lease that the subject may read or remove.
-    pub(super) fn visible_keys(&self, subject: &Subject, lease: &Lease) -> Vec<Bytes> {
+    pub fn visible_keys(&self, subject: &Subject, lease: &Lease) -> Vec<Bytes> {
         let is_visible =
             |key: &&Bytes| self.may(subject, read_key(key)) || self.may(subject, remove_key(key));
         lease.keys.iter().filter(is_visible).cloned().collect()
@@ -166,7 +166,7 @@ impl Context {
 
     /// Refuses to end a lease of another user, or one with a key or place that the caller may not
     /// remove. Processes of one user can have different rights, and rights can be taken away.
-    pub(super) async fn check_revocation(
+    pub async fn check_revocation(
         &self,
         requester: &Requester<'_>,
         lease: LeaseId,
@@ -184,7 +184,7 @@ impl Context {
     /// Refuses to release a place of another user, or one whose lease would end with it and take
     /// along what the caller may not remove. Uses the local state, so that a lock is handed over
     /// without another round trip.
-    pub(super) async fn check_release(
+    pub async fn check_release(
         &self,
         requester: &Requester<'_>,
         queue: &QueueName,
@@ -205,7 +205,7 @@ impl Context {
     /// If this node does not know a lease, it waits for the newest state. If the lease does not
     /// exist there either, the request is refused. Otherwise another user's lease could be granted
     /// after this check, and before the request is applied.
-    pub(super) async fn check_lease_owners(
+    pub async fn check_lease_owners(
         &self,
         requester: &Requester<'_>,
         leases: impl IntoIterator<Item = LeaseId>,
@@ -219,7 +219,7 @@ impl Context {
 
     /// Refuses the request if the place belongs to another user's lease, in the same way as
     /// `check_lease_owners`.
-    pub(super) async fn check_place_owner(
+    pub async fn check_place_owner(
         &self,
         requester: &Requester<'_>,
         queue: &QueueName,
