@@ -3,6 +3,7 @@
 //! `examples/faults.rs` runs the other examples while daemons and copies fail.
 
 mod faults;
+mod proxies;
 
 use std::fs;
 use std::path::PathBuf;
