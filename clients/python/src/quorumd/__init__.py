@@ -1,0 +1,97 @@
+"""A client of the quorumd daemon on this host.
+
+    client = quorumd.Client()
+    with client.lock("deploy") as hold:
+        client.txn([hold.fence()], [quorumd.Put("app/version", "2")])
+
+`AsyncClient` has the same methods for asyncio. `quorumd.messages` has the types of all answers.
+"""
+
+from . import messages
+from ._acquire import AsyncAcquiring, HoldOptions
+from ._blocking import Acquiring, Client, Hold, Stream, Watch
+from ._call import ReadOptions, WriteOptions
+from ._client import AsyncClient
+from ._errors import (
+    BarrierIncomplete,
+    Broken,
+    Compacted,
+    Connect,
+    Error,
+    Forbidden,
+    HoldLost,
+    Invalid,
+    LeaseNotFound,
+    LockHeld,
+    PreconditionFailed,
+    Problem,
+    TimedOut,
+    Unexpected,
+)
+from ._hold import AsyncHold, HoldNote
+from ._stream import AsyncStream
+from ._txn import Compare, Delete, Get, Put, TxnOperation
+from ._wait import now
+from ._watch import AsyncWatch
+from .messages import (
+    Changes,
+    Interrupted,
+    Leader,
+    Loss,
+    Progress,
+    Record,
+    Resync,
+    Snapshot,
+    Synced,
+    WatchEvent,
+    WatchMessage,
+)
+
+__all__ = [
+    "Acquiring",
+    "AsyncAcquiring",
+    "AsyncClient",
+    "AsyncHold",
+    "AsyncStream",
+    "AsyncWatch",
+    "BarrierIncomplete",
+    "Broken",
+    "Changes",
+    "Client",
+    "Compacted",
+    "Compare",
+    "Connect",
+    "Delete",
+    "Error",
+    "Forbidden",
+    "Get",
+    "Hold",
+    "HoldLost",
+    "HoldNote",
+    "HoldOptions",
+    "Interrupted",
+    "Invalid",
+    "Leader",
+    "LeaseNotFound",
+    "LockHeld",
+    "Loss",
+    "PreconditionFailed",
+    "Problem",
+    "Progress",
+    "Put",
+    "ReadOptions",
+    "Record",
+    "Resync",
+    "Snapshot",
+    "Stream",
+    "Synced",
+    "TimedOut",
+    "TxnOperation",
+    "Unexpected",
+    "Watch",
+    "WatchEvent",
+    "WatchMessage",
+    "WriteOptions",
+    "messages",
+    "now",
+]

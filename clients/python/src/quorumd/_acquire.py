@@ -1,0 +1,236 @@
+"""Asking for a lock or an election, and waiting for it."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Literal, TypedDict
+from urllib.parse import quote
+
+from ._call import ANSWER_GRACE, Call, Daemon
+from ._codec import (
+    Data,
+    Duration,
+    Json,
+    deadline_after,
+    decode,
+    duration_text,
+    seconds,
+    to_bytes,
+    to_text,
+)
+from ._errors import Broken, Error, Invalid, LeaseNotFound, TimedOut
+from ._follower import HOLDING, RESUME_PAUSE, Follower, Standing
+from ._hold import AsyncHold
+from ._own_lease import LEAVE_WITHIN, OwnLease
+from ._stream import AsyncStream, opening
+from ._wait import NEVER, DeadlinePassed, now, sleep_until
+from .messages import Waiting
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+# A caller that waits gives up when its daemon has been away for this long, or for `retry_for`.
+_RESUME_WITHIN = 30.0
+_CONFIRM_WITHIN = 5.0
+# The daemon's reason for a lost place whose lease is well: somebody has sent this caller away.
+_SENT_AWAY = "the place was released"
+
+
+class HoldOptions(TypedDict, total=False):
+    """The keyword arguments that locks and elections have in common."""
+
+    ttl: Duration
+    """How long the lock stays taken after this host vanishes. Default: 10 seconds."""
+    wait: Duration | None
+    """How long to wait for the lock. Default: without limit."""
+    grace: Duration | None
+    """The hold counts as lost this long before another can begin. Default: a tenth of `ttl`."""
+    info: str | None
+    """Free text for people."""
+    outlives_process: bool
+    """True: this process renews the lease, which ends `ttl` after it is killed or stopped."""
+
+
+class AsyncAcquiring(AsyncStream[Waiting]):
+    """A place in a queue. Its messages are its positions, and end when it is its turn.
+
+    If the lease ends or the daemon restarts meanwhile, the caller may go to the end of the queue.
+    """
+
+    def __init__(
+        self,
+        daemon: Daemon,
+        kind: Literal["elections", "locks"],
+        name: Data,
+        fields: Json,
+        *,
+        ttl: Duration = 10,
+        wait: Duration | None = None,
+        grace: Duration | None = None,
+        info: str | None = None,
+        outlives_process: bool = False,
+    ) -> None:
+        self._daemon = daemon
+        self._kind = kind
+        self._name = to_text(name)
+        self._fields = fields
+        self._ttl = seconds(ttl)
+        self._grace = self._ttl / 10 if grace is None else seconds(grace)
+        if self._grace > self._ttl / 3:
+            raise Invalid(f"a grace of {self._grace:g} s needs a ttl of {self._grace * 3:g} s")
+        self._info = info
+        self._is_bound = not outlives_process
+        self._wait_until = deadline_after(wait)
+        self._lease: OwnLease | None = None
+        self._renew_at = NEVER
+        self._ask_at = 0.0
+        self._asked_at = now()
+        self._failing_since = NEVER
+        self._last: Waiting | None = None
+        self._token: int | None = None
+
+    @opening
+    async def held(self) -> AsyncHold:
+        """Waits until the lock or the election is held. Leaves the queue if it is interrupted."""
+        async with self:
+            while True:
+                while await self.next():
+                    pass
+                if self._is_closed or not (self._lease and self._token):
+                    raise Invalid("this place has left its queue, or holds already")
+                try:
+                    return await self._begin(self._lease, self._token)
+                except Error as error:
+                    self._recover(error)
+
+    def is_overdue(self) -> bool:
+        """Returns True if the time that the caller wanted to wait is over."""
+        return now() >= self._wait_until
+
+    async def close(self) -> None:
+        """Leaves the queue. Does not release a hold that `held` has returned."""
+        await super().close()
+        lease, self._lease = self._lease, None
+        if lease:
+            with contextlib.suppress(Error):  # It continues in the background.
+                await lease.revoke(now() + LEAVE_WITHIN)
+
+    leave = close
+
+    async def _enter(self) -> Self:
+        """Takes the place. Once there is a lease, a daemon that goes away does not end the wait."""
+        lease = await self._grant()
+        try:
+            try:
+                self._lines = await self._request(lease).stream()
+                self._asked_at = now()
+            except Error as error:
+                if error.code == "too_many_requests":
+                    raise
+                self._recover(error)
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def _grant(self) -> OwnLease:
+        lease = await OwnLease.grant(self._daemon, self._ttl, self._info, is_bound=self._is_bound)
+        self._lease = lease
+        self._renew_at = NEVER if lease.is_bound else now() + lease.confirm_every
+        return lease
+
+    def _request(self, lease: OwnLease) -> Call:
+        wait = None if self._wait_until == NEVER else max(0.0, self._wait_until - now())
+        call = self._daemon.call("POST", f"/v1/{self._kind}/", self._name)
+        return call.json(lease=lease.id, wait=duration_text(wait), **self._fields)
+
+    async def _next(self, deadline: float) -> Waiting | None:
+        if self._lease and self._lease.is_inherited:
+            raise Invalid("this place belongs to the process that forked this one")
+        while self._token is None:
+            if self._is_closed:
+                await self.close()  # A new lease may have arrived since the first call.
+                break
+            # The daemon ends the wait, unless it hangs.
+            give_up = max(self._wait_until, self._asked_at) + ANSWER_GRACE
+            try:
+                message = await self._receive(min(deadline, give_up))
+            except DeadlinePassed:
+                if now() >= give_up:
+                    raise TimedOut("the wait is over, and the daemon does not answer") from None
+                if now() >= deadline:
+                    raise
+            except Error as error:
+                self._recover(error)
+            else:
+                if waiting := self._take(message):
+                    return waiting
+        return None
+
+    async def _receive(self, deadline: float) -> Json:
+        await sleep_until(min(deadline, self._ask_at))
+        if deadline < self._ask_at:
+            raise DeadlinePassed
+        lease = self._lease or await self._grant()
+        if now() >= self._renew_at:
+            self._renew_at = now() + lease.confirm_every
+            with contextlib.suppress(Error):  # The stream reports the end of the lease.
+                await lease.confirm(NEVER)
+        if not (lines := self._lines):
+            lines = self._lines = await self._request(lease).start(deadline)
+        return await lines.expect(min(deadline, self._renew_at))
+
+    def _take(self, message: Json) -> Waiting | None:
+        state = message.get("state")
+        if state == "waiting":
+            self._failing_since = NEVER
+            before, self._last = self._last, decode(Waiting, message)
+            return None if before == self._last else self._last
+        if state in HOLDING:
+            self._token = message["token"]
+        elif state == "lost" and message.get("reason") == _SENT_AWAY:
+            raise Broken(f"the place in the queue was lost: {_SENT_AWAY}")
+        elif state == "lost":
+            self._disconnect()
+            self._drop_lease()
+        return None
+
+    def _recover(self, error: Error) -> None:
+        """Forgets what an error has ended. Raises it if asking again cannot help."""
+        self._disconnect()
+        self._token, self._ask_at = None, now() + RESUME_PAUSE
+        self._failing_since = min(self._failing_since, now())
+        patience = max(_RESUME_WITHIN, self._daemon.retry_for)
+        if isinstance(error, LeaseNotFound):
+            self._drop_lease()
+        elif not error.is_transient or self.is_overdue() or now() - self._failing_since > patience:
+            raise error
+
+    def _drop_lease(self) -> None:
+        lease, self._lease = self._lease, None
+        if lease:
+            lease.abandon()
+
+    async def _begin(self, lease: OwnLease, token: int) -> AsyncHold:
+        """Confirms the lease first, because the token may have waited in a buffer for any time."""
+        give_up = now() + _CONFIRM_WITHIN
+        while (valid_until := await self._confirm(lease)) - self._grace <= now():
+            if now() >= give_up:
+                raise TimedOut(f"the lease was not confirmed within {_CONFIRM_WITHIN:g} s")
+            await sleep_until(now() + RESUME_PAUSE)
+        suffix = ".shared" if self._fields.get("mode") == "shared" else ""
+        place = f"_{self._kind}/{quote(to_bytes(self._name), safe='')}/{lease.id}{suffix}"
+        standing = Standing(lease, valid_until, self._grace)
+        hold = AsyncHold(self._name, token, place, standing)
+        Follower(standing, token, self._request(lease), self._lines).start()
+        self._lease = self._lines = None
+        return hold
+
+    @staticmethod
+    async def _confirm(lease: OwnLease) -> float:
+        try:
+            return await lease.confirm(NEVER)
+        except Error as error:
+            if not error.is_transient:
+                raise
+            return 0.0

@@ -1,0 +1,226 @@
+"""The blocking client. Each class runs the coroutines of its asyncio twin in the calling thread."""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
+
+from ._acquire import AsyncAcquiring
+from ._client import AsyncClient
+from ._codec import Duration
+from ._errors import HoldLost
+from ._hold import AsyncHold, BaseHold
+from ._stream import AsyncStream
+from ._wait import block
+from ._watch import AsyncWatch
+from .messages import (
+    BarrierState,
+    ElectionMessage,
+    Interrupted,
+    LeaseMessage,
+    MembersMessage,
+    Mirror,
+    Waiting,
+    WatchMessage,
+)
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+P = ParamSpec("P")
+T = TypeVar("T")
+W = TypeVar("W")
+
+
+def _wrapped(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], wrap: Callable[[T], W]
+) -> Callable[Concatenate[Any, P], W]:
+    """Makes a method of the twin block, with its parameters and documentation."""
+
+    @functools.wraps(method)
+    def blocking(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> W:
+        return wrap(block(method(self._twin, *args, **kwargs)))
+
+    return blocking
+
+
+def _blocking(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
+    return _wrapped(method, lambda result: result)
+
+
+class Stream(Generic[T]):
+    """Messages from the daemon, for `for`. Leaving `with` closes the stream."""
+
+    def __init__(self, twin: AsyncStream[T]) -> None:
+        self._twin = twin
+
+    def next(self, timeout: Duration | None = None) -> T | None:
+        """Returns the next message, or None if the stream has ended or was closed.
+
+        Raises the built-in TimeoutError if no message arrives within `timeout`, which loses none.
+        An `Error` ends the stream.
+        """
+        return block(self._twin.next(timeout))
+
+    def close(self) -> None:
+        """Ends the stream, also for another thread that waits for a message."""
+        block(self._twin.close())
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        if (message := self.next()) is None:
+            raise StopIteration
+        return message
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Watch(Stream[T]):
+    """A stream that reconnects by itself, for as long as that takes."""
+
+    _twin: AsyncWatch[T]
+
+    def step(self, timeout: Duration | None = None) -> T | Interrupted | None:
+        """As `next`, but also returns every interruption."""
+        return block(self._twin.step(timeout))
+
+
+class Hold(BaseHold):
+    """A lock that is held, or an election that is won, until `release` or the end of `with`.
+
+    Nothing interrupts the block: use `check`, `lost` or `on_lost`. If the hold was lost meanwhile,
+    the end of the block raises `HoldLost`.
+    """
+
+    def __init__(self, twin: AsyncHold) -> None:
+        super().__init__(twin.name, twin.token, twin._place, twin._standing)
+        self._twin = twin
+
+    lost = _blocking(AsyncHold.lost)
+    changed = _blocking(AsyncHold.changed)
+    proclaim = _blocking(AsyncHold.proclaim)
+    release = _blocking(AsyncHold.release)
+
+    def __enter__(self) -> Self:
+        block(self._twin._enter())
+        return self
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        if (loss := block(self._twin._leave())) and error is None:
+            raise HoldLost(self.name, loss)
+
+
+class Acquiring(Stream[Waiting]):
+    """A place in a queue. Its messages are its positions, and end when it is its turn."""
+
+    _twin: AsyncAcquiring
+
+    held = _wrapped(AsyncAcquiring.held, Hold)
+    leave = _blocking(AsyncAcquiring.leave)
+
+    def is_overdue(self) -> bool:
+        """Returns True if the time that the caller wanted to wait is over."""
+        return self._twin.is_overdue()
+
+
+class Client:
+    """A client of the daemon on this host. Threads and forked processes can share it.
+
+    `socket` defaults to the variable QUORUMD_SOCKET, and then to /run/quorumd/quorumd.sock. The
+    first request connects. `timeout` limits each attempt of a request. For `retry_for`, requests
+    are repeated while the daemon is away or has no leader; a write is still applied only once.
+    """
+
+    def __init__(
+        self,
+        socket: str | os.PathLike[str] | None = None,
+        *,
+        timeout: Duration = 5,
+        retry_for: Duration = 0,
+    ) -> None:
+        self._twin = AsyncClient(socket, timeout=timeout, retry_for=retry_for)
+        self.socket = self._twin.socket
+
+    def __repr__(self) -> str:
+        return f"Client({self.socket!r})"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    close = _blocking(AsyncClient.close)
+
+    get = _blocking(AsyncClient.get)
+    put = _blocking(AsyncClient.put)
+    delete = _blocking(AsyncClient.delete)
+    delete_prefix = _blocking(AsyncClient.delete_prefix)
+    delete_all = _blocking(AsyncClient.delete_all)
+    list = _blocking(AsyncClient.list)
+    list_all = _blocking(AsyncClient.list_all)
+    txn = _blocking(AsyncClient.txn)
+    watch = _wrapped(AsyncClient.watch, Watch[WatchMessage])
+    mirror = _wrapped(AsyncClient.mirror, Stream[Mirror])
+
+    lock = _wrapped(AsyncClient.lock, Hold)
+    lead = _wrapped(AsyncClient.lead, Hold)
+    acquire = _wrapped(AsyncClient.acquire, Acquiring)
+    campaign = _wrapped(AsyncClient.campaign, Acquiring)
+    adopt_hold = _wrapped(AsyncClient.adopt_hold, Hold)
+    lock_view = _blocking(AsyncClient.lock_view)
+    locks = _blocking(AsyncClient.locks)
+    first_locks = _blocking(AsyncClient.first_locks)
+    release_lock = _blocking(AsyncClient.release_lock)
+    election = _blocking(AsyncClient.election)
+    elections = _blocking(AsyncClient.elections)
+    first_elections = _blocking(AsyncClient.first_elections)
+    watch_election = _wrapped(AsyncClient.watch_election, Watch[ElectionMessage])
+    resign = _blocking(AsyncClient.resign)
+    wait_at_barrier = _blocking(AsyncClient.wait_at_barrier)
+    enter_barrier = _wrapped(AsyncClient.enter_barrier, Stream[BarrierState])
+    barrier = _blocking(AsyncClient.barrier)
+    barriers = _blocking(AsyncClient.barriers)
+    leave_barrier = _blocking(AsyncClient.leave_barrier)
+    grant_lease = _blocking(AsyncClient.grant_lease)
+    grant_lease_of_connection = _wrapped(
+        AsyncClient.grant_lease_of_connection, Stream[LeaseMessage]
+    )
+    keep_alive = _blocking(AsyncClient.keep_alive)
+    revoke_lease = _blocking(AsyncClient.revoke_lease)
+    lease = _blocking(AsyncClient.lease)
+    leases = _blocking(AsyncClient.leases)
+    first_leases = _blocking(AsyncClient.first_leases)
+    lease_events = _wrapped(AsyncClient.lease_events, Stream[LeaseMessage])
+
+    is_alive = _blocking(AsyncClient.is_alive)
+    ready = _blocking(AsyncClient.ready)
+    status = _blocking(AsyncClient.status)
+    cluster = _blocking(AsyncClient.cluster)
+    metrics = _blocking(AsyncClient.metrics)
+    members = _blocking(AsyncClient.members)
+    change_members = _wrapped(AsyncClient.change_members, Stream[MembersMessage])
+    cancel_change = _blocking(AsyncClient.cancel_change)
+    move_leader = _blocking(AsyncClient.move_leader)
+    compact = _blocking(AsyncClient.compact)
+    reload = _blocking(AsyncClient.reload)
+    backup = _wrapped(AsyncClient.backup, Stream[bytes])
+    restore = _blocking(AsyncClient.restore)
+    access_rules = _blocking(AsyncClient.access_rules)
+    check_access = _blocking(AsyncClient.check_access)
+    create_token = _blocking(AsyncClient.create_token)
+    tokens = _blocking(AsyncClient.tokens)
+    revoke_token = _blocking(AsyncClient.revoke_token)
+    ca = _blocking(AsyncClient.ca)
+    rotate_ca = _blocking(AsyncClient.rotate_ca)
+    force_ca = _blocking(AsyncClient.force_ca)

@@ -1,0 +1,169 @@
+"""Knows until when a hold is valid, and keeps that up to date in a thread.
+
+It is a thread also under asyncio, so that a busy event loop does not cost a lock. A hold does not
+depend on its connection: when that breaks, the thread asks for the same place again, and the last
+confirmation counts meanwhile.
+"""
+
+import contextlib
+import logging
+import threading
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+from ._call import Call, Lines
+from ._codec import Json
+from ._errors import Error, LeaseNotFound
+from ._own_lease import OwnLease
+from ._wait import DeadlinePassed, Wakeup, in_thread, now, sleep_until
+from .messages import HoldState, Loss
+
+_log = logging.getLogger("quorumd")
+
+HOLDING = ("held", "leader", "at_risk")
+RESUME_PAUSE = 0.1
+
+LEASE_ENDED = Loss(kind="reported", reason="its lease has ended")
+RELEASED = Loss(kind="released", reason="this program has released it")
+_EXPIRED = Loss(kind="expired", reason="its lease was not confirmed in time")
+_INHERITED = Loss(kind="released", reason="it belongs to the process that forked this one")
+
+
+class Standing:
+    """The state of a hold, for all threads. A loss is final."""
+
+    def __init__(self, lease: OwnLease, valid_until: float, grace: float) -> None:
+        self.lease = lease
+        self.grace = grace
+        self._state = HoldState(condition="held", valid_until=valid_until)
+        self._listeners: list[Callable[[], None]] = []
+        # Reentrant, because a signal handler may use the hold.
+        self._mutex = threading.RLock()
+
+    def state(self) -> HoldState:
+        """Reads the clock itself, because the follower may not have run since a pause."""
+        return self.update(lambda state: state)
+
+    def lose(self, loss: Loss) -> None:
+        self.update(lambda state: _lost(state, loss))
+
+    def update(self, change: Callable[[HoldState], HoldState]) -> HoldState:
+        if self.lease.is_inherited:  # The fork may have copied the mutex while it was locked.
+            return _lost(self._state, _INHERITED)
+        with self._mutex:
+            old = self._state
+            if old.loss:
+                return old
+            new = _lost(old, _EXPIRED) if now() >= old.valid_until - self.grace else change(old)
+            if new != old:
+                self._state = new
+                for listener in list(self._listeners):
+                    listener()
+            return self._state
+
+    @contextlib.contextmanager
+    def listening(self, listener: Callable[[], None]) -> Iterator[None]:
+        """Calls a function, which must not wait, after every change."""
+        self._listeners.append(listener)
+        try:
+            yield
+        finally:
+            self._listeners.remove(listener)
+
+    async def until(self, wanted: Callable[[HoldState], bool], deadline: float) -> HoldState:
+        """Returns the state when it is wanted or lost, or else at the deadline."""
+        while True:
+            wakeup = Wakeup()
+            with self.listening(wakeup.wake):
+                state = self.state()
+                if state.loss or wanted(state) or now() >= deadline:
+                    return state
+                await wakeup.wait(min(deadline, state.valid_until - self.grace))
+
+
+def _lost(state: HoldState, loss: Loss) -> HoldState:
+    # Only after an expiry do others still have to wait.
+    valid_until = state.valid_until if loss is _EXPIRED else min(state.valid_until, now())
+    return HoldState(condition="lost", valid_until=valid_until, reason=loss.reason, loss=loss)
+
+
+class Follower:
+    """Confirms the lease and reads the messages about the place, until the hold is over."""
+
+    def __init__(
+        self, standing: Standing, token: int, call: Call | None, lines: Lines | None
+    ) -> None:
+        self._standing = standing
+        self._lease = standing.lease
+        self._token = token
+        self._call = call
+        self._lines = lines
+        self._confirm_at = now() + self._lease.confirm_every if call else 0.0
+        self._reported_risk: str | None = None
+
+    def start(self) -> None:
+        in_thread(f"hold {self._token}", self._run)
+
+    async def _run(self) -> None:
+        try:
+            while not (state := self._standing.update(self._with_risk)).loss:
+                expires = state.valid_until - self._standing.grace
+                if now() >= self._confirm_at:
+                    await self._confirm(expires)
+                await self._read(min(self._confirm_at, expires))
+        finally:
+            self._standing.lose(_EXPIRED)
+            self._disconnect()
+
+    def _with_risk(self, state: HoldState) -> HoldState:
+        reason = self._reported_risk
+        # At this time a running daemon would report a risk too.
+        if reason is None and state.valid_until - now() < self._lease.ttl * 7 / 16:
+            reason = "the daemon does not confirm the lease"
+        return replace(state, condition="held" if reason is None else "at_risk", reason=reason)
+
+    async def _confirm(self, deadline: float) -> None:
+        self._confirm_at = now() + self._lease.confirm_every
+        try:
+            until = await self._lease.confirm(deadline)
+        except Error as error:
+            # A bound lease is read locally, and a daemon that has just started may not know it yet.
+            if isinstance(error, LeaseNotFound) and not self._lease.is_bound:
+                self._standing.lose(LEASE_ENDED)
+            _log.debug("lease %s was not confirmed: %s", self._lease.id, error)
+        else:
+            self._standing.update(lambda old: replace(old, valid_until=max(old.valid_until, until)))
+
+    async def _read(self, deadline: float) -> None:
+        if not self._call or self._standing.state().loss:
+            await self._standing.until(lambda _: False, deadline)
+            return
+        try:
+            self._lines = self._lines or await self._call.start(deadline)
+            self._take(await self._lines.expect(deadline))
+        except DeadlinePassed:
+            pass
+        except Error as error:
+            self._disconnect()
+            if not error.is_transient:
+                self._standing.lose(Loss(kind="reported", reason=str(error)))
+            await sleep_until(min(deadline, now() + RESUME_PAUSE))
+
+    def _take(self, message: Json) -> None:
+        state = message.get("state")
+        if state in HOLDING and message["token"] == self._token:
+            self._reported_risk = message.get("reason", "") if state == "at_risk" else None
+            # The message may have waited in a buffer, so its time is only a reason to ask now.
+            gain = now() + message["valid_for_ms"] / 1000 - self._standing.state().valid_until
+            if gain > self._lease.confirm_every:
+                self._confirm_at = 0.0
+        elif state == "lost":
+            self._standing.lose(Loss(kind="reported", reason=message.get("reason", "")))
+        elif state in (*HOLDING, "waiting"):
+            reason = "the place was released while the daemon did not answer"
+            self._standing.lose(Loss(kind="reported", reason=reason))
+
+    def _disconnect(self) -> None:
+        if self._lines:
+            self._lines.close()
+        self._lines = None

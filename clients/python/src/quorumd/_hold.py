@@ -1,0 +1,201 @@
+"""A lock or an election that this process holds."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypedDict
+
+from ._call import WriteOptions
+from ._codec import Data, Duration, deadline_after, seconds, to_bytes
+from ._errors import Error, HoldLost, LeaseNotFound
+from ._follower import LEASE_ENDED, RELEASED, Standing
+from ._own_lease import LEAVE_WITHIN
+from ._txn import Compare
+from ._wait import NEVER, block, in_this_loop, now
+from .messages import HoldState, Loss, ReleaseAnswer
+
+if TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
+
+
+class HoldNote(TypedDict):
+    """What another process on this host needs for `adopt_hold`. It can be stored as JSON."""
+
+    name: str
+    token: int
+    place: str
+    lease: str
+    ttl: float
+    grace: float
+    valid_until: float
+
+
+class BaseHold:
+    """What `Hold` and `AsyncHold` do without waiting. Any thread may call these methods."""
+
+    def __init__(self, name: str, token: int, place: str, standing: Standing) -> None:
+        self.name = name
+        self.token = token
+        """The fencing token, which is greater for every later holder."""
+        self.lease = standing.lease.id
+        """Keys with this lease are deleted when the hold ends."""
+        self.ttl = standing.lease.ttl
+        self._place = place
+        self._standing = standing
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r} token={self.token} {self.state().condition}>"
+
+    def state(self) -> HoldState:
+        """Returns the present state."""
+        return self._standing.state()
+
+    def valid_until(self) -> float:
+        """Returns until when nobody else can hold, as a time of `quorumd.now()`."""
+        return self.state().valid_until
+
+    def remaining(self) -> float:
+        """Returns the seconds for which nobody else can hold, or 0 once the hold is lost."""
+        state = self.state()
+        return 0.0 if state.loss else max(0.0, state.valid_until - now())
+
+    def check(self, needed: Duration = 0) -> None:
+        """Raises `HoldLost` unless work that takes `needed` ends before anybody else can hold."""
+        if (left := self.remaining()) <= seconds(needed):
+            reason = f"its lease is valid for {left:.1f} s, and {seconds(needed):g} s are needed"
+            raise HoldLost(self.name, self.state().loss or Loss(kind="expired", reason=reason))
+
+    def fence(self) -> Compare:
+        """Returns a condition for `txn` that is false before the next holder begins."""
+        return Compare(self._place, "create_revision", "==", self.token)
+
+    def on_lost(self, callback: Callable[[Loss], object]) -> None:
+        """Calls a function in another thread when the hold is lost, but not after a release."""
+
+        def wait() -> None:
+            loss = block(self._standing.until(lambda _: False, NEVER)).loss
+            if loss and loss.kind != "released":
+                callback(loss)
+
+        threading.Thread(target=wait, name=f"quorumd on_lost {self.token}", daemon=True).start()
+
+    def note(self) -> HoldNote:
+        """Returns what another process needs to take over a hold with `outlives_process`."""
+        return HoldNote(
+            name=self.name,
+            token=self.token,
+            place=self._place,
+            lease=self.lease,
+            ttl=self.ttl,
+            grace=self._standing.grace,
+            valid_until=self.valid_until(),
+        )
+
+
+class AsyncHold(BaseHold):
+    """A lock that is held, or an election that is won, until `release` or the end of `async with`.
+
+    If the hold is lost, `async with` cancels its block and raises `HoldLost`.
+    """
+
+    def __init__(self, name: str, token: int, place: str, standing: Standing) -> None:
+        super().__init__(name, token, place, standing)
+        self._seen = standing.state()
+        self._is_released = False
+        self._block: _Block | None = None
+
+    async def lost(self, timeout: Duration | None = None) -> Loss | None:
+        """Waits until the hold is lost or released. Returns None if it holds after `timeout`."""
+        return (await self._standing.until(lambda _: False, deadline_after(timeout))).loss
+
+    async def changed(self, timeout: Duration | None = None) -> HoldState:
+        """Returns the state once it is new or lost, or else after `timeout`."""
+        seen = self._seen
+        self._seen = await self._standing.until(lambda new: new != seen, deadline_after(timeout))
+        return self._seen
+
+    async def proclaim(self, value: Data, **options: Unpack[WriteOptions]) -> ReleaseAnswer:
+        """Publishes another value as the leader of an election."""
+        daemon = self._standing.lease.daemon
+        call = daemon.call("PUT", "/v1/elections/", self.name, token=self.token)
+        call.body = to_bytes(value)
+        return await call.write(**options).answer(ReleaseAnswer)
+
+    async def release(self) -> None:
+        """Lets the next caller in. If this fails, the release continues in the background."""
+        with contextlib.suppress(LeaseNotFound):
+            await self._release(NEVER)
+
+    async def _release(self, deadline: float) -> None:
+        try:
+            self._standing.lose(RELEASED)
+        finally:  # KeyboardInterrupt must not leave the lock taken.
+            if not self._is_released:
+                self._is_released = True
+                await self._standing.lease.revoke(deadline)
+
+    async def _enter(self) -> None:
+        if loss := self.state().loss:
+            await self._leave()
+            raise HoldLost(self.name, loss)
+
+    async def _leave(self) -> Loss | None:
+        """Releases the hold at the end of a block. Returns how it was lost before, if it was."""
+        had_ended = False
+        try:
+            await self._release(now() + LEAVE_WITHIN)
+        except LeaseNotFound:
+            had_ended = True
+        except Error:
+            pass  # The work is done, and the release continues in the background.
+        if (loss := self.state().loss) and loss.kind != "released":
+            return loss
+        return LEASE_ENDED if had_ended else None
+
+    async def __aenter__(self) -> Self:
+        if self._block:
+            raise RuntimeError("a hold can be entered only once")
+        await self._enter()
+        self._block = _Block(self._standing)
+        return self
+
+    async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
+        assert self._block
+        was_stopped = self._block.end() and isinstance(error, asyncio.CancelledError)
+        if (loss := await self._leave()) and (error is None or was_stopped):
+            raise HoldLost(self.name, loss) from error
+
+
+class _Block:
+    """Cancels the present task when a hold is lost, as `asyncio.timeout` does at a deadline."""
+
+    def __init__(self, standing: Standing) -> None:
+        task = asyncio.current_task()
+        assert task
+        self._task = task
+        self._standing = standing
+        self._has_ended = False
+        self._has_cancelled = False
+        if sys.version_info >= (3, 11):
+            self._cancellations = task.cancelling()
+        look = in_this_loop(self._look)
+        self._listening = contextlib.ExitStack()
+        self._listening.enter_context(standing.listening(look))
+        look()
+
+    def _look(self) -> None:
+        loss = self._standing.state().loss
+        if loss and loss.kind != "released" and not (self._has_ended or self._has_cancelled):
+            self._has_cancelled = self._task.cancel()
+
+    def end(self) -> bool:
+        """Returns True if the loss has cancelled the task, and nothing else has."""
+        self._has_ended = True
+        self._listening.close()
+        if sys.version_info >= (3, 11) and self._has_cancelled:
+            return self._task.uncancel() <= self._cancellations
+        return self._has_cancelled

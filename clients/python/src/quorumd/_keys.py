@@ -1,0 +1,167 @@
+"""Requests that read, write, list and watch keys, and transactions."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from ._call import Daemon, ReadOptions, WriteOptions
+from ._codec import Data, target, to_bytes
+from ._errors import Invalid, Problem
+from ._stream import AsyncStream, opening
+from ._txn import Compare, TxnOperation
+from ._watch import AsyncWatch, KeyWatch, Mirroring
+from .messages import DeleteAnswer, ListAnswer, Mirror, PutAnswer, Record, TxnAnswer, WatchMessage
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+
+class KeyRequests:
+    _daemon: Daemon
+
+    async def get(
+        self, key: Data, *, revision: int | None = None, **options: Unpack[ReadOptions]
+    ) -> Record | None:
+        """Returns a key as it is now or was at `revision`, or None if it does not exist."""
+        call = self._daemon.call("GET", "/v1/kv/", key, revision=revision).read(**options)
+        call.headers["accept"] = "application/json"
+        try:
+            return await call.answer(Record)
+        except Problem as error:
+            if error.code != "key_not_found":
+                raise
+            return None
+
+    async def put(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        lease: str | None = None,
+        if_absent: bool = False,
+        if_revision: int | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> PutAnswer:
+        """Sets a key. With `lease`, the key is deleted when that lease ends.
+
+        Raises `PreconditionFailed` if the key exists despite `if_absent`, or if its `mod_revision`
+        is not `if_revision`.
+        """
+        call = self._daemon.call("PUT", "/v1/kv/", key, lease=lease).write(**options)
+        call.body = to_bytes(value)
+        if if_absent:
+            call.headers["if-none-match"] = "*"
+        return await call.if_revision(if_revision).answer(PutAnswer)
+
+    async def delete(
+        self, key: Data, *, if_revision: int | None = None, **options: Unpack[WriteOptions]
+    ) -> DeleteAnswer:
+        """Deletes a key. If it does not exist, `deleted` is 0 in the answer."""
+        call = self._daemon.call("DELETE", "/v1/kv/", key).if_revision(if_revision)
+        return await call.write(**options).answer(DeleteAnswer)
+
+    async def delete_prefix(self, prefix: Data, **options: Unpack[WriteOptions]) -> DeleteAnswer:
+        """Deletes every key that begins with `prefix`, 1,000 in each revision."""
+        if not to_bytes(prefix):
+            raise Invalid("an empty prefix matches every key: use delete_all for that")
+        call = self._daemon.call("DELETE", "/v1/kv", prefix=to_bytes(prefix))
+        return await call.write(**options).answer(DeleteAnswer)
+
+    async def delete_all(self, **options: Unpack[WriteOptions]) -> DeleteAnswer:
+        """Deletes every key that the caller may delete, 1,000 in each revision."""
+        call = self._daemon.call("DELETE", "/v1/kv", prefix="", all=True)
+        return await call.write(**options).answer(DeleteAnswer)
+
+    async def list(
+        self,
+        prefix: Data = "",
+        *,
+        limit: int | None = None,
+        start_after: Data | None = None,
+        keys_only: bool = False,
+        count_only: bool = False,
+        revision: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> ListAnswer:
+        """Returns a page of the keys that begin with `prefix`, in byte order."""
+        call = self._daemon.call(
+            "GET",
+            "/v1/kv",
+            prefix=to_bytes(prefix),
+            limit=limit,
+            start_after=start_after,
+            keys_only=keys_only,
+            count_only=count_only,
+            revision=revision,
+        )
+        return await call.read(**options).answer(ListAnswer)
+
+    async def list_all(
+        self,
+        prefix: Data = "",
+        *,
+        keys_only: bool = False,
+        revision: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> builtins.list[Record]:
+        """Returns every key that begins with `prefix`, as of one revision."""
+        records: builtins.list[Record] = []
+        while True:
+            after = records[-1].key if records else None
+            page = await self.list(
+                prefix, start_after=after, keys_only=keys_only, revision=revision, **options
+            )
+            records += page.keys
+            revision = revision or page.revision
+            if not (page.more and page.keys):
+                return records
+
+    async def txn(
+        self,
+        compares: Iterable[Compare] = (),
+        then: Iterable[TxnOperation] = (),
+        or_else: Iterable[TxnOperation] = (),
+        **options: Unpack[WriteOptions],
+    ) -> TxnAnswer:
+        """Executes `then` if all comparisons hold, and otherwise `or_else`, in one revision."""
+        request = {
+            "if": [compare._json() for compare in compares],
+            "then": [operation._json() for operation in then],
+            "else": [operation._json() for operation in or_else],
+        }
+        call = self._daemon.call("POST", "/v1/txn").json(**request)
+        return await call.write(**options).answer(TxnAnswer)
+
+    @opening
+    async def watch(
+        self,
+        key: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        initial: bool = False,
+        from_revision: int | None = None,
+        epoch: int | None = None,
+        prev: bool = False,
+        require_leader: bool = False,
+    ) -> AsyncWatch[WatchMessage]:
+        """Delivers every change of a key or a prefix once and in order, also across restarts.
+
+        The watch begins with `from_revision` of `epoch`, or else with a snapshot if `initial` is
+        set, or else with the next change. If the history lacks a change that is due, a watch with
+        `initial` delivers `Resync` and a new snapshot, and any other raises `Compacted`. `prev`
+        adds the previous records. With `require_leader`, a node without a leader interrupts it.
+        """
+        kind, name = target(key, prefix)
+        query = {kind: name, "prev": prev, "require_leader": require_leader}
+        watch = KeyWatch(
+            self._daemon, query, initial=initial, from_revision=from_revision, epoch=epoch
+        )
+        return await watch._open()
+
+    @opening
+    async def mirror(self, prefix: Data) -> AsyncStream[Mirror]:
+        """Delivers all keys that begin with `prefix`: at once, and again after every change."""
+        watch = KeyWatch(self._daemon, {"prefix": to_bytes(prefix)}, initial=True)
+        return Mirroring(await watch._open())

@@ -1,0 +1,234 @@
+"""Streams that continue after a broken connection: watches of keys and of elections."""
+
+from __future__ import annotations
+
+import abc
+import logging
+from typing import TYPE_CHECKING, TypeVar
+
+from ._call import Call, Daemon, pauses
+from ._codec import Data, Duration, Json, deadline_after, decode
+from ._errors import Compacted, Error, TimedOut
+from ._stream import AsyncStream
+from ._wait import DeadlinePassed, now, sleep_until
+from .messages import (
+    Changes,
+    ElectionMessage,
+    Interrupted,
+    Leader,
+    Mirror,
+    Progress,
+    Resync,
+    Snapshot,
+    Synced,
+    WatchMessage,
+)
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+T = TypeVar("T")
+
+_log = logging.getLogger("quorumd")
+
+# The daemon sends a message at least every 10 s.
+_SILENCE_MAX = 15.0
+_KINDS: dict[str, type[WatchMessage]] = {
+    "changes": Changes,
+    "leader": Leader,
+    "progress": Progress,
+    "resync": Resync,
+    "snapshot": Snapshot,
+    "synced": Synced,
+}
+
+
+class AsyncWatch(AsyncStream[T]):
+    """A stream that reconnects by itself, for as long as that takes."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        self._daemon = daemon
+        self._pauses = pauses()
+        self._connect_at = 0.0
+
+    async def step(self, timeout: Duration | None = None) -> T | Interrupted | None:
+        """As `next`, but also returns every interruption."""
+        return await self._step(deadline_after(timeout))
+
+    @abc.abstractmethod
+    def _call(self) -> Call:
+        """Returns the request that continues after what was delivered."""
+
+    @abc.abstractmethod
+    def _take(self, document: Json) -> T | None:
+        """Notes a message, and returns what to deliver for it."""
+
+    def _survives(self, error: Error) -> bool:
+        return error.is_transient
+
+    async def _open(self) -> Self:
+        """Connects at once, so that no change is missed before the first read."""
+        give_up = now() + self._daemon.retry_for
+        while not self._lines:
+            try:
+                self._lines = await self._call().stream()
+            except Error as error:
+                if not self._survives(error) or (error.is_transient and now() >= give_up):
+                    raise
+                await sleep_until(now() + next(self._pauses))
+        return self
+
+    async def _next(self, deadline: float) -> T | None:
+        while isinstance(step := await self._step(deadline), Interrupted):
+            _log.info("a watch was interrupted and will continue: %s", step.error)
+        return step
+
+    async def _step(self, deadline: float) -> T | Interrupted | None:
+        while not self._is_closed:
+            try:
+                if (message := self._take(await self._receive(deadline))) is not None:
+                    return message
+            except Error as error:
+                self._disconnect()
+                if self._is_closed:
+                    break
+                if not self._survives(error):
+                    raise
+                self._connect_at = now() + next(self._pauses)
+                return Interrupted(error=error)
+        return None
+
+    async def _receive(self, deadline: float) -> Json:
+        if not (lines := self._lines):
+            await sleep_until(min(deadline, self._connect_at))
+            if deadline < self._connect_at:
+                raise DeadlinePassed
+            lines = self._lines = await self._call().start(deadline)
+            if self._is_closed:
+                self._disconnect()
+        connection = lines.response.connection
+        while True:
+            try:
+                document = await lines.expect(min(deadline, connection.used_at + _SILENCE_MAX))
+                self._pauses = pauses()
+                return document
+            except DeadlinePassed:
+                if now() >= connection.used_at + _SILENCE_MAX:
+                    raise TimedOut(f"the daemon has sent nothing for {_SILENCE_MAX:g} s") from None
+                if now() >= deadline:
+                    raise
+
+
+class KeyWatch(AsyncWatch[WatchMessage]):
+    def __init__(
+        self,
+        daemon: Daemon,
+        query: Json,
+        *,
+        initial: bool,
+        from_revision: int | None = None,
+        epoch: int | None = None,
+    ) -> None:
+        super().__init__(daemon)
+        self._query = query
+        self._initial = initial
+        # The lowest revision that was not delivered yet, if that is known.
+        self._from = from_revision
+        self._epoch = epoch
+        self._in_snapshot = False
+        # True if the caller has yet to learn that the next snapshot replaces all that it has.
+        self._owes_resync = False
+        # Where a watch without a snapshot continues if it breaks before its first message.
+        self._opened_at: int | None = None
+
+    async def _open(self) -> Self:
+        await super()._open()
+        if self._lines and not self._initial and self._from is None:
+            headers = self._lines.response.headers
+            self._opened_at = int(headers["quorumd-revision"]) + 1
+            self._epoch = int(headers["quorumd-epoch"])
+        return self
+
+    def _call(self) -> Call:
+        start: Json = {"initial": self._initial}
+        if self._from is None:
+            self._from = self._opened_at
+        if self._from is not None:
+            start = {"from": self._from, "epoch": self._epoch or None}
+        return self._daemon.call("GET", "/v1/watch", **self._query, **start)
+
+    def _survives(self, error: Error) -> bool:
+        starts_over = self._initial and isinstance(error, Compacted)
+        if starts_over or self._in_snapshot:
+            self._from, self._in_snapshot, self._owes_resync = None, False, True
+        return starts_over or error.is_transient
+
+    async def _receive(self, deadline: float) -> Json:
+        if self._owes_resync:
+            self._owes_resync = False
+            return {"type": "resync"}
+        return await super()._receive(deadline)
+
+    def _take(self, document: Json) -> WatchMessage | None:
+        kind = _KINDS.get(document.get("type", ""))
+        message = decode(kind, document) if kind else None
+        match message:
+            case Changes() if message.revision < (self._from or 0):
+                return None
+            case Changes() | Progress() if not self._in_snapshot:
+                self._from = max(self._from or 0, message.revision + 1)
+            case Resync():
+                self._from, self._in_snapshot = None, False
+            case Snapshot():
+                self._in_snapshot = True
+            case Synced():
+                self._epoch, self._in_snapshot = message.epoch, False
+                # When a watch resumes, this is the first message, and missed changes still follow.
+                if self._from is None:
+                    self._from = message.revision + 1
+        return message
+
+
+class ElectionWatch(AsyncWatch[ElectionMessage]):
+    def __init__(self, daemon: Daemon, name: Data) -> None:
+        super().__init__(daemon)
+        self._name = name
+        self._last: ElectionMessage | None = None
+
+    def _call(self) -> Call:
+        return self._daemon.call("GET", "/v1/elections/", self._name, watch=True)
+
+    def _take(self, document: Json) -> ElectionMessage | None:
+        if document.get("type") != "leader":
+            return None
+        before, self._last = self._last, decode(ElectionMessage, document)
+        return None if before and before.leader == self._last.leader else self._last
+
+
+class Mirroring(AsyncStream[Mirror]):
+    def __init__(self, watch: KeyWatch) -> None:
+        self._watch = watch
+        self._values: dict[str, bytes] = {}
+        self._is_complete = False
+
+    async def close(self) -> None:
+        await self._watch.close()
+
+    async def _next(self, deadline: float) -> Mirror | None:
+        while message := await self._watch._next(deadline):
+            match message:
+                case Resync():
+                    self._values, self._is_complete = {}, False
+                case Snapshot():
+                    self._values.update((record.key, record.value) for record in message.keys)
+                case Synced() if not self._is_complete:
+                    self._is_complete = True
+                    return Mirror(revision=message.revision, values=dict(self._values))
+                case Changes():
+                    for event in message.events:
+                        if event.kind == "put":
+                            self._values[event.key] = event.value
+                        else:
+                            self._values.pop(event.key, None)
+                    return Mirror(revision=message.revision, values=dict(self._values))
+        return None

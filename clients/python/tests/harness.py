@@ -1,0 +1,194 @@
+"""A cluster of three real daemons that all tests share, and the faults that they inflict on it.
+
+The variable QUORUMD names the daemon's program. The default is the debug build of this repository.
+"""
+
+import atexit
+import contextlib
+import functools
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import textwrap
+import threading
+import time
+import unittest
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import TypeVar
+
+import quorumd
+
+T = TypeVar("T")
+
+PROGRAM = os.environ.get("QUORUMD") or Path(__file__).parents[3] / "target/debug/quorumd"
+# Seconds that only a failing test waits, and the life of leases that must not expire.
+PATIENCE = 60
+ODD_NAMES = [
+    ".",
+    "..",
+    "a/../b",
+    "/x//",
+    "-a b+c",
+    "%2F?&=#",
+    "\"'\\",
+    "\r\n\0",
+    "\ufeffä😀\u2028",
+    "\udcff",
+]
+
+_at_exit = contextlib.ExitStack()
+atexit.register(_at_exit.close)
+
+
+def until(condition: Callable[[], T | None]) -> T:
+    give_up = time.monotonic() + PATIENCE
+    while not (result := condition()):
+        assert time.monotonic() < give_up, "the condition did not become true"
+        time.sleep(0.01)
+    return result
+
+
+def some(value: T | None) -> T:
+    assert value is not None
+    return value
+
+
+class Node:
+    def __init__(self, name: str, *command: str) -> None:
+        self.home = Path(_at_exit.enter_context(tempfile.TemporaryDirectory(prefix="q")))
+        self.socket = self.home / "s"
+        self.client = quorumd.Client(self.socket, retry_for=PATIENCE)
+        # A socket that is bound and does not listen keeps the port for the daemon.
+        port = _at_exit.enter_context(socket.socket())
+        port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        port.bind(("127.0.0.1", 0))
+        flags = [
+            f"--name={name}",
+            f"--listen=127.0.0.1:{port.getsockname()[1]}",
+            f"--config-dir={self.home}",
+            f"--data-dir={self.home}/data",
+            f"--socket={self.socket}",
+        ]
+        made = subprocess.run([PROGRAM, *command, *flags], capture_output=True, text=True)
+        assert made.returncode == 0, made.stderr
+        self.start()
+
+    def start(self) -> None:
+        with open(self.home / "log", "a") as log:
+            command = [str(PROGRAM), "run", f"--config={self.home}/quorumd.yaml"]
+            self.process = _at_exit.enter_context(subprocess.Popen(command, stdout=log, stderr=log))
+        _at_exit.callback(self.process.kill)
+        try:
+            self.client.ready()
+        except quorumd.Error as error:
+            raise AssertionError((self.home / "log").read_text()) from error
+
+    @contextlib.contextmanager
+    def down(self, by: signal.Signals = signal.SIGKILL) -> Iterator[None]:
+        self.process.send_signal(by)
+        self.process.wait(PATIENCE)
+        try:
+            yield
+        finally:
+            self.start()
+
+
+@contextlib.contextmanager
+def stopped(process: subprocess.Popen[bytes]) -> Iterator[None]:
+    process.send_signal(signal.SIGSTOP)
+    os.waitpid(process.pid, os.WUNTRACED)
+    try:
+        yield
+    finally:
+        process.send_signal(signal.SIGCONT)
+
+
+@functools.cache
+def cluster() -> list[Node]:
+    nodes = [Node("n1", "init")]
+    client = nodes[0].client
+    for name in "n2", "n3":
+        nodes.append(Node(name, "join", "--voter", client.create_token(role="voter").token))
+    until(lambda: [(m.role, m.becomes) for m in client.members().members] == [("voter", None)] * 3)
+    return nodes
+
+
+class Case(unittest.TestCase):
+    """`client` uses `node`, which suffers the faults. `other` uses a node that stays well."""
+
+    def setUp(self) -> None:
+        self.node = cluster()[2]
+        self.client = self.node.client
+        self.other = cluster()[0].client
+        self.name = self.id()
+
+    def value(self, key: str) -> bytes:
+        return some(self.other.get(key)).value
+
+    def leases(self) -> list[str]:
+        """Returns the leases that were granted with `info=self.name`."""
+        return [lease.lease for lease in self.other.leases().leases if lease.info == self.name]
+
+    def program(self, source: str) -> subprocess.Popen[bytes]:
+        """Starts a program that has `client` and `name`."""
+        head = f"""
+            import asyncio, json, os, signal, sys, time, quorumd
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+            client, name = quorumd.Client(retry_for={PATIENCE}), {self.name!r}
+        """
+        process = subprocess.Popen(
+            [sys.executable, "-uc", textwrap.dedent(head) + textwrap.dedent(source)],
+            env={**os.environ, "QUORUMD_SOCKET": str(self.node.socket)},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            bufsize=0,
+        )
+        self.addCleanup(process.__exit__, None, None, None)
+        self.addCleanup(process.kill)
+        return process
+
+    def said(self, process: subprocess.Popen[bytes]) -> str:
+        output = some(process.stdout)
+        self.assertTrue(select.select([output], [], [], PATIENCE)[0], "the program is silent")
+        return output.readline().decode().strip()
+
+    def proxy(self, cut_after: int) -> str:
+        """Returns a socket to `node` whose first connection breaks after so many answered bytes."""
+
+        def relay(near: socket.socket, left: int) -> None:
+            with near, socket.socket(socket.AF_UNIX) as far, contextlib.suppress(OSError):
+                far.connect(str(self.node.socket))
+                while left >= 0:
+                    source = select.select([near, far], [], [])[0][0]
+                    if not (data := source.recv(65536)):
+                        return
+                    if source is near:
+                        far.sendall(data)
+                    else:
+                        near.sendall(data[:left])
+                        left -= len(data)
+
+        limits = iter([cut_after])
+        return serve(self, lambda near: relay(near, next(limits, sys.maxsize)))
+
+
+def serve(test: unittest.TestCase, handle: Callable[[socket.socket], None]) -> str:
+    """Returns the path of a socket that handles each connection in a thread."""
+    directory, listener = tempfile.TemporaryDirectory(), socket.socket(socket.AF_UNIX)
+    listener.bind(path := f"{directory.name}/s")
+    listener.listen()
+    test.addCleanup(directory.cleanup)
+    test.addCleanup(listener.shutdown, socket.SHUT_RDWR)
+
+    def accept() -> None:
+        with listener, contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=handle, args=[listener.accept()[0]], daemon=True).start()
+
+    threading.Thread(target=accept, daemon=True).start()
+    return path

@@ -1,0 +1,112 @@
+"""Locks, elections and barriers, while the daemon is well, restarts or hangs."""
+
+import queue
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import quorumd
+from harness import ODD_NAMES, PATIENCE, Case, some, stopped, until
+
+
+class Holds(Case):
+    def test_a_lock_protects_a_counter(self) -> None:
+        tokens = []
+
+        def add(client: quorumd.Client) -> None:
+            with client.lock(self.name, info=self.name) as hold:
+                tokens.append(hold.token)
+                client.put(self.name, str(int(self.value(self.name)) + 1))
+
+        self.client.put(self.name, "0")
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(add, [self.client, self.other] * 6))
+        self.assertEqual((self.value(self.name), tokens), (b"12", sorted(set(tokens))))
+        until(lambda: not self.leases())
+
+    def test_a_fence_holds_as_long_as_its_hold_under_any_name(self) -> None:
+        for name in ODD_NAMES:
+            with self.subTest(name=name):
+                with self.client.lock(name, mode="shared") as lock, self.client.lead(name) as lead:
+                    self.assertTrue(self.other.txn([lock.fence(), lead.fence()]))
+                    self.assertIn(name, [view.name for view in self.other.locks().locks])
+                    self.assertEqual(some(self.other.election(name).leader).token, lead.token)
+                self.assertFalse(self.other.txn([lock.fence()]) or self.other.txn([lead.fence()]))
+
+    def test_a_limited_wait_names_the_holders_and_leaves_nothing(self) -> None:
+        with self.other.lock(self.name, slots=2, info="a"), self.other.lock(self.name, slots=2):
+            for wait in 0, 0.1:
+                with self.assertRaises(quorumd.LockHeld) as raised:
+                    self.client.lock(self.name, slots=2, wait=wait, info=self.name)
+                self.assertEqual([at.info for at in raised.exception.problem.holders], ["a", ""])
+            until(lambda: not self.leases())
+
+    def test_a_lease_whose_answer_is_lost_is_revoked(self) -> None:
+        client = quorumd.Client(self.proxy(0))
+        self.assertRaises(quorumd.Broken, client.lock, self.name, info=self.name)
+        until(lambda: not self.leases())
+
+    def test_a_release_by_an_operator_is_reported_in_every_way(self) -> None:
+        losses = queue.Queue[quorumd.Loss]()
+        with self.assertRaises(quorumd.HoldLost), self.client.lock(self.name) as hold:
+            hold.on_lost(losses.put)
+            self.assertIsNone(hold.lost(0))
+            self.assertRaises(quorumd.HoldLost, hold.check, 3600)
+            self.other.release_lock(self.name, hold.token)
+            self.assertEqual(some(hold.lost(PATIENCE)).kind, "reported")
+            self.assertEqual(losses.get(timeout=PATIENCE), hold.changed().loss)
+            self.assertEqual(hold.remaining(), 0)
+            self.assertRaises(quorumd.HoldLost, hold.check)
+
+    def test_a_loss_does_not_hide_the_error_of_the_block(self) -> None:
+        with self.assertRaises(KeyError), self.client.lead(self.name) as hold:
+            self.other.resign(self.name, hold.token)
+            raise KeyError(hold.lost(PATIENCE))
+
+    def test_holders_and_waiters_survive_restarts(self) -> None:
+        bound = self.client.lock(self.name, ttl=PATIENCE)
+        renewed = self.client.lead(self.name, ttl=PATIENCE, outlives_process=True)
+        with self.client.acquire(self.name, ttl=PATIENCE) as waiter:
+            self.assertEqual(next(waiter).position, 1)
+            for by in signal.SIGKILL, signal.SIGTERM:
+                with self.node.down(by):
+                    bound.check()
+                self.assertTrue(self.client.txn([bound.fence(), renewed.fence()]))
+            renewed.check()
+            self.other.revoke_lease(renewed.lease)
+            self.assertEqual(some(renewed.lost(PATIENCE)).kind, "reported")
+            with self.node.down():
+                self.assertRaises(quorumd.Connect, bound.release)
+            with waiter.held() as hold:
+                self.assertGreater(hold.token, bound.token)
+
+    def test_a_waiter_whose_lease_ends_queues_again_unless_it_is_sent_away(self) -> None:
+        with self.other.lock(self.name) as first, self.client.acquire(self.name) as sent_away:
+            self.other.release_lock(self.name, self.other.lock_view(self.name).waiters[0].token)
+            self.assertRaises(quorumd.Broken, sent_away.held)
+            waiter = self.client.acquire(self.name, info=self.name)
+            self.other.revoke_lease(self.leases()[0])
+        with waiter.held() as hold:
+            self.assertGreater(hold.token, first.token)
+
+    def test_a_holder_with_a_hanging_daemon_knows_before_the_next_one_holds(self) -> None:
+        hold = self.client.lock(self.name, ttl=3, outlives_process=True)
+        self.addCleanup(hold.release)
+        waiter = self.client.acquire(self.name, wait=0.5, ttl=3, outlives_process=True)
+        with ThreadPoolExecutor() as pool, stopped(self.node.process):
+            waiting = pool.submit(waiter.held)
+            # This waiter renews its lease for longer than its time to live.
+            with self.other.lock(self.name, ttl=2, outlives_process=True):
+                self.assertLess(hold.valid_until(), quorumd.now())
+                self.assertEqual(some(hold.lost(0)).kind, "expired")
+            self.assertRaises((quorumd.TimedOut, quorumd.LockHeld), waiting.result, PATIENCE)
+
+    def test_a_barrier_opens_for_all_at_once(self) -> None:
+        wait = self.other.wait_at_barrier
+        self.assertRaises(quorumd.BarrierIncomplete, wait, self.name, 2, wait=0.01)
+        with self.client.enter_barrier(self.name, 2) as states:
+            self.assertIn(self.name, [view.name for view in self.other.barriers().barriers])
+            self.other.leave_barrier(self.name, self.other.barrier(self.name).waiting[0].token)
+            self.assertRaises(quorumd.Broken, list, states)
+        with self.client.enter_barrier(self.name, 2) as states:
+            token = wait(self.name, 2)
+            self.assertEqual(list(states)[-1], quorumd.messages.BarrierReady(token=token))

@@ -1,0 +1,89 @@
+"""What a real daemon does not do on demand, and what the client refuses without asking one."""
+
+import contextlib
+import json
+import socket
+import unittest
+from unittest import mock
+
+import quorumd
+from harness import serve, some, until
+
+
+def stream(*messages: object) -> bytes:
+    """Returns a stream that breaks after these messages, with a chunk for each byte."""
+    body = "".join(json.dumps(message) + "\n" for message in messages).encode()
+    head = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"
+    return head + b"".join(b"1\r\n%c\r\n" % byte for byte in body)
+
+
+def document(**fields: object) -> bytes:
+    body = json.dumps(fields).encode()
+    return b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: %d\r\n\r\n" % len(body) + body
+
+
+class Scripted(unittest.TestCase):
+    def client(self, *answers: bytes) -> quorumd.Client:
+        """Returns a client whose connections get these answers in turn, and later ones none."""
+        script = iter(answers)
+
+        def answer(connection: socket.socket) -> None:
+            with connection, contextlib.suppress(OSError):
+                connection.recv(65536)
+                connection.sendall(next(script, b""))
+
+        return quorumd.Client(serve(self, answer))
+
+    def test_half_a_snapshot_is_forgotten_and_novelties_are_ignored(self) -> None:
+        snapshot = {"type": "snapshot", "revision": 5, "epoch": 1, "novel": 1}
+        synced = {"type": "synced", "revision": 5, "epoch": 1}
+        client = self.client(
+            stream({**snapshot, "keys": [{"key": "gone", "value": ""}], "more": True}),
+            stream({**snapshot, "keys": [{"key": "a", "value": "1"}]}, {"type": "novel"}, synced),
+        )
+        with mock.patch("quorumd._http._RECEIVE_BYTES", 1):
+            self.assertEqual(next(client.mirror("")).values, {"a": b"1"})
+
+    def test_a_hold_lasts_as_long_as_was_confirmed_less_its_grace(self) -> None:
+        lease = {"lease": "1f", "ttl_ms": 9000, "bind": "process", "revision": 1, "uid": 0}
+        client = self.client(
+            document(**lease, valid_for_ms=8000),
+            stream({"state": "held", "token": 2, "valid_for_ms": 9_000_000}),
+            document(**lease, valid_for_ms=600_000),
+        )
+        hold = client.lock("a", ttl=9, grace=3)
+        self.assertTrue(500 < hold.remaining() < 600)
+        end = hold.valid_until()
+        with mock.patch("quorumd._follower.now", return_value=end - 3.1):
+            until(lambda: hold.state().condition == "at_risk")
+        with mock.patch("quorumd._follower.now", return_value=end - 2.9):
+            self.assertEqual(some(hold.state().loss).kind, "expired")
+        self.assertEqual((hold.remaining(), hold.valid_until()), (0, end))
+
+    def test_answers_of_another_program(self) -> None:
+        for answer in b"SSH-2.0\r\n\r\n", b"x" * 200_000, b"HTTP/1.1 502 No\r\n\r\n", document():
+            self.assertRaises(quorumd.Unexpected, self.client(answer).get, "a")
+
+    def test_mistakes_are_refused_before_anything_is_sent(self) -> None:
+        client = self.client()
+        self.assertRaises(ValueError, client.delete_prefix, "")
+        self.assertRaises(ValueError, client.watch, "a", prefix="a")
+        self.assertRaises(ValueError, client.get, "a" * 100_000)
+        self.assertRaises(ValueError, client.put, "a", "", idempotency_key="a\r\nb: c")
+        self.assertRaises(ValueError, client.lock, "a", ttl=10, grace=5)
+        for wait in -1, float("nan"), True, "10s":
+            self.assertRaises(ValueError, client.lock, "a", wait=wait)
+        # `mypy --strict` fails if it does not find these mistakes too.
+        with self.assertRaisesRegex(TypeError, "not int"):
+            client.put("a", 5)  # type: ignore[arg-type]
+        with self.assertRaisesRegex(TypeError, "if_absnet"):
+            client.put("a", "", if_absnet=True)  # type: ignore[call-arg]
+        with self.assertRaisesRegex(TypeError, "timeout"):
+            client.lock("a", timeout=1)  # type: ignore[call-arg]
+
+    def test_blocking_classes_offer_all_that_their_twins_do(self) -> None:
+        def public(name: str) -> list[str]:
+            return [member for member in dir(getattr(quorumd, name)) if member[0] != "_"]
+
+        for name in "Client", "Hold", "Acquiring", "Stream", "Watch":
+            self.assertEqual(public(name), public(f"Async{name}"))

@@ -1,0 +1,84 @@
+"""Watches deliver every change once and in order, whatever happens to their connection."""
+
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+import quorumd
+from harness import PATIENCE, Case, some, stopped, until
+
+
+def next_event(watch: quorumd.Watch[quorumd.WatchMessage]) -> quorumd.WatchEvent:
+    def changes() -> list[quorumd.WatchEvent]:
+        message = watch.next(PATIENCE)
+        return message.events if isinstance(message, quorumd.Changes) else []
+
+    [event] = until(changes)
+    return event
+
+
+class Watches(Case):
+    def test_a_watch_continues_after_restarts(self) -> None:
+        with self.client.watch(self.name, prev=True) as watch:
+            self.client.put(self.name, "before")
+            self.assertEqual(next_event(watch).text, "before")
+            for by in signal.SIGTERM, signal.SIGKILL:
+                with self.node.down(by):
+                    self.other.put(self.name, by.name)
+                    until(lambda: isinstance(watch.step(PATIENCE), quorumd.Interrupted))
+                self.assertEqual(next_event(watch).text, by.name)
+            self.other.delete(self.name)
+            event = next_event(watch)
+            self.assertEqual((event.kind, some(event.prev).text), ("delete", "SIGKILL"))
+
+    def test_no_change_is_missed_wherever_the_connection_breaks(self) -> None:
+        for length in range(150, 700, 70):
+            client = quorumd.Client(self.proxy(length), retry_for=PATIENCE)
+            with self.subTest(length=length), client.watch(self.name) as watch:
+                written = [self.client.put(self.name, "").revision for _ in range(3)]
+                self.assertEqual([next_event(watch).mod_revision for _ in written], written)
+
+    def test_a_silent_daemon_interrupts_a_watch(self) -> None:
+        with self.client.watch(self.name) as watch:
+            with stopped(self.node.process), mock.patch("quorumd._watch._SILENCE_MAX", 0.05):
+                until(lambda: isinstance(watch.step(PATIENCE), quorumd.Interrupted))
+                self.other.put(self.name, "late")
+            self.assertEqual(next_event(watch).text, "late")
+
+    def test_a_gap_in_the_history_is_an_error_or_a_new_snapshot(self) -> None:
+        old, new = f"{self.name}/old", f"{self.name}/new"
+        self.client.put(old, "1")
+        with self.client.watch(prefix=self.name) as watch, self.client.mirror(self.name) as mirror:
+            self.assertEqual(next(mirror).values, {old: b"1"})
+            with self.node.down():
+                self.other.delete(old)
+                self.other.compact(self.other.put(new, "2").revision)
+            self.client.get(new)  # Afterwards this node has compacted too.
+            self.assertRaises(quorumd.Compacted, next_event, watch)
+            self.assertEqual(next(mirror).values, {new: b"2"})
+            self.other.delete(new)
+            self.assertEqual(next(mirror).values, {})
+        self.assertRaises(quorumd.Compacted, self.client.watch, old, from_revision=1)
+        with self.client.watch(old, from_revision=1, initial=True) as watch:
+            self.assertIsInstance(next(watch), quorumd.Resync)
+
+    def test_a_timeout_loses_nothing_and_another_thread_can_close(self) -> None:
+        with ThreadPoolExecutor() as pool, self.client.mirror(self.name) as mirror:
+            self.assertEqual(next(mirror).values, {})
+            self.assertRaises(TimeoutError, mirror.next, 0.01)
+            self.client.put(self.name, "1")
+            self.assertEqual(next(mirror).values, {self.name: b"1"})
+            reader = pool.submit(mirror.next, PATIENCE)
+            until(reader.running)
+            mirror.close()
+            self.assertIsNone(reader.result())
+
+    def test_an_election_is_followed_across_a_restart(self) -> None:
+        with self.client.watch_election(self.name) as watch:
+            self.assertIsNone(next(watch).leader)
+            with self.other.lead(self.name, b"\xff", ttl=PATIENCE) as hold:
+                self.assertEqual(some(next(watch).leader).value, b"\xff")
+                with self.node.down():
+                    hold.proclaim("moved")
+                self.assertEqual(some(next(watch).leader).value, b"moved")
+            self.assertIsNone(next(watch).leader)
