@@ -1,0 +1,77 @@
+# The parts of `scenario` about hosts without the package, as docs/install.md describes them.
+
+# manual_says FIRST LAST: prints these lines of the manual, and those between them.
+manual_says() { sed -n "/^$1/,/$2/p" "$here/../../docs/install.md"; }
+
+# asks_etcd OPTION: asks the port for etcd on web4, as the user that this option of a unit selects.
+asks_etcd() {
+    inside web4 systemd-run --quiet --wait --property="$1" curl -fs http://127.0.0.1:2379/version
+}
+
+archive() {
+    local MACHINES=web4 folder=quorumd-0-linux-any pid
+    mkdir "$RUN/$folder"
+    cp -r "$STATIC"/{quorumd,quorumctl} "$here/../../systemd" "$RUN/$folder"
+    tar --create --use-compress-program='gzip -1' --file "$RUN/shared/$folder.tar.gz" -C "$RUN" $folder
+    boot web4 "$(number web4)"
+    cp --parents /usr/lib/*/libnss_systemd.so.2 "$RUN/web4/root"
+    put_file /etc/nsswitch.conf 'passwd: files systemd' 'group: files systemd' 'hosts: files'
+    is guest "inside web4 systemd-run --quiet --pipe --unit=guest --property=DynamicUser=yes id -un"
+
+    cp "$STATIC/quorumd" "$RUN/shared/static"
+    inside web4 /shared/static init --name early --listen 127.0.0.1:7400 --config-dir /tmp/early \
+        --data-dir /tmp/early/data >/dev/null
+    shown "with 'passwd: files systemd', the static quorumd init needs no user quorumd"
+
+    manual_says 'tar --extract' daemon-reload | inside web4 env --chdir=/shared bash -e
+    inside web4 quorumd init --name web4 --listen 127.0.0.1:7400 >/dev/null
+    printf '%s\n' 'etcd: {listen: "127.0.0.1:2379"}' 'access: {known: {group: daemon, read: ["*"]}}' \
+        >>"$RUN/web4/etc/quorumd.yaml"
+    inside web4 systemctl enable --quiet --now quorumd
+    until_so 30 "web4 is ready" ready web4
+    shown "the commands of the manual install the archive"
+
+    pid=$(property web4 quorumd.service MainPID)
+    ! asks_etcd DynamicUser=yes || failed "the port for etcd has served a user without a rule"
+    asks_etcd User=daemon
+    is "$pid" "property web4 quorumd.service MainPID"
+    is 0 "inside web4 grep -c '[.]so' /proc/$pid/maps || true"
+    shown "a user whom only systemd knows is refused at the port for etcd, and no library is loaded"
+    power_off web4
+}
+
+# contained UNIT OPTION...: runs a second daemon on web1, in the namespaces that these options of
+# unshare make. Prints which of its two rules match, and whether it has warned.
+contained() {
+    local unit=$1 rule ask=(quorumctl --socket /run/box/socket)
+    inside web1 systemd-run --quiet --unit="$unit" unshare "${@:2}" \
+        quorumd run --config /run/box/quorumd.yaml
+    until_so 30 "$unit serves root" inside web1 "${ask[@]}" put root 1
+    for rule in unit cgroup; do
+        if inside web1 systemd-run --quiet --wait --collect --unit=caller --uid=daemon \
+            "${ask[@]}" put $rule 1; then printf '%s ' $rule; fi
+    done
+    inside web1 systemctl stop "$unit"
+    inside web1 journalctl --sync
+    if [[ $(journal web1 -u "$unit") == *--cgroupns=host* ]]; then echo warns; else echo quiet; fi
+}
+
+container() {
+    inside web1 quorumd init --name box --listen 127.0.0.1:7410 --config-dir /run/box \
+        --data-dir /run/box/data --socket /run/box/socket >/dev/null
+    inside web1 chown -R root: /run/box
+    inside web1 chmod 755 /run/box
+    inside web1 sed -i '/^socket:/d' /run/box/quorumd.yaml
+    inside web1 tee -a /run/box/quorumd.yaml >/dev/null <<END
+socket: {path: /run/box/socket, mode: "0666"}
+access:
+  by-unit: {unit: caller.service, write: [unit]}
+  by-cgroup: {cgroup: /system.slice/caller.service, write: [cgroup]}
+END
+    is warns "contained own-cgroups --cgroup"
+    is warns "contained own-pids --pid --fork --mount-proc"
+    shown "with cgroups or pids of its own, a daemon warns that rules for units and cgroups cannot match"
+    [[ $(manual_says 'docker run' VERSION) == *'--pid=host --cgroupns=host'* ]]
+    is "unit cgroup quiet" "contained as-documented --mount --uts --ipc"
+    shown "in the namespaces of the manual's docker run, they match without a warning"
+}
