@@ -80,9 +80,20 @@ impl Node {
         idempotency: Option<IdempotencyKey>,
         timeout: Span,
     ) -> Result<Outcome, RequestError> {
+        self.submit_as(None, operation, idempotency, timeout).await
+    }
+
+    /// Like [`submit`](Self::submit), for a user whom the changed keys remember.
+    pub async fn submit_as(
+        &self,
+        uid: Option<u32>,
+        operation: Operation,
+        idempotency: Option<IdempotencyKey>,
+        timeout: Span,
+    ) -> Result<Outcome, RequestError> {
         let deadline = self.deadline(timeout);
         let start = Clock.instant();
-        let event = |ticket| Event::Submit { ticket, operation, idempotency, deadline };
+        let event = |ticket| Event::Submit { ticket, operation, idempotency, uid, deadline };
         let answer = self.ask(event).await;
         if answer.is_ok() {
             observe(&self.shared.timings.commit, Clock.instant().since(start));

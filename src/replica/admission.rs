@@ -225,6 +225,7 @@ fn adds_data(operation: &Operation) -> bool {
         | Operation::DeleteRest { .. }
         | Operation::ExpireLeases { .. }
         | Operation::FinishRestore { .. }
+        | Operation::Forget { .. }
         | Operation::GrantLease(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }

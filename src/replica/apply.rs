@@ -133,7 +133,7 @@ impl Replica {
         }
         let settled = self.requests.applied(request.sequence);
         if let Some(rest) = applied.rest.take() {
-            self.requests.submit_rest(settled, rest, command.idempotency.clone(), now);
+            self.requests.submit_rest(settled, rest, command, now);
             return;
         }
         let new_lease = new_lease(&command.operation, &applied);

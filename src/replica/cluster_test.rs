@@ -338,7 +338,7 @@ impl Cluster {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let deadline = self.now + timeout;
-        self.event(node, Event::Submit { ticket, operation, idempotency, deadline });
+        self.event(node, Event::Submit { ticket, operation, idempotency, uid: None, deadline });
         ticket
     }
 

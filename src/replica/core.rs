@@ -178,9 +178,9 @@ impl Replica {
             }
             Event::Saved => self.checkpoint.saved(),
             Event::Snapshot(done) => self.snapshot_done(at, done),
-            Event::Submit { ticket, operation, idempotency, deadline } => {
+            Event::Submit { ticket, operation, idempotency, uid, deadline } => {
                 if self.admit(ticket, deadline) {
-                    self.submit(ticket, operation, idempotency, at);
+                    self.submit(ticket, operation, idempotency, uid, at);
                 }
             }
             Event::Timeout => {}
@@ -363,12 +363,14 @@ impl Replica {
         ticket: Ticket,
         operation: Operation,
         idempotency: Option<IdempotencyKey>,
+        uid: Option<u32>,
         now: Instant,
     ) {
+        let uid = uid.filter(|_| self.format.present >= 2);
         let submitted = match self.falls_behind() {
             // The others would apply the write, and this node would never learn its outcome.
             true => Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull)),
-            false => self.requests.submit(ticket, operation, idempotency, now),
+            false => self.requests.submit(ticket, operation, idempotency, uid, now),
         };
         if let Err(error) = submitted {
             self.answer(ticket, Err(error));

@@ -116,6 +116,8 @@ pub enum Event {
         operation: Operation,
         /// The caller's own name for the request, which makes retries safe.
         idempotency: Option<IdempotencyKey>,
+        /// The user whom the changed keys remember.
+        uid: Option<u32>,
         /// The time at which the request times out.
         deadline: Instant,
     },

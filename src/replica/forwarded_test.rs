@@ -94,6 +94,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         | Operation::Delete { .. }
         | Operation::DeleteRest { .. }
         | Operation::FinishRestore { .. }
+        | Operation::Forget { .. }
         | Operation::GrantLease(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }

@@ -92,6 +92,7 @@ impl PendingRequests {
         ticket: Ticket,
         operation: Operation,
         idempotency: Option<IdempotencyKey>,
+        uid: Option<u32>,
         now: Instant,
     ) -> Result<(), RequestError> {
         let window = self.next.get() - self.floor().get();
@@ -100,7 +101,7 @@ impl PendingRequests {
         {
             return Err(RequestError::TooManyRequests);
         }
-        self.add(operation, idempotency, now, Some(ticket));
+        self.add(operation, idempotency, uid, now, Some(ticket));
         Ok(())
     }
 
@@ -111,11 +112,11 @@ impl PendingRequests {
         &mut self,
         settled: Option<FinishedRequest>,
         rest: Operation,
-        idempotency: Option<IdempotencyKey>,
+        part: &Command,
         now: Instant,
     ) {
         let ticket = settled.and_then(|settled| settled.ticket);
-        let sequence = self.add(rest, idempotency, now, ticket);
+        let sequence = self.add(rest, part.idempotency.clone(), part.uid, now, ticket);
         let pending = self.pending.get_mut(&sequence).expect("the request was just added");
         if ticket.is_some() {
             pending.open_attempts.push(0);
@@ -124,13 +125,14 @@ impl PendingRequests {
 
     /// Adds a request of the node itself, which is retried until it has an outcome.
     pub(super) fn submit_own(&mut self, operation: Operation, now: Instant) {
-        self.add(operation, None, now, None);
+        self.add(operation, None, None, now, None);
     }
 
     fn add(
         &mut self,
         operation: Operation,
         idempotency: Option<IdempotencyKey>,
+        uid: Option<u32>,
         now: Instant,
         ticket: Option<Ticket>,
     ) -> Sequence {
@@ -138,7 +140,7 @@ impl PendingRequests {
         self.next = self.next.next();
         let request = RequestId { node: self.node, boot: self.boot, sequence };
         let floor = self.pending.first_key_value().map_or(sequence, |(&first, _)| first);
-        let command = Command { request, floor, idempotency, operation };
+        let command = Command { request, floor, idempotency, uid, operation };
         let pending = Pending {
             ticket,
             command: encode_command(&command),
@@ -324,7 +326,7 @@ mod tests {
     fn handed_over(boot: u64) -> (PendingRequests, crate::wire::ForwardedCommand) {
         let mut requests = PendingRequests::new(NodeId(1), Boot(boot));
         let operation = Operation::NodeBooted;
-        requests.submit(Ticket(1), operation, None, Instant::ZERO).expect("there is room");
+        requests.submit(Ticket(1), operation, None, None, Instant::ZERO).expect("there is room");
         let mut taken = requests.take_queued(usize::MAX, Instant::ZERO);
         let taken = taken.pop().expect("it waited");
         (requests, taken)

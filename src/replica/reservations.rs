@@ -165,6 +165,7 @@ fn needed_permissions(
         | Operation::BeginRestoreAt { .. }
         | Operation::Compact { .. }
         | Operation::FinishRestore { .. }
+        | Operation::Forget { .. }
         | Operation::RestoreKeys { .. }
         | Operation::StartEpoch { .. } => vec![Permission::Admin],
         // The request of an earlier leader is outdated, because other nodes may have joined since.

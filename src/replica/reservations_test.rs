@@ -31,7 +31,7 @@ impl Store {
         self.sequence += 1;
         let sequence = Sequence(self.sequence);
         let request = RequestId { node: NodeId(node), boot: Boot(1), sequence };
-        let command = Command { request, floor: sequence, idempotency: None, operation };
+        let command = Command { request, floor: sequence, idempotency: None, uid: None, operation };
         let index = Index(self.sequence);
         self.machine.apply(index, Term(1), WallMillis(0), &command).outcome
     }

@@ -145,6 +145,7 @@ fn new_leader_continues_from_unapplied_time_stamps() {
         request: RequestId { node: NodeId(9), boot: Boot(1), sequence: Sequence(1) },
         floor: Sequence(1),
         idempotency: None,
+        uid: None,
         operation: put("k", "1"),
     };
     let payload = Payload::Command(stamp_command(early, &encode_command(&command)));
@@ -156,7 +157,7 @@ fn new_leader_continues_from_unapplied_time_stamps() {
     let now = Now { instant: Instant::ZERO, wall: WallMillis(1_700_000_000_000) };
     let (ticket, idempotency, deadline) = (Ticket(1), None, Instant::ZERO + TIMEOUT);
     let operation = put("k", "2");
-    replica.handle(now, Event::Submit { ticket, operation, idempotency, deadline });
+    replica.handle(now, Event::Submit { ticket, operation, idempotency, uid: None, deadline });
     while replica.raft().last_index() < Index(3) {
         for action in replica.poll(now) {
             if let Action::Write { token, .. } = action {

@@ -240,7 +240,7 @@ impl Script {
         let (node, ticket) = (NodeId(host), self.ticket());
         let deadline = self.hosts.now_of(node) + millis(timeout.unwrap_or(5_000));
         let idempotency = idempotency.map(|key| IdempotencyKey::new(0, key));
-        let event = Event::Submit { ticket, operation, idempotency, deadline };
+        let event = Event::Submit { ticket, operation, idempotency, uid: None, deadline };
         Ok(self.hosts.event(node, event)?)
     }
 

@@ -96,7 +96,12 @@ impl StateMachine {
     }
 
     /// Applies `Operation::RestoreKeys`. The last value of a key counts.
-    pub(super) fn restore_keys(&mut self, id: u64, records: &[BackupRecord]) -> Outcome {
+    pub(super) fn restore_keys(
+        &mut self,
+        id: u64,
+        records: &[BackupRecord],
+        effects: &Effects,
+    ) -> Outcome {
         let Some(staged) = self.staged.as_mut().filter(|staged| staged.restore.id == id) else {
             return Refusal::RestoreEnded.into();
         };
@@ -110,7 +115,7 @@ impl StateMachine {
             let value = self.keys.equal_value(&key, &record.value);
             let value = value.unwrap_or_else(|| Bytes::copy_from_slice(&record.value));
             let content = Content::restored(value, revision);
-            let version = Version::new(&key, revision, Some(content));
+            let version = Version::new(&key, revision, Some(content), effects.author);
             versions.push((key.clone(), version.clone()));
             staged.keys.replace(key, version);
         }
@@ -155,6 +160,8 @@ impl StateMachine {
         let former = std::mem::replace(&mut self.keys, staged.keys);
         self.unsaved.discard(former, std::mem::take(&mut self.changed));
         self.unsaved.add_versions(kept);
+        // The history that would lead from the trails to the present values is gone.
+        self.trails.clear(&mut self.unsaved);
         self.jump_to(revision, effects);
         self.enter_epoch(epoch);
         Outcome::Done { revision }

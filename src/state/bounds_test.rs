@@ -34,6 +34,7 @@ impl Log {
             request: RequestId { node: NodeId(1), boot: self.boot, sequence },
             floor: sequence,
             idempotency,
+            uid: None,
             operation,
         };
         self.machine.apply(index, Term(1), WallMillis(index.get()), &command)

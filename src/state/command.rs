@@ -36,6 +36,8 @@ pub struct Command {
     pub floor: Sequence,
     /// The caller's own name for the request, if it sent one.
     pub idempotency: Option<IdempotencyKey>,
+    /// The user who changes keys with this request. `None` if there is none, and in format 1.
+    pub uid: Option<u32>,
     /// The operation to execute.
     pub operation: Operation,
 }
@@ -147,6 +149,12 @@ pub enum Operation {
         keys: u64,
         /// The least epoch that the restored store may have. `None` in format 1.
         epoch: Option<Epoch>,
+    },
+    /// Drop the versions of keys that have outlived their compaction. One entry does so for a
+    /// limited number of keys, and leaves the rest to further entries. Not in format 1.
+    Forget {
+        /// The keys.
+        selection: Selection,
     },
     /// Create a lease.
     GrantLease(NewLease),

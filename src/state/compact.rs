@@ -5,7 +5,7 @@
 //! After a compaction at `C`, a reader at `C` or later sees the same as before. Every change of a
 //! revision above `C` is still there with its previous value, including tombstones. So a watch that
 //! resumes at `C + 1` misses nothing (etcd#18089, etcd#19179). A tombstone at `C` or below is
-//! removed, because no watch can ask for it any more.
+//! removed, because no watch can ask for it any more. `trail.rs` keeps some of what is removed.
 //!
 //! The size of the store does not matter, because only keys that changed in the revisions that
 //! become unreadable can have versions to remove. One entry compacts whole revisions up to a limit
@@ -17,6 +17,7 @@ use crate::base::{Revision, limits};
 use crate::state::{EventKind, Operation, Outcome, Refusal, RevisionEvents, StateMachine};
 
 use super::machine::Effects;
+use super::trail::leaves_trail;
 
 impl StateMachine {
     /// Applies `Operation::Compact`.
@@ -56,16 +57,17 @@ impl StateMachine {
                     continue;
                 }
                 let key = &event.record.key;
-                self.keys.trim(key, revision, |version| {
-                    assert!(
-                        version.revision <= revision,
-                        "version {} dropped by a compaction at {revision}",
-                        version.revision
-                    );
-                    self.unsaved.drop_version(key, version.revision);
-                });
+                let Some(trimmed) = self.keys.trim(key, revision) else { continue };
+                if leaves_trail(self.format, key) {
+                    self.trails.extend(key, trimmed, &mut self.unsaved);
+                } else {
+                    for version in trimmed.versions {
+                        self.unsaved.drop_version(key, version.revision);
+                    }
+                }
             }
         }
+        self.trails.shrink(&mut self.unsaved);
         if self.changed.capacity() > 4 * self.changed.len() + 1_024 {
             self.changed.shrink_to_fit();
         }

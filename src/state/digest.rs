@@ -7,8 +7,8 @@
 use crate::base::{Boot, Epoch, Index, LeaseId, NodeId, Revision, Sequence, mix};
 use crate::state::TxnResult;
 use crate::state::{
-    Bind, EndReason, Hold, IdempotencyKey, Lease, Outcome, PendingRestore, QueueKind, QueueName,
-    Record, Remembered, Row, RowKey,
+    Author, Bind, Cause, EndReason, Hold, IdempotencyKey, Lease, Outcome, PendingRestore,
+    QueueKind, QueueName, Record, Remembered, Row, RowKey,
 };
 
 use super::keys::Content;
@@ -109,6 +109,17 @@ impl Hash {
         }
     }
 
+    fn author(self, author: Option<Author>) -> Self {
+        let Some(Author { node, uid, at, cause }) = author else { return self };
+        let cause = match cause {
+            Cause::Request => 2,
+            Cause::LeaseEnded => 3,
+            Cause::LeaseExpired => 4,
+            Cause::Restore => 5,
+        };
+        self.word(cause).word(node.get()).word(uid.map_or(0, |uid| u64::from(uid) + 1)).word(at.0)
+    }
+
     pub(super) fn queue(self, queue: &QueueName) -> Self {
         let kind = match queue.kind {
             QueueKind::Election => 1,
@@ -139,12 +150,12 @@ pub(super) fn row_hash(key: &RowKey, row: &Row) -> Option<u64> {
                 sum.wrapping_add(sequence_hash(*node, *boot, *sequence))
             }))
         }
-        (RowKey::Version(key, revision), Row::Tombstone) => {
-            Some(version_hash(key, *revision, None))
+        (RowKey::Version(key, revision), Row::Tombstone { author }) => {
+            Some(version_hash(key, *revision, None, *author))
         }
         (
             RowKey::Version(key, revision),
-            Row::Version { value, create_revision, version, lease },
+            Row::Version { value, create_revision, version, lease, author },
         ) => {
             let content = Content {
                 value: value.clone(),
@@ -152,15 +163,20 @@ pub(super) fn row_hash(key: &RowKey, row: &Row) -> Option<u64> {
                 version: *version,
                 lease: *lease,
             };
-            Some(version_hash(key, *revision, Some(&content)))
+            Some(version_hash(key, *revision, Some(&content), *author))
         }
         _ => None,
     }
 }
 
 /// Returns the hash of one version of a key. A tombstone has no content.
-pub(super) fn version_hash(key: &[u8], revision: Revision, content: Option<&Content>) -> u64 {
-    let hash = Hash::new(1).bytes(key).word(revision.get());
+pub(super) fn version_hash(
+    key: &[u8],
+    revision: Revision,
+    content: Option<&Content>,
+    author: Option<Author>,
+) -> u64 {
+    let hash = Hash::new(1).bytes(key).word(revision.get()).author(author);
     match content {
         None => hash.word(0).end(),
         Some(content) => hash

@@ -49,6 +49,7 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         | Operation::BindLease { .. }
         | Operation::CancelWait { .. }
         | Operation::ExpireLeases { .. }
+        | Operation::Forget { .. }
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::RestoreKeys { .. }

@@ -18,7 +18,9 @@ use bytes::Bytes;
 use crate::base::mutation::{self, Mutation};
 use crate::base::{LeaseId, Revision, limits};
 use crate::state::StateMachine;
-use crate::state::{Condition, Event, EventKind, Operation, Outcome, Record, Refusal, Selection};
+use crate::state::{
+    Author, Condition, Event, EventKind, Operation, Outcome, Record, Refusal, Selection,
+};
 
 use super::digest::{Digest, version_hash};
 use super::lease::Leases;
@@ -39,14 +41,20 @@ pub(super) struct Version {
     pub(super) revision: Revision,
     /// `None` for a tombstone.
     pub(super) content: Option<Content>,
+    pub(super) author: Option<Author>,
     /// The version's share of the digest, stored so that compaction need not read the value again.
     pub(super) hash: u64,
 }
 
 impl Version {
-    pub(super) fn new(key: &[u8], revision: Revision, content: Option<Content>) -> Self {
-        let hash = version_hash(key, revision, content.as_ref());
-        Self { revision, content, hash }
+    pub(super) fn new(
+        key: &[u8],
+        revision: Revision,
+        content: Option<Content>,
+        author: Option<Author>,
+    ) -> Self {
+        let hash = version_hash(key, revision, content.as_ref(), author);
+        Self { revision, content, author, hash }
     }
 
     /// Returns the memory that the version takes, in bytes.
@@ -87,7 +95,7 @@ impl History {
     }
 
     /// Returns all retained versions, oldest first.
-    pub(super) fn versions(&self) -> impl Iterator<Item = &Version> {
+    pub(super) fn versions(&self) -> impl DoubleEndedIterator<Item = &Version> {
         self.older.iter().chain(std::iter::once(&self.newest))
     }
 
@@ -121,6 +129,15 @@ impl History {
         let all = mutation::active(Mutation::CompactionDropsLiveValue);
         if all || self.older[last].content.is_none() { reached } else { last }
     }
+}
+
+/// Consecutive versions of one key that compactions have taken from its history.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Trimmed {
+    /// The versions, oldest first.
+    pub(super) versions: Vec<Version>,
+    /// The revision that replaced or deleted the last of their values.
+    pub(super) until: Revision,
 }
 
 /// All keys with their retained versions.
@@ -222,6 +239,7 @@ impl Keys {
         &mut self,
         key: Bytes,
         revision: Revision,
+        author: Option<Author>,
         content_after: impl FnOnce(Option<&Version>) -> Result<Option<Content>, E>,
     ) -> Result<Event, E> {
         let entry = self.map.entry(key);
@@ -229,7 +247,7 @@ impl Keys {
             Entry::Occupied(entry) => Some(entry.get().newest()),
             Entry::Vacant(_) => None,
         };
-        let version = Version::new(entry.key(), revision, content_after(newest)?);
+        let version = Version::new(entry.key(), revision, content_after(newest)?, author);
         let previous = newest.and_then(|newest| newest.record(entry.key()));
         let bytes = version.bytes(entry.key());
         self.history_bytes += bytes;
@@ -268,22 +286,13 @@ impl Keys {
         true
     }
 
-    /// Drops the versions of a key that no reader at `revision` or later can see, and passes each
-    /// of them to `dropped`.
-    pub(super) fn trim(
-        &mut self,
-        key: &Bytes,
-        revision: Revision,
-        mut dropped: impl FnMut(&Version),
-    ) {
-        let Entry::Occupied(mut entry) = self.map.entry(key.clone()) else { return };
+    /// Removes and returns the versions of a key that no reader at `revision` or later can see.
+    pub(super) fn trim(&mut self, key: &Bytes, revision: Revision) -> Option<Trimmed> {
+        let Entry::Occupied(mut entry) = self.map.entry(key.clone()) else { return None };
         let history = entry.get_mut();
         let count = history.count_unreadable(revision);
-        for version in history.older.drain(..count) {
-            self.history_bytes -= version.bytes(key);
-            self.digest.subtract(version.hash);
-            dropped(&version);
-        }
+        let mut versions: Vec<Version> = history.older.drain(..count).collect();
+        let next = history.older.front().unwrap_or(&history.newest).revision;
         if history.older.is_empty() {
             history.older = VecDeque::new();
         } else if history.older.capacity() > 4 * history.older.len() + 8 {
@@ -291,11 +300,16 @@ impl Keys {
         }
         // A tombstone is needed only while a watch can ask for it.
         if history.newest.revision <= revision && history.newest.content.is_none() {
-            let newest = entry.remove().newest;
-            self.history_bytes -= newest.bytes(key);
-            self.digest.subtract(newest.hash);
-            dropped(&newest);
+            versions.push(entry.remove().newest);
         }
+        for version in &versions {
+            self.history_bytes -= version.bytes(key);
+            self.digest.subtract(version.hash);
+        }
+        let last = versions.last()?;
+        assert!(last.revision <= revision, "{} is compacted at {revision}", last.revision);
+        let until = if last.content.is_some() { next } else { last.revision };
+        Some(Trimmed { versions, until })
     }
 }
 
@@ -352,15 +366,16 @@ impl StateMachine {
         let revision = self.revision.next();
         // Key and value are copied, because they are slices of a buffer that holds the whole
         // command and often others.
-        let event = self.keys.add(Bytes::copy_from_slice(key), revision, |newest| {
-            check(&self.leases, newest)?;
-            let (create_revision, version) = match newest.and_then(|it| it.content.as_ref()) {
-                Some(content) => (content.create_revision, content.version + 1),
-                None => (revision, 1),
-            };
-            let value = Bytes::copy_from_slice(value);
-            Ok(Some(Content { value, create_revision, version, lease }))
-        })?;
+        let event =
+            self.keys.add(Bytes::copy_from_slice(key), revision, effects.author, |newest| {
+                check(&self.leases, newest)?;
+                let (create_revision, version) = match newest.and_then(|it| it.content.as_ref()) {
+                    Some(content) => (content.create_revision, content.version + 1),
+                    None => (revision, 1),
+                };
+                let value = Bytes::copy_from_slice(value);
+                Ok(Some(Content { value, create_revision, version, lease }))
+            })?;
         let set = (event.record.create_revision, event.record.version);
         self.key_changed(event, effects);
         Ok(set)
@@ -380,7 +395,7 @@ impl StateMachine {
         effects: &mut Effects,
     ) -> Result<bool, Refusal> {
         // The error `None` means that there is nothing to delete.
-        let deleted = self.keys.add(key.clone(), self.revision.next(), |newest| {
+        let deleted = self.keys.add(key.clone(), self.revision.next(), effects.author, |newest| {
             check_condition(condition, newest).map_err(Some)?;
             match newest {
                 Some(Version { content: Some(_), .. }) => Ok(None),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Epoch, Index, NodeId, Revision, Term, Token, WallMillis, limits};
 use crate::state::{
-    Applied, Command, Event, LeaseChange, Meta, Operation, Outcome, QueueName, Refusal,
+    Applied, Author, Command, Event, LeaseChange, Meta, Operation, Outcome, QueueName, Refusal,
     RevisionEvents, Stamp, UnsavedRows,
 };
 
@@ -22,6 +22,7 @@ use super::keys::Keys;
 use super::lease::Leases;
 use super::query::RevisionTimes;
 use super::queue::Queue;
+use super::trail::Trails;
 
 /// The replicated state of a cluster at one applied index.
 ///
@@ -46,6 +47,7 @@ pub struct StateMachine {
     pub(super) leases_created: u64,
     pub(super) wall: WallMillis,
     pub(super) keys: Keys,
+    pub(super) trails: Trails,
     /// The changes of each retained revision, shared with the watchers' history. The first element
     /// belongs to the revision after `max(compact_revision, 1)`.
     pub(super) changed: VecDeque<Arc<RevisionEvents>>,
@@ -74,6 +76,8 @@ pub(super) struct Effects {
     pub(super) queues: BTreeSet<QueueName>,
     /// The time of the entry, if it is not that of the log's clock.
     pub(super) wall: Option<WallMillis>,
+    /// The author of the versions that this entry makes. `None` in format 1.
+    pub(super) author: Option<Author>,
     /// What ends the holds that end in this entry.
     pub(super) cause: EndCause,
     /// The holds that began in this entry.
@@ -106,6 +110,7 @@ impl StateMachine {
             leases_created: 0,
             wall: WallMillis(0),
             keys: Keys::default(),
+            trails: Trails::default(),
             changed: VecDeque::new(),
             leases: Leases::default(),
             queues: BTreeMap::new(),
@@ -137,7 +142,9 @@ impl StateMachine {
         self.wall = self.wall.max(log);
         self.drop_old_outcomes();
         self.drop_abandoned_restore();
-        let mut effects = Effects { wall, cause: EndCause::of(command), ..Effects::default() };
+        let author = (self.format >= 2).then(|| Author::of(command, wall.unwrap_or(self.wall)));
+        let mut effects =
+            Effects { wall, author, cause: EndCause::of(command), ..Effects::default() };
         let outcome = match self.check_duplicate(command) {
             Some(outcome) => {
                 assert!(effects.events.is_empty(), "a request that was not executed changed a key");
@@ -157,7 +164,7 @@ impl StateMachine {
             assert!(effects.events.is_empty(), "a refused entry changed a key: {outcome:?}");
             assert!(effects.leases.is_empty(), "a refused entry changed a lease: {outcome:?}");
         }
-        let events = self.publish(effects.events);
+        let events = self.publish(effects.events, author);
         Applied {
             outcome,
             events,
@@ -215,6 +222,7 @@ impl StateMachine {
             Operation::FinishRestore { id, keys, epoch } => {
                 self.finish_restore(*id, *keys, *epoch, effects)
             }
+            Operation::Forget { selection } => self.forget(selection, effects),
             Operation::GrantLease(lease) => self.grant(request, lease, effects),
             Operation::NodeBooted => self.node_booted(request, effects),
             Operation::Proclaim { name, token, value } => {
@@ -231,7 +239,7 @@ impl StateMachine {
                 Outcome::Done { revision: self.revision }
             }
             Operation::Release { queue, token, .. } => self.release(queue, *token, effects),
-            Operation::RestoreKeys { id, records } => self.restore_keys(*id, records),
+            Operation::RestoreKeys { id, records } => self.restore_keys(*id, records, effects),
             Operation::RevokeLeases { leases, by } => self.revoke(leases, *by, effects),
             Operation::StartEpoch { start } => self.start_epoch(*start, effects),
             Operation::Txn(txn) => self.txn(txn, effects),
@@ -239,7 +247,11 @@ impl StateMachine {
     }
 
     /// Makes a new revision if any key changed.
-    fn publish(&mut self, mut events: Vec<Event>) -> Option<Arc<RevisionEvents>> {
+    fn publish(
+        &mut self,
+        mut events: Vec<Event>,
+        author: Option<Author>,
+    ) -> Option<Arc<RevisionEvents>> {
         if events.is_empty() {
             return None;
         }
@@ -255,7 +267,7 @@ impl StateMachine {
         self.revision_times.add_sample(self.wall, revision);
         let events = Arc::new(RevisionEvents { revision, events });
         self.changed.push_back(Arc::clone(&events));
-        self.unsaved.add_revision(Arc::clone(&events));
+        self.unsaved.add_revision(Arc::clone(&events), author);
         Some(events)
     }
 
@@ -324,7 +336,7 @@ impl StateMachine {
     /// Costs nothing, because the digest is kept up to date.
     pub fn digest(&self) -> u64 {
         let staged = self.staged.as_ref().map(Staged::digest).unwrap_or_default();
-        self.digest.and(self.keys.digest).and(staged).fold(Counters {
+        self.digest.and(self.keys.digest).and(self.trails.digest).and(staged).fold(Counters {
             revision: self.revision,
             compact_revision: self.compact_revision,
             leases_created: self.leases_created,

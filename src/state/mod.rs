@@ -11,7 +11,8 @@
 //!
 //! Every entry that changes keys makes exactly one new revision; other entries make none. A key
 //! keeps its versions until the history is compacted. Reads of past revisions, reads in
-//! transactions and the events of retained revisions all use these versions.
+//! transactions and the events of retained revisions all use these versions. Each version names its
+//! author, and the last few outlive their compaction (`trail.rs`).
 //!
 //! Only two functions in `keys.rs` change a single key. They also update everything that depends on
 //! the key: the key set of its lease, its place in a queue, the digest and the event. The event is
@@ -49,6 +50,7 @@
 //! while entries are applied, so that a save delays no entry. A state that is restored from rows is
 //! equal to the saved state; the digest proves it.
 
+mod author;
 mod backup;
 #[cfg(test)]
 mod backup_test;
@@ -85,8 +87,12 @@ mod restore_test;
 mod rows;
 #[cfg(test)]
 mod script_test;
+mod trail;
+#[cfg(test)]
+mod trail_test;
 mod txn;
 
+pub use author::{Author, Cause};
 pub use backup::PendingRestore;
 pub use changes::{Applied, Event, EventKind, LeaseChange, RevisionEvents};
 pub use command::{
@@ -106,3 +112,4 @@ pub use queue::Place;
 pub use records::{Lease, QueueEntry, QueueView, Record};
 pub use restore::{RestoreError, Restorer};
 pub use rows::{Meta, Row, RowChange, RowKey, UnsavedRows};
+pub use trail::KeyChange;

@@ -180,11 +180,12 @@ impl Model {
                 Outcome::Done { revision: self.revision() }
             }
             Operation::StartEpoch { .. } => Outcome::Done { revision: self.revision() },
-            // `backup_test.rs` has a model of its own.
+            // `backup_test.rs` and `trail_test.rs` have models of their own.
             Operation::AbortRestore { .. }
             | Operation::BeginRestore { .. }
             | Operation::BeginRestoreAt { .. }
             | Operation::FinishRestore { .. }
+            | Operation::Forget { .. }
             | Operation::RaiseFormat { .. }
             | Operation::RestoreKeys { .. } => panic!("the generator has no such operations"),
             Operation::Proclaim { name, token, value } => {

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Epoch, LeaseId, NodeId, Revision};
 use crate::state::{
-    Bind, Event, Lease, Meta, Outcome, QueueName, RevisionEvents, Row, RowKey, StateMachine,
+    Author, Bind, Event, EventKind, Lease, Meta, Outcome, QueueName, RevisionEvents, Row, RowKey,
+    StateMachine,
 };
 
 use super::backup::Staged;
@@ -21,6 +22,7 @@ use super::dedupe::AppliedRequests;
 use super::digest::row_hash;
 use super::keys::{Content, Version};
 use super::queue::{Queue, place_of};
+use super::trail::leaves_trail;
 
 /// The reason why rows are not a valid state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -225,15 +227,15 @@ impl StateMachine {
                     self.requests.insert(node, AppliedRequests { boot, floor, applied });
                 }
             }
-            (RowKey::Version(key, revision), Row::Tombstone) => {
-                self.add_version(key, revision, None, changed)?;
+            (RowKey::Version(key, revision), Row::Tombstone { author }) => {
+                self.add_version(key, revision, None, author, changed)?;
             }
             (
                 RowKey::Version(key, revision),
-                Row::Version { value, create_revision, version, lease },
+                Row::Version { value, create_revision, version, lease, author },
             ) => {
                 let content = Content { value, create_revision, version, lease };
-                self.add_version(key, revision, Some(content), changed)?;
+                self.add_version(key, revision, Some(content), author, changed)?;
             }
             (name, _) => return Err(RestoreError::Kind(name)),
         }
@@ -258,13 +260,14 @@ impl StateMachine {
         key: Bytes,
         revision: Revision,
         content: Option<Content>,
+        author: Option<Author>,
         changed: &mut BTreeMap<Revision, Vec<Event>>,
     ) -> Result<(), RestoreError> {
         if let Some(staged) = self.staged.as_mut().filter(|it| it.restore.revision == revision) {
             let Some(content) = content.filter(|it| it.is_restored(revision)) else {
                 return Err(RestoreError::History { key, revision });
             };
-            let version = Version::new(&key, revision, Some(content));
+            let version = Version::new(&key, revision, Some(content), author);
             staged.keys.replace(key, version);
             return Ok(());
         }
@@ -272,8 +275,12 @@ impl StateMachine {
             return Err(RestoreError::Revision(revision));
         }
         let compacted = self.compact_revision;
-        let event = self.keys.add(key.clone(), revision, |previous| {
-            if is_valid_successor(previous, revision, content.as_ref(), compacted) {
+        let has_trail = leaves_trail(self.format, &key);
+        let event = self.keys.add(key.clone(), revision, author, |previous| {
+            let is_trail = revision <= compacted && (previous.is_some() || content.is_none());
+            if (has_trail || !is_trail)
+                && is_valid_successor(previous, revision, content.as_ref(), compacted)
+            {
                 Ok(content)
             } else {
                 Err(RestoreError::History { key, revision })
@@ -281,6 +288,10 @@ impl StateMachine {
         })?;
         if revision > compacted {
             changed.entry(revision).or_default().push(event);
+        } else if (event.previous.is_some() || event.kind == EventKind::Delete)
+            && let Some(trimmed) = self.keys.trim(&event.record.key, compacted)
+        {
+            self.trails.extend(&event.record.key, trimmed, &mut self.unsaved);
         }
         Ok(())
     }
@@ -342,8 +353,8 @@ impl StateMachine {
     }
 }
 
-/// Returns true if a version can follow the one before it. At most one version is at or below the
-/// compacted revision. It is no tombstone, because readers at the compacted revision see it.
+/// Returns true if a version can follow the one before it. That one may be missing at or below the
+/// compacted revision.
 fn is_valid_successor(
     previous: Option<&Version>,
     revision: Revision,
@@ -351,10 +362,7 @@ fn is_valid_successor(
     compacted: Revision,
 ) -> bool {
     let former = previous.and_then(|previous| previous.content.as_ref());
-    if previous.is_some() && revision <= compacted {
-        return false;
-    }
-    let Some(content) = content else { return former.is_some() };
+    let Some(content) = content else { return former.is_some() || revision <= compacted };
     match former {
         Some(former) => {
             content.create_revision == former.create_revision

@@ -9,9 +9,9 @@ use crate::base::{
     WallMillis,
 };
 use crate::state::{
-    Acquire, Bind, Command, Condition, EndReason, HoldEnd, Holder, IdempotencyKey, Mode, NewLease,
-    Operation, Outcome, QueueKind, QueueName, Remembered, RestoreError, Row, RowKey, Selection,
-    StateMachine, WaitPolicy, check, parse_queue_key, queue_key, queue_prefix,
+    Acquire, Author, Bind, Cause, Command, Condition, EndReason, HoldEnd, Holder, IdempotencyKey,
+    Mode, NewLease, Operation, Outcome, QueueKind, QueueName, Remembered, RestoreError, Row,
+    RowKey, Selection, StateMachine, WaitPolicy, check, parse_queue_key, queue_key, queue_prefix,
 };
 
 /// Returns a state with at least one row of every kind, including history and tombstones.
@@ -59,6 +59,7 @@ fn state() -> StateMachine {
             request: RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(sequence) },
             floor: Sequence(2),
             idempotency: (sequence % 3 == 0).then_some(key),
+            uid: None,
             operation,
         };
         state.apply(Index(sequence), Term(1), WallMillis(sequence), &command);
@@ -112,6 +113,9 @@ fn restore_detects_changed_rows() {
         }
     }
 }
+
+const STRANGER: Author =
+    Author { node: NodeId(9), uid: None, at: WallMillis(0), cause: Cause::Request };
 
 /// Returns copies of the row, each with another field changed.
 fn changed(row: &Row) -> Vec<Row> {
@@ -170,16 +174,24 @@ fn changed(row: &Row) -> Vec<Row> {
             Row::AppliedRequests { boot, floor: Sequence(99), applied: applied.clone() },
             Row::AppliedRequests { boot, floor, applied: applied.into_iter().skip(1).collect() },
         ],
-        Row::Tombstone => Vec::new(),
-        Row::Version { value, create_revision, version, lease } => {
+        Row::Tombstone { .. } => vec![Row::Tombstone { author: Some(STRANGER) }],
+        Row::Version { value, create_revision, version, lease, author } => {
             let row = |create_revision, version, lease| Row::Version {
                 value: value.clone(),
                 create_revision,
                 version,
                 lease,
+                author,
             };
             vec![
-                Row::Tombstone,
+                Row::Tombstone { author },
+                Row::Version {
+                    value: value.clone(),
+                    create_revision,
+                    version,
+                    lease,
+                    author: Some(STRANGER),
+                },
                 row(create_revision.next(), version, lease),
                 row(create_revision, version + 1, lease),
                 row(create_revision, u64::MAX, lease),
@@ -190,6 +202,7 @@ fn changed(row: &Row) -> Vec<Row> {
                     create_revision,
                     version,
                     lease,
+                    author,
                 },
             ]
         }

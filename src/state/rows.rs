@@ -12,7 +12,7 @@ use crate::base::{
     Boot, Epoch, Index, LeaseId, NodeId, Revision, Sequence, Term, Token, WallMillis,
 };
 use crate::state::{
-    Event, EventKind, Hold, IdempotencyKey, Lease, PendingRestore, QueueName, Remembered,
+    Author, Event, EventKind, Hold, IdempotencyKey, Lease, PendingRestore, QueueName, Remembered,
     RevisionEvents, StateMachine,
 };
 
@@ -64,7 +64,10 @@ pub enum Row {
         applied: BTreeSet<Sequence>,
     },
     /// A tombstone: the key was deleted at this revision.
-    Tombstone,
+    Tombstone {
+        /// Who made the change. `None` in format 1.
+        author: Option<Author>,
+    },
     /// The value of a key from this revision on.
     Version {
         /// The value.
@@ -75,6 +78,8 @@ pub enum Row {
         version: u64,
         /// The lease to which the key was attached.
         lease: Option<LeaseId>,
+        /// Who made the change. `None` in format 1.
+        author: Option<Author>,
     },
 }
 
@@ -137,7 +142,7 @@ enum VersionsChange {
     /// which can take a second.
     Discarded(Box<Discarded>),
     /// A new revision. Its events contain the new versions.
-    Revision(Arc<RevisionEvents>),
+    Revision(Arc<RevisionEvents>, Option<Author>),
     /// Versions that no event contains: those of a backup.
     Set(Vec<(Bytes, Version)>),
 }
@@ -151,8 +156,8 @@ struct Discarded {
 }
 
 impl UnsavedRows {
-    pub(super) fn add_revision(&mut self, events: Arc<RevisionEvents>) {
-        self.versions.push(VersionsChange::Revision(events));
+    pub(super) fn add_revision(&mut self, events: Arc<RevisionEvents>, author: Option<Author>) {
+        self.versions.push(VersionsChange::Revision(events, author));
     }
 
     pub(super) fn add_versions(&mut self, versions: Vec<(Bytes, Version)>) {
@@ -199,11 +204,11 @@ impl UnsavedRows {
                         removed.push(RowChange { key, row: None });
                     }
                 }
-                VersionsChange::Revision(revision) => {
+                VersionsChange::Revision(revision, author) => {
                     rows.extend(revision.events.iter().map(|event| {
                         let record = &event.record;
                         let key = RowKey::Version(record.key.clone(), record.mod_revision);
-                        (key, event_row(event))
+                        (key, event_row(event, author))
                     }));
                 }
                 VersionsChange::Set(versions) => {
@@ -264,11 +269,10 @@ impl StateMachine {
         let requests = requests
             .map(|(&node, requests)| (RowKey::AppliedRequests(node), requests_row(requests)));
         let staged = self.staged.iter().flat_map(|staged| staged.keys.all());
-        let versions = self.keys.all().chain(staged).flat_map(|(key, history)| {
-            let row = |version: &Version| {
-                (RowKey::Version(key.clone(), version.revision), version_row(version))
-            };
-            history.versions().map(row)
+        let keys = self.keys.all().chain(staged);
+        let versions = keys.flat_map(|(key, history)| history.versions().map(move |it| (key, it)));
+        let versions = versions.chain(self.trails.versions()).map(|(key, version)| {
+            (RowKey::Version(key.clone(), version.revision), version_row(version))
         });
         let holds = self.holds.all.values();
         let holds = holds.map(|hold| (RowKey::Hold(hold.token), Row::Hold(hold.clone())));
@@ -307,26 +311,28 @@ fn requests_row(requests: &AppliedRequests) -> Row {
 
 fn version_row(version: &Version) -> Row {
     match &version.content {
-        None => Row::Tombstone,
+        None => Row::Tombstone { author: version.author },
         Some(content) => Row::Version {
             value: content.value.clone(),
             create_revision: content.create_revision,
             version: content.version,
             lease: content.lease,
+            author: version.author,
         },
     }
 }
 
 /// Returns the row of the version that an event has made.
-fn event_row(event: &Event) -> Option<Row> {
+fn event_row(event: &Event, author: Option<Author>) -> Option<Row> {
     let record = &event.record;
     Some(match event.kind {
-        EventKind::Delete => Row::Tombstone,
+        EventKind::Delete => Row::Tombstone { author },
         EventKind::Put => Row::Version {
             value: record.value.clone(),
             create_revision: record.create_revision,
             version: record.version,
             lease: record.lease,
+            author,
         },
     })
 }

@@ -114,7 +114,7 @@ impl Runner {
         let key: Option<String> = take(args, "key")?;
         let idempotency = key.map(|key| IdempotencyKey::new(uid, &key));
         let operation = self.operation(name, args)?;
-        let command = Command { request, floor, idempotency, operation };
+        let command = Command { request, floor, idempotency, uid: None, operation };
         let index = self.machine.applied_index().next();
         let before = self.machine.revision();
         let applied = self.machine.apply(index, self.term, self.wall, &command);
@@ -349,7 +349,11 @@ impl Runner {
             "history" => {
                 for (key, row) in machine.all_rows() {
                     if let RowKey::Version(key, revision) = key {
-                        let kind = if row == Row::Tombstone { "tombstone" } else { "value" };
+                        let kind = if matches!(row, Row::Tombstone { .. }) {
+                            "tombstone"
+                        } else {
+                            "value"
+                        };
                         writeln!(text, "{} r{revision} {kind}", self.bytes_text(&key))?;
                     }
                 }

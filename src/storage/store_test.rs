@@ -279,6 +279,7 @@ fn compaction_shortens_a_file_with_few_rows() {
         create_revision: Revision(2),
         version: 1,
         lease: None,
+        author: None,
     };
     let large = (0..100).map(|number| RowChange { key: name(number), row: Some(row(1 << 20)) });
     store.save(&large.collect::<Vec<_>>()).unwrap();

@@ -41,6 +41,7 @@ impl Node {
             request,
             floor: Sequence(index.get()),
             idempotency: None,
+            uid: None,
             operation,
         };
         machine.apply(Index(index.get()), Term(1), WallMillis(index.get()), &command)

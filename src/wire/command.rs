@@ -80,7 +80,7 @@ fn read_time(bytes: &mut &[u8]) -> Result<WallMillis, WireError> {
 }
 
 message! {
-    Command { .. request, 4 floor, 5 idempotency, .. operation }
+    Command { .. request, 4 floor, 5 idempotency, 6 uid, .. operation }
     RequestId { 1 node, 2 boot, 3 sequence }
     IdempotencyKey { 1 uid, 2 name }
     EpochStart { 1 epoch, 2 revision }
@@ -123,6 +123,7 @@ one_of! {
         29 AbortRestore(id),
         30 RaiseFormat { 1 term, 2 format },
         31 BeginRestoreAt { 1 id, 2 revision },
+        32 Forget { 1 selection },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {

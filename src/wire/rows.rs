@@ -5,14 +5,14 @@
 
 use bytes::Bytes;
 
-use super::codec::{message, one_of};
+use super::codec::{codes, message, one_of};
 use super::command::check_process;
 use super::seal::{open, seal};
 use super::values::{Fixed, Number, check_length};
 use crate::base::{LeaseId, NodeId, Revision, Token, limits};
 use crate::state::{
-    EndReason, Hold, HoldEnd, IdempotencyKey, Lease, Meta, PendingRestore, QueueKind, QueueName,
-    Remembered, Row, RowKey,
+    Author, Cause, EndReason, Hold, HoldEnd, IdempotencyKey, Lease, Meta, PendingRestore,
+    QueueKind, QueueName, Remembered, Row, RowKey,
 };
 use crate::wire::WireError;
 
@@ -136,7 +136,7 @@ fn key_kind(row: &Row) -> u8 {
         Row::Meta(_) => KEY_META,
         Row::Queue { .. } => KEY_QUEUE,
         Row::AppliedRequests { .. } => KEY_REQUESTS,
-        Row::Tombstone | Row::Version { .. } => KEY_VERSION,
+        Row::Tombstone { .. } | Row::Version { .. } => KEY_VERSION,
     }
 }
 
@@ -147,8 +147,14 @@ one_of! {
         3 Meta(0),
         4 Queue(slots: 1..=limits::SLOTS_MAX),
         5 AppliedRequests { 1 boot, 2 floor, 3 applied: 0..=limits::DEDUPE_WINDOW_MAX },
-        6 Tombstone {},
-        7 Version { 1 value: 0..=limits::VALUE_BYTES_MAX, 2 create_revision, 3 version, 4 lease },
+        6 Tombstone { 1 author },
+        7 Version {
+            1 value: 0..=limits::VALUE_BYTES_MAX,
+            2 create_revision,
+            3 version,
+            4 lease,
+            5 author,
+        },
         8 Hold(0),
     }
     EndReason {
@@ -161,7 +167,12 @@ one_of! {
     }
 }
 
+codes! {
+    Cause { 0 Request, 1 LeaseEnded, 2 LeaseExpired, 3 Restore }
+}
+
 message! {
+    Author { 1 node, 2 uid, 3 at, 4 cause }
     Hold {
         _ token,
         1 queue,

@@ -300,6 +300,7 @@ pub(crate) fn command(rng: &mut Rng) -> Command {
         },
         floor: Sequence(number(rng)),
         idempotency: maybe(rng, idempotency_key),
+        uid: None,
         operation: operation(rng, kind),
     }
 }
@@ -434,13 +435,14 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
                 Row::AppliedRequests { boot: Boot(number(rng)), floor: Sequence(floor), applied };
             (RowKey::AppliedRequests(NodeId(number(rng))), row)
         }
-        5 => (version_key(rng), Row::Tombstone),
+        5 => (version_key(rng), Row::Tombstone { author: None }),
         _ => {
             let row = Row::Version {
                 value: bytes(rng, 0, 300),
                 create_revision: Revision(number(rng)),
                 version: number(rng),
                 lease: maybe(rng, lease_id),
+                author: None,
             };
             (version_key(rng), row)
         }

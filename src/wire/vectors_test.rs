@@ -8,10 +8,10 @@ use bytes::BytesMut;
 
 use super::backup_test::blocks as backup_blocks;
 use super::samples_test as samples;
-use crate::base::{Epoch, Index, Revision, Rng, Token, WallMillis};
+use crate::base::{Epoch, Index, NodeId, Revision, Rng, Token, WallMillis};
 use crate::state::{
-    Command, EndReason, EpochStart, Hold, HoldEnd, Meta, Operation, PendingRestore, QueueKind,
-    QueueName, Remembered, Row, RowKey, Stamp,
+    Author, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, Operation, PendingRestore,
+    QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
 };
 use crate::wire::{
     BackupBlock, BackupReader, BackupWriter, FrameDecoder, Genesis, PeerMessage, decode_command,
@@ -148,6 +148,31 @@ fn format_2(line: &mut impl FnMut(&str, &[u8])) {
         let key = encode_row_key(&key);
         line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
     }
+    authors(line);
+}
+
+/// Adds the vectors of format 2 that say who changed a key.
+fn authors(line: &mut impl FnMut(&str, &[u8])) {
+    let operation = Operation::Forget { selection: Selection::Key("k".into()) };
+    let command = Command { uid: Some(0), operation, ..samples::command(&mut Rng::new(3)) };
+    line("command-v1", &encode_command(&command));
+    let by = |uid, cause| Some(Author { node: NodeId(1), uid, at: WallMillis(9), cause });
+    let put = |author| Row::Version {
+        value: "v".into(),
+        create_revision: Revision(2),
+        version: 1,
+        lease: None,
+        author,
+    };
+    let key = encode_row_key(&RowKey::Version("k".into(), Revision(2)));
+    for row in [
+        put(by(Some(1_000), Cause::Request)),
+        put(by(Some(0), Cause::Restore)),
+        Row::Tombstone { author: by(Some(0), Cause::LeaseEnded) },
+        Row::Tombstone { author: by(None, Cause::LeaseExpired) },
+    ] {
+        line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
+    }
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then
@@ -220,7 +245,7 @@ fn committed_vectors_are_decoded() {
 /// docs/formats.md. This finds mistakes that encoder and decoder share.
 #[test]
 fn encodings_match_the_documentation() {
-    use crate::base::{Index, NodeId, Term};
+    use crate::base::Term;
     use crate::raft::{Body, Entry, HardState, Message, Payload};
 
     let body = Body::AppendAccepted { matched: Index(300) };

@@ -320,7 +320,8 @@ impl Cluster {
         let ticket = self.begin_request(client, node, op, asked, purpose);
         self.log(|| format!("c{client} asks n{} {ticket:?}: {operation:?}", self.nodes[node].id));
         let deadline = self.deadline(node);
-        self.handle(node, Event::Submit { ticket, operation, idempotency, deadline });
+        let uid = Some(client as u32);
+        self.handle(node, Event::Submit { ticket, operation, idempotency, uid, deadline });
     }
 
     fn linearizable_read(&mut self, client: usize, node: usize, op: u64, key: Bytes) {
