@@ -88,9 +88,9 @@ metrics:
 # Settings of consensus. Use the same ones on all members. Increase the times for slow disks or
 # distant hosts.
 raft:
-  # A voter that has no leader campaigns after this time, or after up to twice this time. 100ms to
-  # 60s.
-  #election_timeout: "1s"
+  # A voter that has no leader campaigns after this time, or after up to half as long again. 100ms
+  # to 60s. The default is at least four times `heartbeat_interval`.
+  #election_timeout: "625ms"
   # Time between two heartbeats of the leader. 10ms to 20s, at most a third of `election_timeout`.
   #heartbeat_interval: "100ms"
   # Number of log entries that are kept for members that lag, in memory and on disk. A member that
@@ -101,6 +101,8 @@ raft:
   # Bytes per second that a leader sends to members that need the whole state, for all of them
   # together. 64KiB to 16GiB.
   #snapshot_rate: "32MiB"
+  # Only for this host: it votes, and leads only while no other voter can.
+  #witness: false
 
 # Old revisions that are kept, for watches that resume and for reads of the past. The limit that is
 # reached first counts.

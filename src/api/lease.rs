@@ -138,7 +138,7 @@ pub(super) async fn revoke(context: &Context, ask: ApiRequest) -> Result<Respons
     let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_revocation(&requester, lease).await?;
     let bind = context.node.view().machine.lease(lease).map(|lease| lease.bind);
-    if bind == Some(Bind::Node) {
+    if bind.is_some_and(Bind::is_of_daemon) {
         let detail = "this is the lease of a whole host, and ends with its daemon";
         return Err(ApiError::forbidden(detail));
     }
@@ -205,7 +205,7 @@ fn lease_view(lease: &Lease, promise: Option<Promise>, status: &NodeStatus) -> L
         valid_for_ms,
         bind: match lease.bind {
             Bind::Connection => BindView::Connection,
-            Bind::Node => BindView::Node,
+            Bind::Node | Bind::Restart => BindView::Node,
             Bind::None => BindView::None,
             Bind::Process => BindView::Process,
         },

@@ -168,6 +168,9 @@ pub const TTL_DEFAULT: Span = Span::from_secs(10);
 /// expires by its own time to live. This one only limits how long a host that disappeared is still
 /// listed.
 pub const HOST_LEASE_TTL: Span = Span::from_secs(60);
+/// Time that a daemon has for an announced restart. Its leases with a shorter time to live do not
+/// expire meanwhile. Must be equal on all replicas.
+pub const RESTART_TTL: Span = TTL_DEFAULT;
 
 /// Returns the part of a lease's time to live that its holder must not use. It covers clock drift,
 /// and the time between the node's decision that the lease is still valid and the arrival of that

@@ -86,7 +86,13 @@ pub enum Mutation {
     MembersIndexFromCut,
     /// A new leader removes the entries that it does not know to be committed.
     NewLeaderDropsTail,
-    /// A new leader expires leases after half of their time to live.
+    /// A new leader gives every lease its full time again.
+    NewLeaderRestartsLeases,
+    /// A new leader counts leases from its own last contact with a leader, not from its voters'.
+    LeasesIgnoreVoters,
+    /// Short leases expire during an announced restart.
+    RestartEndsLeases,
+    /// A new leader expires all leases at once.
     NewLeaderShortensLeases,
     /// Granting a pre-vote overwrites the vote of the current term (canonical/raft#196).
     PreVoteTakesVote,
@@ -189,6 +195,9 @@ impl Mutation {
         Mutation::LogCutBeyondSave,
         Mutation::MembersIndexFromCut,
         Mutation::NewLeaderDropsTail,
+        Mutation::NewLeaderRestartsLeases,
+        Mutation::LeasesIgnoreVoters,
+        Mutation::RestartEndsLeases,
         Mutation::NewLeaderShortensLeases,
         Mutation::PreVoteTakesVote,
         Mutation::ProgressTooEarly,

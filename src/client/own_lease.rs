@@ -14,7 +14,7 @@ use crate::messages::{Bind, DurationText, GrantLeaseRequest, HexId, RevokeAnswer
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
 /// daemon keeps a lease over its own restart, so this is longer than any restart.
 const REVOKE_FOR: Duration = Duration::from_secs(24 * 60 * 60);
-/// The lease is confirmed eight times within its time to live, within these bounds.
+/// The lease is confirmed ten times within its time to live, within these bounds.
 const CONFIRM_EVERY_MIN: Duration = Duration::from_millis(100);
 const CONFIRM_EVERY_MAX: Duration = Duration::from_secs(5);
 
@@ -102,13 +102,13 @@ impl Lease {
             let options = ReadOptions { timeout: Some(waited), ..ReadOptions::local() };
             return Ok(self.client.lease(self.id, &options).await?.valid_until);
         }
-        let kept = timeout(waited * 2, self.client.keep_alive(self.id)).await;
+        let kept = timeout(waited * 5 / 2, self.client.keep_alive(self.id)).await;
         Ok(kept.map_err(|_| Error::TimedOut { waited })??.valid_until)
     }
 
     /// Returns the time between two confirmations.
     pub(super) fn confirm_every(&self) -> Duration {
-        (self.ttl / 8).clamp(CONFIRM_EVERY_MIN, CONFIRM_EVERY_MAX)
+        (self.ttl / 10).clamp(CONFIRM_EVERY_MIN, CONFIRM_EVERY_MAX)
     }
 
     /// Keeps the lease alive until this future is dropped, if the daemon does not.

@@ -94,7 +94,7 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOption
         write: patterns(&mut section, "write", report),
         lock: patterns(&mut section, "lock", report),
         campaign: patterns(&mut section, "campaign", report),
-        admin: section.value("admin", report, flag).or(false),
+        admin: section.flag("admin", report).or(false),
         name,
     };
     section.close(report);
@@ -196,13 +196,6 @@ fn range(value: &Value) -> Result<(u32, u32), String> {
     };
     let (first, last) = number(first).zip(number(last)).ok_or_else(wrong)?;
     if first <= last { Ok((first, last)) } else { Err(wrong()) }
-}
-
-fn flag(value: &Value) -> Result<bool, String> {
-    match value {
-        Value::Bool(flag) => Ok(*flag),
-        _ => Err("true or false".to_owned()),
-    }
 }
 
 fn unit(text: &str) -> Result<String, String> {

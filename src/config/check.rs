@@ -86,6 +86,7 @@ fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config>
         metrics: file.metrics_listen.given().map(|(_, listen)| *listen),
         election_timeout,
         heartbeat_interval,
+        is_witness: file.witness.clone().or(false),
         retained_entries: file.retained_entries.or(limits::LOG_RETAINED_ENTRIES_DEFAULT),
         retained_bytes: file.retained_bytes.or(limits::LOG_RETAINED_BYTES_DEFAULT),
         snapshot_rate: file.snapshot_rate.or(limits::SNAPSHOT_BYTES_PER_SECOND_DEFAULT),
@@ -173,8 +174,9 @@ fn check_name(file: &File, report: &mut Report) {
 
 fn check_raft(file: &File, report: &mut Report) -> (Span, Span) {
     let defaults = raft::Options::default();
-    let election_timeout = file.election_timeout.clone().or(defaults.election_timeout);
     let heartbeat_interval = file.heartbeat_interval.clone().or(defaults.heartbeat_interval);
+    let fitting = defaults.election_timeout.max(heartbeat_interval.times(4));
+    let election_timeout = file.election_timeout.clone().or(fitting);
     let at = file.heartbeat_interval.given().map(|(at, _)| at);
     let at = at.or(file.election_timeout.given().map(|(at, _)| at));
     let both_valid =

@@ -111,7 +111,7 @@ fn all_mistakes_are_reported_at_once_in_the_order_of_the_file() {
             "f:7:23: `raft.heartbeat_interval` must be a duration such as \"250ms\", \"10s\", \
              \"1m\" or \"2h\"; found 10",
             "f:8:3: unknown key `electoin_timeout`; known in `raft`: election_timeout, \
-             heartbeat_interval, retained_bytes, retained_entries, snapshot_rate",
+             heartbeat_interval, retained_bytes, retained_entries, snapshot_rate, witness",
             "f:9:14: `log.level` must be one of error, warn, info, debug, trace; found \"loud\"",
         ],
     );

@@ -43,6 +43,8 @@ pub struct Config {
     pub election_timeout: Span,
     /// The time between two heartbeats of an idle leader.
     pub heartbeat_interval: Span,
+    /// True if this voter leads only while no other one can.
+    pub is_witness: bool,
     /// The number of log entries to keep for members that lag behind.
     pub retained_entries: u64,
     /// The number of bytes of such entries to keep.
@@ -174,6 +176,7 @@ impl Config {
             raft: raft::Options {
                 election_timeout: self.election_timeout,
                 heartbeat_interval: self.heartbeat_interval,
+                is_witness: self.is_witness,
                 ..raft::Options::default()
             },
             store_bytes_max: self.store_bytes_max,

@@ -370,6 +370,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<&'static str> {
         ("etcd.listen", old.etcd != new.etcd),
         ("metrics.listen", old.metrics != new.metrics),
         ("raft.election_timeout", old.election_timeout != new.election_timeout),
+        ("raft.witness", old.is_witness != new.is_witness),
         ("raft.heartbeat_interval", old.heartbeat_interval != new.heartbeat_interval),
         ("raft.retained_entries", old.retained_entries != new.retained_entries),
         ("raft.retained_bytes", old.retained_bytes != new.retained_bytes),

@@ -255,6 +255,17 @@ impl Node {
         self.shared.draining.load(Ordering::Relaxed)
     }
 
+    /// Announces that this daemon stops, and resolves when the holders of short leases know that
+    /// these outlast a restart. Gives up if the cluster does not agree `within` this time.
+    pub async fn announce_restart(&self, within: Span) {
+        let node = self.status().replica.node;
+        let Some(notice) = self.view().restart_notice(node, Clock.instant()) else { return };
+        match self.submit(notice.operation, None, within).await {
+            Ok(_) => tokio::time::sleep(notice.linger.as_duration()).await,
+            Err(error) => tracing::warn!(%error, "short leases may not outlast a restart"),
+        }
+    }
+
     /// Transfers leadership, if this node leads and another voter can lead. Resolves when this node
     /// no longer leads, or when `within` has passed. Cancel-safe.
     pub async fn transfer_leadership(&self, within: Span) {

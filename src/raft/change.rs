@@ -191,7 +191,7 @@ impl Raft {
     /// not answered for too long. A node that holds this entry knows that it is committed, because
     /// it is not sent before ([`send_limit`]).
     pub(super) fn forget_removed(&mut self) {
-        let timeout = self.options.election_timeout.as_micros();
+        let timeout = self.options.member_timeout().as_micros();
         let patience = Span::from_micros(timeout.saturating_mul(REMOVAL_TIMEOUTS));
         let (now, commit) = (self.now, self.commit);
         let State::Leader(Leader { progress, removed, .. }) = &mut self.state else { return };

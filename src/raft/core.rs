@@ -50,6 +50,10 @@ pub struct Raft {
     pub(super) applied: Index,
     /// The index up to which every member is known to hold the log durably.
     pub(super) all_matched: Index,
+    /// See [`Raft::last_led`].
+    pub(super) last_led: Instant,
+    /// The newest round of reads that this node has answered.
+    pub(super) last_round: (Term, u64),
     pub(super) log: Log,
     pub(super) configurations: Configurations,
     pub(super) state: State,
@@ -118,7 +122,7 @@ impl Raft {
             }
         }
         let timeout = options.election_timeout.as_micros();
-        let wait = Span::from_micros(rng.between(timeout, timeout.saturating_mul(2)));
+        let wait = Span::from_micros(rng.between(timeout, timeout.saturating_add(timeout / 2)));
         let alone = {
             let membership = configurations.current();
             membership.is_voter(node) && quorum::is_quorum(membership, |voter| voter == node)
@@ -137,6 +141,8 @@ impl Raft {
             commit,
             applied: restored.applied,
             all_matched: snapshot_index,
+            last_led: now,
+            last_round: (Term(0), 0),
             log: Log::restored(snapshot_index, snapshot_term, restored.entries),
             configurations,
             state: State::Follower(follower),
@@ -158,8 +164,8 @@ impl Raft {
             Body::VoteRequest { campaign, last_index, last_term } => {
                 self.vote_request(from, term, campaign, last_index, last_term);
             }
-            Body::VoteResponse { campaign, granted } => {
-                self.vote_response(from, term, campaign, granted);
+            Body::VoteResponse { campaign, granted, leaderless } => {
+                self.vote_response(from, term, campaign, granted.then_some(leaderless));
             }
             body => self.step_in_term(from, term, body),
         }
@@ -329,6 +335,17 @@ impl Raft {
             State::Leader(leader) => self.commit >= leader.term_start,
             _ => false,
         }
+    }
+
+    /// On a leader, returns a time after which no earlier leader has begun a round of reads that it
+    /// could finish, or appended an entry that is in this log.
+    ///
+    /// Each node remembers when it last started, led, or received a new round or entry, and each
+    /// vote carries the age of that moment. The quorum that answered a round shares a voter with
+    /// the quorum that elected this node, so the latest of their moments is such a time. Other
+    /// heartbeats do not count, because a leader that hears nobody still sends them.
+    pub fn last_led(&self) -> Instant {
+        self.last_led
     }
 
     /// Returns the size of the entries in the log in bytes.
@@ -515,6 +532,7 @@ impl Raft {
         let (node, term) = (self.node, self.term);
         let voter = self.membership().is_voter(node);
         match (&self.state, &next) {
+            (State::Leader(_), State::Follower(_)) => self.last_led = self.now,
             (_, State::Follower(_)) => {}
             (State::Leader(_), _) => panic!("leader {node} of term {term} can only step down"),
             (
@@ -541,13 +559,6 @@ impl Raft {
             }
         }
         self.state = next;
-    }
-
-    /// Returns a new random deadline, one to two election timeouts from now (paper, 5.2).
-    pub(super) fn random_deadline(&mut self) -> Instant {
-        let timeout = self.options.election_timeout.as_micros();
-        let wait = self.rng.between(timeout, timeout.saturating_mul(2));
-        self.now + Span::from_micros(wait)
     }
 
     /// Sends a message at once, without waiting for the disk.

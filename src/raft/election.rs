@@ -1,21 +1,49 @@
 //! Elections: pre-votes, votes, the refusal of votes while a leader is alive, and check-quorum.
 //!
-//! The deadlines in `core` decide when a node campaigns, and `replication` what a new leader does.
+//! `replication` decides what a new leader does.
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Index, NodeId, Span, Term};
+use crate::base::{Index, Instant, NodeId, Span, Term};
 use crate::raft::core::POSITION_MAX;
 use crate::raft::quorum::{self, Tally};
 use crate::raft::roles::State;
 use crate::raft::{Body, Campaign, Raft};
 
+/// Largest factor by which failed elections lengthen the election timeout.
+const BACKOFF_MAX: u64 = 4;
+
 impl Raft {
+    /// Returns a new random deadline, one to one and a half election timeouts from now. The range
+    /// is narrower than in the paper (5.2), because a tie costs little here (`end_tie`).
+    ///
+    /// After a vote, the timeout grows with each further term that has left no entry, because an
+    /// election takes two writes in a row, and would otherwise never end on slow disks.
+    pub(super) fn random_deadline(&mut self) -> Instant {
+        let empty_terms = self.term.get().saturating_sub(self.log.last_term().get());
+        let timeout = match self.membership().is_voter(self.node) {
+            true if self.vote.is_none() => self.options.election_timeout,
+            true => self.options.election_timeout.times(empty_terms.clamp(1, BACKOFF_MAX)),
+            false => self.options.member_timeout(),
+        };
+        self.turn_between(timeout, timeout + timeout.divided_by(2))
+    }
+
+    /// Returns a random time in a range from now, or on a witness shortly after its end.
+    fn turn_between(&mut self, mut first: Span, mut last: Span) -> Instant {
+        if self.options.is_witness {
+            let jitter = self.options.campaign_jitter;
+            (first, last) = (last + jitter, last + jitter.times(2));
+        }
+        self.now + Span::from_micros(self.rng.between(first.as_micros(), last.as_micros()))
+    }
+
     /// Tries to become leader, starting with a pre-vote (dissertation, 9.6): a node that cannot win
     /// then neither raises the term nor disturbs the others.
     pub(super) fn campaign(&mut self) {
-        if self.term.get() >= POSITION_MAX {
-            // Only reached after a faulty member sent a wrong term. There is no next term.
-            let deadline = self.random_deadline();
+        // A node whose term still waits for the disk would end an election that is about to be won.
+        // The last possible term is only reached after a faulty member sent a wrong one.
+        if self.writes.durable_term() < self.term || self.term.get() >= POSITION_MAX {
+            let deadline = self.now + self.options.heartbeat_interval;
             match &mut self.state {
                 State::Follower(follower) => follower.deadline = deadline,
                 State::Candidate(own) | State::PreCandidate(own) => own.deadline = deadline,
@@ -31,9 +59,9 @@ impl Raft {
 
     /// Campaigns after a short random time, because there is no leader to wait for.
     pub(super) fn campaign_soon(&mut self) {
-        let wait = self.rng.between(0, self.options.campaign_jitter.as_micros());
+        let soon = self.turn_between(Span::ZERO, self.options.campaign_jitter);
         if let State::Follower(follower) = &mut self.state {
-            follower.deadline = follower.deadline.min(self.now + Span::from_micros(wait));
+            follower.deadline = follower.deadline.min(soon);
         }
     }
 
@@ -66,14 +94,19 @@ impl Raft {
         last_index: Index,
         last_term: Term,
     ) {
+        let response = |granted, leaderless| Body::VoteResponse { campaign, granted, leaderless };
         match campaign {
             Campaign::PreVote => {
+                if term > self.term {
+                    // If the leader itself campaigns, it has stepped down.
+                    self.leader_lost(self.now, from);
+                }
                 let granted = !self.has_live_leader()
                     && self.may_grant_vote(from, term, last_index, last_term);
                 // A refusal contains this node's own term. If that is newer, the candidate adopts
                 // it. Otherwise it would campaign in its old term for ever (openraft#1796).
                 let term = if granted { term } else { self.term };
-                self.send_with_term(from, term, Body::VoteResponse { campaign, granted });
+                self.send_with_term(from, term, response(granted, Span::ZERO));
                 if granted && mutation::active(Mutation::PreVoteTakesVote) {
                     self.vote = Some(from);
                 }
@@ -93,7 +126,7 @@ impl Raft {
                 }
                 let granted = self.may_grant_vote(from, term, last_index, last_term);
                 if !granted {
-                    self.send(from, Body::VoteResponse { campaign, granted });
+                    self.send(from, response(granted, Span::ZERO));
                     self.end_tie((last_term, last_index, from));
                     return;
                 }
@@ -108,23 +141,25 @@ impl Raft {
                 if let State::Follower(follower) = &mut self.state {
                     (follower.deadline, follower.has_voted) = (deadline, true);
                 }
+                let vote = response(granted, self.now.since(self.last_led));
                 if mutation::active(Mutation::VoteBeforeSync) {
-                    self.send(from, Body::VoteResponse { campaign, granted });
+                    self.send(from, vote);
                     return;
                 }
-                self.send_after_persist(from, Body::VoteResponse { campaign, granted });
+                self.send_after_persist(from, vote);
             }
         }
     }
 
-    /// Counts an answer to this node's own campaign.
+    /// Counts an answer to this node's own campaign: a refusal, or a vote with its `leaderless`.
     pub(super) fn vote_response(
         &mut self,
         from: NodeId,
         term: Term,
         campaign: Campaign,
-        granted: bool,
+        vote: Option<Span>,
     ) {
+        let granted = vote.is_some();
         // A granted pre-vote contains the term in which this node would campaign. No node has that
         // term yet.
         let echo = campaign == Campaign::PreVote && granted;
@@ -148,6 +183,12 @@ impl Raft {
         }
         // The first answer of a voter counts. A later one, which may be older, does not change it.
         campaigner.votes.entry(from).or_insert(granted);
+        if let Some(leaderless) = vote
+            && !echo
+            && !mutation::active(Mutation::LeasesIgnoreVoters)
+        {
+            self.last_led = self.last_led.max(self.now - leaderless);
+        }
         self.count_votes();
     }
 

@@ -88,6 +88,9 @@ impl Raft {
             self.commit_to(commit);
         }
         self.all_matched = self.all_matched.max(all_matched);
+        if (self.term, round) > self.last_round {
+            (self.last_round, self.last_led) = ((self.term, round), self.now);
+        }
         let last_index = self.log.last_index();
         self.send(from, Body::HeartbeatResponse { round, last_index });
         self.repeat_reads(from);
@@ -123,6 +126,7 @@ impl Raft {
             self.configurations.truncate_from(first);
             self.writes.truncate_from(first);
         }
+        self.last_led = self.now;
         for entry in news {
             if let Payload::Membership(membership) = &entry.payload {
                 self.configurations.append(entry.index, membership.clone());

@@ -3,7 +3,7 @@
 //! Messages may be lost, delayed, repeated and reordered; none of this harms safety. As in the
 //! paper, votes and appends each have a request and a response.
 
-use crate::base::{Index, NodeId, ReadContext, Term};
+use crate::base::{Index, NodeId, ReadContext, Span, Term};
 use crate::raft::Entry;
 
 /// A message with its sender, receiver and term.
@@ -120,6 +120,9 @@ pub enum Body {
         campaign: Campaign,
         /// True if the vote or pre-vote is granted.
         granted: bool,
+        /// In a granted vote, a time during which no leader has needed the voter: see
+        /// [`Raft::last_led`](crate::raft::Raft::last_led). Zero is always true.
+        leaderless: Span,
     },
 }
 

@@ -206,6 +206,7 @@ fn options() -> Options {
 fn canonical(node: &mut Node) {
     let raft = &mut node.raft;
     raft.rng = Rng::new(0);
+    raft.last_round = Default::default();
     match &mut raft.state {
         State::Candidate(own) | State::PreCandidate(own) => own.deadline = NOW,
         State::Follower(follower) => follower.deadline = NOW,
@@ -496,7 +497,11 @@ impl World {
                 let own = (disk.term, disk.vote) == (*term, Some(*from));
                 assert!(own, "{from} requests votes in {term}, but its own is not durable");
             }
-            Body::VoteResponse { campaign: Campaign::Transfer | Campaign::Vote, granted: true } => {
+            Body::VoteResponse {
+                campaign: Campaign::Transfer | Campaign::Vote,
+                granted: true,
+                ..
+            } => {
                 let given = (disk.term, disk.vote) == (*term, Some(*to));
                 assert!(given, "{from} votes for {to} in {term}, but that is not durable");
             }

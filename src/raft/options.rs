@@ -6,8 +6,8 @@ use crate::base::{Span, limits};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
     /// Minimum time without a leader before a voter campaigns. Each wait is a new random time
-    /// between this and twice this (paper, 5.2). Check-quorum and leader stickiness use the same
-    /// time.
+    /// between this and one and a half times this. Check-quorum and leader stickiness use the same
+    /// time. `docs/failover.md` explains the default.
     pub election_timeout: Span,
     /// Time between two heartbeats of a leader. At most a third of the election timeout.
     pub heartbeat_interval: Span,
@@ -16,6 +16,9 @@ pub struct Options {
     /// random time between zero and this, so that voters do not all campaign at once. If two
     /// candidates tie nevertheless, one of them campaigns again after this time.
     pub campaign_jitter: Span,
+    /// True if this voter campaigns only after the others have had their turn, so that it wins
+    /// only if none of them can.
+    pub is_witness: bool,
     /// Pause after a round of appends to learners, for each learner in the round. Its inverse is
     /// the maximum number of appends per second to all learners together. Voters never wait.
     pub learner_pause: Span,
@@ -33,12 +36,22 @@ pub struct Options {
     pub uncommitted_bytes_max: usize,
 }
 
+impl Options {
+    /// Returns the time after which a leader and a member count each other as gone, where no
+    /// election depends on it. It does not shrink with the election timeout, because hundreds of
+    /// learners would then need more heartbeats.
+    pub(super) fn member_timeout(&self) -> Span {
+        self.election_timeout.max(self.heartbeat_interval.times(10))
+    }
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {
-            election_timeout: Span::from_millis(1_000),
+            election_timeout: Span::from_millis(625),
             heartbeat_interval: Span::from_millis(100),
             campaign_jitter: Span::from_millis(30),
+            is_witness: false,
             learner_pause: Span::from_micros(100),
             append_bytes_max: limits::APPEND_BYTES_MAX,
             append_entries_max: limits::APPEND_ENTRIES_MAX,

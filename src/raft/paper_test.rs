@@ -73,7 +73,7 @@ fn time_out(raft: &mut Raft) -> Vec<Message> {
 }
 
 fn vote(campaign: Campaign, granted: bool) -> Body {
-    Body::VoteResponse { campaign, granted }
+    Body::VoteResponse { campaign, granted, leaderless: Span::ZERO }
 }
 
 fn append(prev: (u64, u64), entries: Vec<Entry>, commit: u64) -> Body {
@@ -214,17 +214,17 @@ fn section_5_2_a_candidate_follows_a_leader_of_its_own_term() {
 }
 
 #[test]
-fn section_5_2_timeouts_are_random_between_one_and_two_election_timeouts() {
+fn section_5_2_timeouts_are_random_within_their_range() {
     let mut seen = BTreeSet::new();
     for seed in 0..200 {
         let raft = seeded(3, &[], 0, seed);
         let wait = raft.next_deadline().unwrap().since(Instant::ZERO).as_millis();
-        assert!((1_000..=2_000).contains(&wait), "seed {seed} waits {wait} ms");
-        seen.insert(wait);
+        assert!((625..=937).contains(&wait), "seed {seed} waits {wait} ms");
+        seen.insert(raft.next_deadline().unwrap());
     }
     assert!(seen.len() > 150, "only {} different waits of 200", seen.len());
     let (first, last) = (seen.first().unwrap(), seen.last().unwrap());
-    assert!(last - first > 900, "the waits span only {first} to {last} ms");
+    assert!(last.since(*first).as_millis() > 282, "the waits span only {first} to {last}");
 }
 
 #[test]
@@ -356,9 +356,12 @@ fn section_5_4_1_the_vote_goes_to_a_log_that_is_at_least_as_complete() {
             let (last_index, last_term) = (Index(last.0), Term(last.1));
             let request = Body::VoteRequest { campaign, last_index, last_term };
             let (sent, _) = step(&mut raft, 2, 3, request);
+            let Body::VoteResponse { campaign: kind, granted: answer, .. } = sent[0].body else {
+                panic!("{sent:?}")
+            };
             assert_eq!(
-                sent[0].body,
-                vote(campaign, granted),
+                (kind, answer),
+                (campaign, granted),
                 "voter's log {log:?}, candidate's last entry {last:?}"
             );
             let vote = raft.status().vote;

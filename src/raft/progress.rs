@@ -96,8 +96,8 @@ impl PeerProgress {
         matches!(self.state, PeerProgressState::Probe { .. })
     }
 
-    pub(super) fn is_active(&self, now: Instant, election_timeout: Span) -> bool {
-        now.since(self.last_contact) < election_timeout
+    pub(super) fn is_active(&self, now: Instant, timeout: Span) -> bool {
+        now.since(self.last_contact) < timeout
     }
 
     pub(super) fn last_contact(&mut self, now: Instant) {
@@ -243,7 +243,7 @@ impl PeerProgress {
                 let patience = if last_index < newest.last {
                     options.heartbeat_interval
                 } else {
-                    options.election_timeout
+                    options.member_timeout()
                 };
                 if silence < patience {
                     return false;
@@ -287,9 +287,9 @@ impl PeerProgress {
 
     /// Makes the member wait for a snapshot, because the log no longer holds what it needs. Returns
     /// false if the member waits already, or if it has been silent for an election timeout.
-    pub(super) fn await_snapshot(&mut self, now: Instant, election_timeout: Span) -> bool {
+    pub(super) fn await_snapshot(&mut self, now: Instant, timeout: Span) -> bool {
         let waits = matches!(self.state, PeerProgressState::Snapshot { .. });
-        if waits || !self.is_active(now, election_timeout) {
+        if waits || !self.is_active(now, timeout) {
             return false;
         }
         self.state = PeerProgressState::Snapshot { index: None };
@@ -352,7 +352,7 @@ impl PeerProgress {
             },
             matched: self.matched,
             next: self.next,
-            recent_active: self.is_active(now, options.election_timeout),
+            recent_active: self.is_active(now, options.member_timeout()),
             cut_off: self.needs_snapshot(log),
         }
     }

@@ -418,7 +418,7 @@ impl World {
         let sender = &self.nodes[&message.from];
         let disk = &sender.disk;
         match &message.body {
-            Body::VoteResponse { campaign: Campaign::Vote, granted: true } => {
+            Body::VoteResponse { campaign: Campaign::Vote, granted: true, .. } => {
                 let key = (message.from, message.term);
                 let first = *self.grants.entry(key).or_insert(message.to);
                 assert_eq!(first, message.to, "{key:?} votes twice");

@@ -112,10 +112,12 @@ impl Raft {
     pub(super) fn heartbeat_due(&mut self) {
         if !self.has_quorum_contact() {
             self.become_follower(self.term, None);
+            // Voters that still hear this node learn from its campaign that it has stepped down.
+            self.campaign_soon();
             return;
         }
         let (now, interval) = (self.now, self.options.heartbeat_interval);
-        let timeout = self.options.election_timeout;
+        let timeout = self.options.member_timeout();
         let State::Leader(leader) = &mut self.state else { return };
         // The next heartbeat follows the schedule and not the time of this call, or delays would
         // add up.

@@ -320,6 +320,8 @@ impl Script {
     fn start(&mut self, node: NodeId) -> Outcome<()> {
         let (now, mut options) = (self.now, self.options.clone());
         options.learner_pause = self.pause;
+        // A round number keeps the times in scripts easy to follow.
+        options.election_timeout = Span::from_secs(1);
         let machine = self.machine(node)?;
         if let Some(point) = machine.installing.take() {
             begin_after(&mut machine.disk, &point);
@@ -535,12 +537,16 @@ impl Script {
                 let campaign = campaign(kind)?;
                 Body::VoteRequest { campaign, last_index: last.0, last_term: last.1 }
             }
-            "prevote-yes" | "transfer-yes" | "vote-yes" => {
-                Body::VoteResponse { campaign: campaign(kind)?, granted: true }
-            }
-            "prevote-no" | "transfer-no" | "vote-no" => {
-                Body::VoteResponse { campaign: campaign(kind)?, granted: false }
-            }
+            "prevote-yes" | "transfer-yes" | "vote-yes" => Body::VoteResponse {
+                campaign: campaign(kind)?,
+                granted: true,
+                leaderless: Span::ZERO,
+            },
+            "prevote-no" | "transfer-no" | "vote-no" => Body::VoteResponse {
+                campaign: campaign(kind)?,
+                granted: false,
+                leaderless: Span::ZERO,
+            },
             _ => return Err(format!("no such message: {kind}").into()),
         };
         let message = Message { from, to, term, body };
@@ -797,7 +803,7 @@ fn show(message: &Message) -> String {
         Body::VoteRequest { campaign, last_index, last_term } => {
             format!("{campaign:?}? last={last_index}@{last_term}")
         }
-        Body::VoteResponse { campaign, granted } => {
+        Body::VoteResponse { campaign, granted, .. } => {
             format!("{campaign:?} {}", if *granted { "granted" } else { "refused" })
         }
     };

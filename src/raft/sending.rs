@@ -69,10 +69,10 @@ impl Raft {
     }
 
     /// Returns the receivers of the heartbeat that is due: all voters, and in some heartbeats the
-    /// other members too, at least once in a third of an election timeout.
+    /// other members too, at least once in a third of their timeout.
     pub(super) fn heartbeat_receivers(&mut self) -> Vec<NodeId> {
         let interval = self.options.heartbeat_interval.as_micros().max(1);
-        let every = (self.options.election_timeout.as_micros() / 3 / interval).max(1);
+        let every = (self.options.member_timeout().as_micros() / 3 / interval).max(1);
         let State::Leader(leader) = &mut self.state else { return Vec::new() };
         let all = leader.learner_schedule.heartbeats_sent.is_multiple_of(every);
         leader.learner_schedule.heartbeats_sent += 1;
@@ -97,7 +97,7 @@ impl Raft {
             peer_progress.compare_with(commit);
             let removed = leader.removed.get(member);
             if peer_progress.needs_snapshot(log) {
-                if removed.is_none() && peer_progress.await_snapshot(now, options.election_timeout)
+                if removed.is_none() && peer_progress.await_snapshot(now, options.member_timeout())
                 {
                     out.snapshots.push(*member);
                 }

@@ -130,7 +130,9 @@ impl Bench {
             Body::Heartbeat { round, .. } => {
                 Body::HeartbeatResponse { round, last_index: self.raft.last_index() }
             }
-            Body::VoteRequest { campaign, .. } => Body::VoteResponse { campaign, granted: true },
+            Body::VoteRequest { campaign, .. } => {
+                Body::VoteResponse { campaign, granted: true, leaderless: Span::ZERO }
+            }
             _ => return,
         };
         let (from, to, term) = (message.to, message.from, message.term);

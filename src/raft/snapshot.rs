@@ -141,7 +141,7 @@ impl Raft {
             self.configurations.restart(index, membership);
             self.commit = index;
         }
-        self.applied = index;
+        (self.applied, self.last_led) = (index, self.now);
         self.writes.begin_after(index);
         self.out.cut = Some(point);
         if let Some(leader) = self.leader().filter(|leader| *leader != self.node) {

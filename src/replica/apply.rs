@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, LeaseId, Term};
 use crate::raft::{Entry, Payload};
+use crate::replica::expiry::ExpiryTable;
 use crate::replica::{Action, Replica, View};
 use crate::state::{Applied, Bind, Command, Holder, LeaseChange, Operation, Outcome};
 use crate::watch::History;
@@ -21,7 +22,7 @@ impl Replica {
         }
         let shared = self.shared_view();
         let mut view = Self::view_mut(&shared);
-        let mut changed = None;
+        let (mut changed, mut began_to_lead) = (None, false);
         for entry in entries {
             self.checkpoint.applied(entry.size_bytes(), now);
             match entry.payload {
@@ -30,7 +31,15 @@ impl Replica {
                         return;
                     }
                 }
-                Payload::Empty => view.machine.skip(entry.index, entry.term),
+                Payload::Empty => {
+                    view.machine.skip(entry.index, entry.term);
+                    // Leases that the following entries grant must not count as inherited.
+                    if self.leadership.leads && entry.term == self.raft.term() {
+                        let last_led = self.raft.last_led();
+                        self.expiry = Some(ExpiryTable::open(&view.machine, last_led, now));
+                        began_to_lead = true;
+                    }
+                }
                 Payload::Membership(membership) => {
                     view.machine.change_members(entry.index, entry.term);
                     changed = Some((entry.index, membership));
@@ -40,6 +49,10 @@ impl Replica {
         }
         drop(view);
         self.raft.applied(last);
+        if began_to_lead {
+            self.expire_removed_hosts(now);
+            self.published.status = true;
+        }
         if let Some((index, membership)) = changed {
             self.members_applied(now, index, &membership);
         }
@@ -137,7 +150,7 @@ impl Replica {
             return;
         }
         let new_lease = new_lease(&command.operation, &applied);
-        let is_bound = |id| view.machine.lease(id).is_some_and(|lease| lease.bind != Bind::None);
+        let is_bound = |id| view.machine.lease(id).is_some_and(|lease| lease.parent.is_some());
         if let Some(id) = new_lease.filter(|&id| is_bound(id))
             && settled.as_ref().is_none_or(|settled| settled.ticket.is_none())
         {
@@ -155,7 +168,11 @@ impl Replica {
         }
         if let Some(id) = new_lease {
             let lease = view.machine.lease(id).expect("a new lease is alive after its entry");
-            view.promises.keep(lease, settled.received);
+            if lease.bind == Bind::Restart {
+                self.restart_announced(view, settled.received, now);
+            } else {
+                view.promises.keep(lease, settled.received);
+            }
             self.keepalives.send_earlier(view.promises.shortest_bound_ttl(), settled.received);
         }
         if let Some(ticket) = settled.ticket {

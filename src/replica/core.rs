@@ -201,7 +201,7 @@ impl Replica {
         self.expire_overdue(at);
         loop {
             self.notice_leadership(at);
-            self.report_disk(at);
+            self.report_if_unfit(at);
             self.transfer_if_unfit(at);
             self.continue_change(at);
             self.route_members(at);
@@ -403,7 +403,7 @@ impl Replica {
     fn peer_message(&mut self, now: Instant, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Digest(report) => self.receive_digest(from, report),
-            PeerMessage::DiskNearlyFull => self.receive_disk_report(now, from),
+            PeerMessage::UnfitToLead => self.receive_unfit_report(now, from),
             PeerMessage::Forward { commands } => self.receive_forwarded(from, &commands),
             PeerMessage::ForwardRefused { requests, reason } => {
                 if reason == ForwardRefusal::NotLeader {

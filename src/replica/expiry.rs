@@ -1,7 +1,7 @@
 //! The leader's table of leases: decides which ones are overdue.
 //!
-//! Only a leader that has applied an entry of its own term has this table. It starts every lease
-//! with the full time to live, because it does not know how much the previous leader had counted. A
+//! Only a leader that has applied an entry of its own term has this table. It counts every lease
+//! from the last moment at which an earlier leader can have renewed it (`Raft::last_led`). A
 //! lease is renewed only by a keepalive that a quorum confirmed after the keepalive arrived. A
 //! lease whose expiry is under way is not renewed any more. The expiry itself is a log entry
 //! (`state::Operation::ExpireLeases`), and `state/` decides what that entry does.
@@ -11,6 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Instant, LeaseId, Span};
 use crate::state::{Lease, StateMachine};
+
+/// A new leader leaves each lease at least this part of its time, so that the leases of living
+/// holders do not all end after a long time without a leader.
+const PART_LEFT_BY_NEW_LEADER: u64 = 3;
 
 /// When each lease ends, by the clock of one leader during one term.
 ///
@@ -30,6 +34,8 @@ pub(super) struct ExpiryTable {
     /// The host leases of hosts that are no longer members. They are not renewed, and end with the
     /// last of their children.
     departed: BTreeSet<LeaseId>,
+    /// Leases that were last renewed before this time were not renewed by this leader.
+    elected: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -43,20 +49,25 @@ struct Timed {
 }
 
 impl ExpiryTable {
-    /// Creates the table of a leader that has just applied an entry of its own term.
-    pub(super) fn open(machine: &StateMachine, now: Instant) -> Self {
-        let mut table = Self::default();
+    /// Creates the table of a leader that has just applied the first entry of its own term. No
+    /// holder counts from a time after `last_led`.
+    pub(super) fn open(machine: &StateMachine, last_led: Instant, now: Instant) -> Self {
+        let mut table = Self { elected: now, ..Self::default() };
         for lease in machine.leases() {
-            table.begin(lease, now);
-            if mutation::active(Mutation::NewLeaderShortensLeases)
-                && let Some(timed) = table.entries.get_mut(&lease.id)
-            {
-                timed.ttl = timed.ttl.divided_by(2);
-                let end = now + timed.ttl;
-                table.schedule(lease.id, end);
-            }
+            let used_max = lease.ttl.less(lease.ttl.divided_by(PART_LEFT_BY_NEW_LEADER));
+            let used = match () {
+                () if mutation::active(Mutation::NewLeaderRestartsLeases) => Span::ZERO,
+                () if mutation::active(Mutation::NewLeaderShortensLeases) => lease.ttl,
+                () => now.since(last_led).min(used_max),
+            };
+            table.begin(lease, now - used);
         }
         table
+    }
+
+    /// Returns true if a lease of at most `ttl` was not renewed since this leader's election.
+    pub(super) fn has_unrenewed(&self, ttl: Span) -> bool {
+        self.entries.values().any(|timed| timed.ttl <= ttl && self.renewed(timed) < self.elected)
     }
 
     /// Starts the full time of a lease whose grant or change was applied at `now`.
@@ -118,14 +129,15 @@ impl ExpiryTable {
     /// Returns the leases that are overdue at `now`, and marks them as expiring. The caller must
     /// propose their end until it is applied, or until this node no longer leads and drops the
     /// table.
-    pub(super) fn take_overdue(&mut self, now: Instant) -> Vec<LeaseId> {
+    pub(super) fn take_overdue(&mut self, machine: &StateMachine, now: Instant) -> Vec<LeaseId> {
         let mut overdue = Vec::new();
         while let Some(&(at, id)) = self.due.first() {
             if at > now {
                 break;
             }
             self.due.pop_first();
-            let end = self.end_of(id, &self.entries[&id]);
+            let ends = machine.restarts_before(id).chain([id]).map(|id| self.end_of(id));
+            let end = ends.max().unwrap_or(now);
             if end > now {
                 self.schedule(id, end);
             } else {
@@ -141,20 +153,22 @@ impl ExpiryTable {
         self.due.first().map(|&(at, _)| at)
     }
 
-    /// Returns when a lease ends. The children of a host lease are also renewed by each keepalive
-    /// of the host, so the later of both renewals counts. A host lease never ends before its
-    /// children: it would end them too, although their holders were promised their own time. The
-    /// host lease of a removed host ends with its last child.
-    fn end_of(&self, id: LeaseId, timed: &Timed) -> Instant {
-        let renewed = |timed: &Timed| {
-            let host = timed.parent.and_then(|parent| self.entries.get(&parent));
-            host.map_or(timed.renewed, |host| timed.renewed.max(host.renewed))
-        };
+    /// Returns when a lease was last renewed, by a keepalive of its own or of its host lease.
+    fn renewed(&self, timed: &Timed) -> Instant {
+        let host = timed.parent.and_then(|parent| self.entries.get(&parent));
+        host.map_or(timed.renewed, |host| timed.renewed.max(host.renewed))
+    }
+
+    /// Returns when a lease ends. A host lease never ends before its children: it would end them
+    /// too, although their holders were promised their own time. The host lease of a removed host
+    /// ends with its last child.
+    fn end_of(&self, id: LeaseId) -> Instant {
+        let timed = &self.entries[&id];
         let own = if self.departed.contains(&id) { Span::ZERO } else { timed.ttl };
         let children = self.children.range((id, LeaseId(u64::MIN))..=(id, LeaseId(u64::MAX)));
         let children = children.filter_map(|(_, child)| self.entries.get(child));
-        let last = children.map(|child| renewed(child) + child.ttl).max();
-        last.map_or(renewed(timed) + own, |last| last.max(renewed(timed) + own))
+        let ends = children.map(|child| self.renewed(child) + child.ttl);
+        ends.fold(self.renewed(timed) + own, Instant::max)
     }
 }
 
@@ -163,11 +177,15 @@ mod tests {
     use super::ExpiryTable;
     use crate::base::{Instant, LeaseId, Span};
     use crate::replica::cluster_test::lease_record;
-    use crate::state::{Bind, Lease};
+    use crate::state::{Bind, Lease, StateMachine};
 
     fn lease(id: u64, ttl: u64, parent: Option<u64>) -> Lease {
         let bind = if parent.is_some() { Bind::Connection } else { Bind::None };
         lease_record(id, Span::from_secs(ttl), bind, parent)
+    }
+
+    fn overdue(table: &mut ExpiryTable, now: Instant) -> Vec<LeaseId> {
+        table.take_overdue(&StateMachine::founded(None), now)
     }
 
     fn at(secs: u64) -> Instant {
@@ -179,10 +197,10 @@ mod tests {
         let mut table = ExpiryTable::default();
         table.begin(&lease(5, 10, None), at(0));
         assert!(table.renew(LeaseId(5), at(7)), "the lease is alive");
-        assert_eq!(table.take_overdue(at(16)), vec![], "renewed at 7 s, it ends at 17 s");
-        assert_eq!(table.take_overdue(at(17)), vec![LeaseId(5)]);
+        assert_eq!(overdue(&mut table, at(16)), vec![], "renewed at 7 s, it ends at 17 s");
+        assert_eq!(overdue(&mut table, at(17)), vec![LeaseId(5)]);
         assert!(!table.renew(LeaseId(5), at(18)), "the lease is expiring");
-        assert_eq!(table.take_overdue(at(40)), vec![], "its end is proposed once");
+        assert_eq!(overdue(&mut table, at(40)), vec![], "its end is proposed once");
     }
 
     #[test]
@@ -204,8 +222,8 @@ mod tests {
         table.begin(&lease(1, 60, None), at(0));
         table.begin(&lease(5, 10, Some(1)), at(2));
         assert!(table.renew(LeaseId(1), at(9)), "the host is alive");
-        assert_eq!(table.take_overdue(at(18)), vec![]);
-        assert_eq!(table.take_overdue(at(19)), vec![LeaseId(5)], "10 s after the host at 9 s");
+        assert_eq!(overdue(&mut table, at(18)), vec![]);
+        assert_eq!(overdue(&mut table, at(19)), vec![LeaseId(5)], "10 s after the host at 9 s");
     }
 
     #[test]
@@ -216,8 +234,8 @@ mod tests {
         table.begin(&lease(1, 60, None), at(0));
         table.begin(&lease(5, 200, Some(1)), at(0));
         assert!(table.renew(LeaseId(1), at(10)), "the host's last keepalive counts");
-        assert_eq!(table.take_overdue(at(209)), vec![]);
-        assert_eq!(table.take_overdue(at(210)), vec![LeaseId(1), LeaseId(5)]);
+        assert_eq!(overdue(&mut table, at(209)), vec![]);
+        assert_eq!(overdue(&mut table, at(210)), vec![LeaseId(1), LeaseId(5)]);
     }
 
     #[test]
@@ -228,13 +246,13 @@ mod tests {
         assert!(table.renew(LeaseId(1), at(9)), "the host is still a member");
         table.set_departed([LeaseId(1)].into(), at(11));
         assert!(!table.renew(LeaseId(1), at(12)), "a removed host renews nothing");
-        assert_eq!(table.take_overdue(at(18)), vec![], "the promise lasts until 19 s");
-        assert_eq!(table.take_overdue(at(19)), vec![LeaseId(1), LeaseId(5)]);
+        assert_eq!(overdue(&mut table, at(18)), vec![], "the promise lasts until 19 s");
+        assert_eq!(overdue(&mut table, at(19)), vec![LeaseId(1), LeaseId(5)]);
 
         let mut table = ExpiryTable::default();
         table.begin(&lease(1, 60, None), at(0));
         table.set_departed([LeaseId(1)].into(), at(11));
-        assert_eq!(table.take_overdue(at(11)), vec![LeaseId(1)], "the host has no children");
+        assert_eq!(overdue(&mut table, at(11)), vec![LeaseId(1)], "the host has no children");
     }
 
     #[test]
@@ -242,7 +260,7 @@ mod tests {
         let mut table = ExpiryTable::default();
         table.begin(&lease(1, 60, None), at(0));
         table.begin(&lease(5, 10, Some(1)), at(30));
-        assert_eq!(table.take_overdue(at(39)), vec![]);
-        assert_eq!(table.take_overdue(at(40)), vec![LeaseId(5)]);
+        assert_eq!(overdue(&mut table, at(39)), vec![]);
+        assert_eq!(overdue(&mut table, at(40)), vec![LeaseId(5)]);
     }
 }

@@ -1,10 +1,10 @@
-//! Decides when a leader transfers leadership without being asked: before its process ends, and
-//! when its disk is nearly full.
+//! Decides when a leader transfers leadership without being asked: before its process ends, when
+//! its disk is nearly full, and if it is a witness.
 //!
 //! `raft/` carries out the transfer. `members.rs` handles a transfer that an operator requests.
 //!
-//! A voter whose disk is nearly full reports that to the leader repeatedly, so that the leader
-//! chooses another one. If all disks are nearly full, the leader continues to lead.
+//! Such a voter is *unfit*, and reports that to the leader repeatedly, so that the leader chooses
+//! another successor. If all are unfit, the leader continues to lead.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,15 @@ use crate::wire::PeerMessage;
 
 /// Pause between two attempts. Also the time that a new leader waits for the reports of the others.
 const RETRY_INTERVAL: Span = Span::from_millis(250);
-/// A voter whose disk is nearly full reports that once in this time.
+/// An unfit voter reports that once in this time.
 const REPORT_INTERVAL: Span = Span::from_secs(1);
 /// The time after which a report no longer counts.
 const REPORT_AGE_MAX: Span = Span::from_secs(5);
+/// A witness leads until each lease up to this time to live was renewed or has ended, because the
+/// next leader would give the leases of a dead host their full time again.
+const AWAITED_TTL_MAX: Span = Span::from_secs(30);
 
-/// The voters whose disks are nearly full, and this node's own transfers of leadership.
+/// The unfit voters, and this node's own transfers of leadership.
 #[derive(Debug, Default)]
 pub(super) struct LeadershipTransfer {
     /// True if the process is about to stop.
@@ -30,13 +33,13 @@ pub(super) struct LeadershipTransfer {
     /// The time of this node's last report to the present leader.
     reported_at: Option<Instant>,
     /// The last report of each voter to this node. Empty unless this node leads.
-    full_disks: BTreeMap<NodeId, Instant>,
+    unfit: BTreeMap<NodeId, Instant>,
 }
 
 impl LeadershipTransfer {
     /// Forgets all reports, because they concern the previous leader.
     pub(super) fn leader_changed(&mut self, now: Instant) {
-        self.full_disks.clear();
+        self.unfit.clear();
         self.reported_at = None;
         self.retry_at = Some(now + RETRY_INTERVAL);
     }
@@ -49,48 +52,62 @@ impl LeadershipTransfer {
 }
 
 impl Replica {
-    /// Reports to the leader that the disk of this voter is nearly full.
-    pub(super) fn report_disk(&mut self, now: Instant) {
+    /// Returns why this node should not lead.
+    fn unfitness(&self) -> Option<&'static str> {
+        if self.disk.refuses_writes() {
+            return Some("the disk of this node is nearly full");
+        }
+        self.options.raft.is_witness.then_some("this node is a witness")
+    }
+
+    /// Reports to the leader that this voter should not lead.
+    pub(super) fn report_if_unfit(&mut self, now: Instant) {
         let Some(leader) = self.leadership.leader.filter(|_| !self.leadership.leads) else {
             return;
         };
         let is_early = |at| now.since(at) < REPORT_INTERVAL;
-        if !self.disk.refuses_writes()
+        if self.unfitness().is_none()
             || self.raft.role() == Role::Learner
             || self.transfer.reported_at.is_some_and(is_early)
         {
             return;
         }
         self.transfer.reported_at = Some(now);
-        self.send(leader, PeerMessage::DiskNearlyFull);
+        self.send(leader, PeerMessage::UnfitToLead);
     }
 
-    /// Notes that the disk of another voter is nearly full.
-    pub(super) fn receive_disk_report(&mut self, now: Instant, from: NodeId) {
+    /// Notes that another voter should not lead.
+    pub(super) fn receive_unfit_report(&mut self, now: Instant, from: NodeId) {
         if self.leadership.leads && self.raft.membership().is_voter(from) {
-            self.transfer.full_disks.insert(from, now);
+            self.transfer.unfit.insert(from, now);
         }
+    }
+
+    /// Returns the best successor among the voters that are fit to lead.
+    pub(super) fn fit_successor(&self, now: Instant) -> Option<NodeId> {
+        let is_old = |&at: &Instant| now.since(at) >= REPORT_AGE_MAX;
+        self.raft.successor(|node| self.transfer.unfit.get(&node).is_none_or(is_old))
     }
 
     /// Starts a transfer of leadership if this node must not lead, or should not.
     pub(super) fn transfer_if_unfit(&mut self, now: Instant) {
         let must = self.transfer.is_stopping;
+        let Some(why) = must.then_some("this node stops").or(self.unfitness()) else { return };
         if !self.leadership.leads
-            || !(must || self.disk.refuses_writes())
             || self.raft.transferring().is_some()
             || self.transfer.retry_at.is_some_and(|at| now < at)
         {
             return;
         }
         self.transfer.retry_at = Some(now + RETRY_INTERVAL);
-        let full_disks = &self.transfer.full_disks;
-        let has_space =
-            |node| full_disks.get(&node).is_none_or(|&at| now.since(at) >= REPORT_AGE_MAX);
-        let successor = self.raft.successor(has_space).or_else(|| self.raft.successor(|_| must));
+        let can_wait = !must && !self.disk.refuses_writes();
+        if can_wait && self.expiry.as_ref().is_none_or(|it| it.has_unrenewed(AWAITED_TTL_MAX)) {
+            return;
+        }
+        let successor = self.fit_successor(now).or_else(|| self.raft.successor(|_| must));
         if let Some(to) = successor
             && self.raft.transfer(now, to).is_ok()
         {
-            let why = if must { "this node stops" } else { "the disk of this node is nearly full" };
             tracing::info!(%to, why, "transferring leadership");
         }
     }

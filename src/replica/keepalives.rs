@@ -45,9 +45,9 @@ pub(super) struct Confirmed {
     pub(super) callers: Vec<(Ticket, LeaseId, bool)>,
 }
 
-/// Number of keepalives within the shortest time to live that depends on them. A lease counts as at
-/// risk after half of that time, which is after two lost keepalives.
-const KEEPALIVES_PER_TTL: u64 = 5;
+/// Number of keepalives within the shortest time to live that depends on them. What has passed since
+/// the last one is missing during an election: see `docs/failover.md`.
+const KEEPALIVES_PER_TTL: u64 = 10;
 /// The time without an answer after which a keepalive counts as lost and is forgotten.
 const FORGET_AFTER: Span = Span::from_secs(30);
 
@@ -187,8 +187,8 @@ mod tests {
         let ttl = Some(Span::from_secs(10));
         let request = keepalives.take_due(ttl, at(0)).expect("both are due");
         assert_eq!(request.leases, vec![LeaseId(1), LeaseId(7)]);
-        assert_eq!(keepalives.take_due(ttl, at(1_999)), None);
-        assert_eq!(keepalives.next_deadline(), Some(at(2_000)));
+        assert_eq!(keepalives.take_due(ttl, at(999)), None);
+        assert_eq!(keepalives.next_deadline(), Some(at(1_000)));
 
         let answer = KeepaliveAnswer { context: request.context, gone: vec![LeaseId(7)] };
         let confirmed = keepalives.answered(&answer, |_| true).expect("a keepalive waits for it");

@@ -214,7 +214,8 @@ impl Replica {
     }
 
     fn begin_transfer(&mut self, now: Instant, to: Option<NodeId>) -> Result<(), MembersRefusal> {
-        let to = to.or_else(|| self.raft.successor(|_| true)).ok_or(MembersRefusal::NoSuccessor)?;
+        let to = to.or_else(|| self.fit_successor(now)).or_else(|| self.raft.successor(|_| true));
+        let to = to.ok_or(MembersRefusal::NoSuccessor)?;
         match self.raft.transfer(now, to) {
             Ok(()) | Err(TransferError::LeadsAlready) => Ok(()),
             Err(TransferError::NotLeader { .. }) => Err(MembersRefusal::NotLeader),

@@ -56,6 +56,8 @@ mod divergence_test;
 mod event;
 mod expiry;
 #[cfg(test)]
+mod failover_test;
+#[cfg(test)]
 mod forwarded_test;
 mod handover;
 #[cfg(test)]
@@ -77,6 +79,7 @@ mod requests;
 mod reservations;
 #[cfg(test)]
 mod reservations_test;
+mod restart;
 mod retention;
 mod routing;
 #[cfg(test)]
@@ -108,6 +111,7 @@ pub use options::Options;
 pub use promises::{Promise, PromiseState, Promises};
 pub use recover::{RecoverError, Recovery};
 pub use reservations::{Origin, Reservations};
+pub use restart::RestartNotice;
 pub use snapshot_job::{OpenSnapshots, SnapshotDone, SnapshotJob};
 pub use snapshots::{SnapshotPhase, SnapshotStatus};
 pub use status::{MemberStatus, Removal, ReplicaStatus, RequestError, UnavailableReason};

@@ -95,8 +95,12 @@ impl PromisedLease {
     }
 
     fn lost_from(&self, base: Instant) -> Instant {
-        base + self.ttl.less(promise_margin(self.ttl))
+        base + promised_part(self.ttl)
     }
+}
+
+fn promised_part(ttl: Span) -> Span {
+    ttl.less(promise_margin(ttl))
 }
 
 impl Promises {
@@ -177,6 +181,12 @@ impl Promises {
             is_renewed
         });
         recovered
+    }
+
+    /// Lets an existing promise last as long as one that is made at `since` for a lease of `ttl`.
+    pub(super) fn prolong(&mut self, lease: LeaseId, since: Instant, ttl: Span) {
+        let more = promised_part(ttl).less(promised_part(self.promised[&lease].ttl));
+        self.confirm(lease, since + more);
     }
 
     /// Returns the promises at risk that a keepalive of `lease` renews: its own, and those of its

@@ -193,7 +193,7 @@ fn needed_permissions(
             let ended = |lease: &Lease| match lease.bind {
                 // Revoking a host lease revokes all leases of that host. Only a leader does that,
                 // after the host was removed.
-                Bind::Node if !origin.leads => vec![Permission::Never],
+                Bind::Node | Bind::Restart if !origin.leads => vec![Permission::Never],
                 _ => lease.keys.iter().map(ended).collect(),
             };
             others.flat_map(ended).collect()

@@ -5,10 +5,9 @@ use std::sync::PoisonError;
 
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Instant, NodeId, ReadContext, Sequence, Span, WallMillis, limits};
-use crate::raft::{Payload, ProposeError, Raft, Role};
+use crate::raft::{Body, Payload, ProposeError, Raft, Role};
 use crate::replica::admission::Pressure;
 use crate::replica::core::{CAUGHT_UP, Leadership, NEVER};
-use crate::replica::expiry::ExpiryTable;
 use crate::replica::log_clock::stamp;
 use crate::replica::reservations::Origin;
 use crate::replica::{Action, Now, Replica, RequestError, Ticket, UnavailableReason, View};
@@ -42,12 +41,6 @@ impl Replica {
             self.resend_all(now);
             self.transfer.leader_changed(now);
             self.check_caught_up();
-        }
-        if leads && self.expiry.is_none() && self.has_applied_own_term() {
-            let table = ExpiryTable::open(&self.view().machine, now);
-            self.expiry = Some(table);
-            self.expire_removed_hosts(now);
-            self.published.status = true;
         }
     }
 
@@ -84,20 +77,18 @@ impl Replica {
     /// history, and a newer format.
     pub(super) fn propose_leader_commands(&mut self, now: Now) {
         let Some(expiry) = &mut self.expiry else { return };
-        let overdue = expiry.take_overdue(now.instant);
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let overdue = expiry.take_overdue(&view.machine, now.instant);
         // All leases of a host may expire at once, but one entry can end only a limited number.
         for part in overdue.chunks(limits::ENTRY_CHANGES_MAX) {
-            let view = self.view();
             let leases = part
                 .iter()
                 .filter_map(|&id| view.machine.lease(id))
                 .map(|lease| (lease.id, lease.generation))
                 .collect();
-            drop(view);
             let term = self.raft.term();
             self.requests.submit_own(Operation::ExpireLeases { term, leases }, now.instant);
         }
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
         let newest = newest_stamp(&self.raft, &view.machine);
         let now = Now { wall: self.admission.log_time(newest, now), ..now };
         let due = self.retention.due(&view.machine, &self.options, now);
@@ -294,7 +285,7 @@ impl Replica {
                 let Some(known) = machine.lease(lease) else { continue };
                 let recovered = match known.bind {
                     Bind::None => promises.keep(known, confirmed.sent),
-                    Bind::Connection | Bind::Node | Bind::Process => {
+                    Bind::Connection | Bind::Node | Bind::Process | Bind::Restart => {
                         promises.confirm(lease, confirmed.sent)
                     }
                 };
@@ -334,8 +325,14 @@ impl Replica {
         }
     }
 
-    pub(super) fn send(&mut self, to: NodeId, message: PeerMessage) {
+    pub(super) fn send(&mut self, to: NodeId, mut message: PeerMessage) {
         assert!(to != self.node, "a node must not send a message to itself");
+        if let PeerMessage::Raft(message) = &mut message
+            && let Body::VoteResponse { leaderless, .. } = &mut message.body
+            && self.format.present < 2
+        {
+            *leaderless = Span::ZERO;
+        }
         self.actions.push(Action::Send { to, message });
     }
 }

@@ -549,7 +549,7 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
         PeerMessage::Digest(report) => {
             format!("has digest {:016x} at {}", report.digest, report.index)
         }
-        PeerMessage::DiskNearlyFull => "disk nearly full".to_owned(),
+        PeerMessage::UnfitToLead => "unfit to lead".to_owned(),
         PeerMessage::Forward { commands } => {
             let describe = |forwarded: &crate::wire::ForwardedCommand| {
                 let command = decode_command(&forwarded.command).expect("it was encoded here");
@@ -599,7 +599,7 @@ fn describe_body(body: &Body) -> String {
         Body::VoteRequest { campaign, last_index, last_term } => {
             format!("requests {campaign:?} with {last_index} of term {last_term}")
         }
-        Body::VoteResponse { campaign, granted } => format!("{campaign:?}: {granted}"),
+        Body::VoteResponse { campaign, granted, .. } => format!("{campaign:?}: {granted}"),
         other => format!("{other:?}"),
     }
 }

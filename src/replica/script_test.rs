@@ -222,7 +222,7 @@ struct Script {
 
 impl Script {
     fn new() -> Self {
-        Self { hosts: Hosts::new(1, Options::default()), tickets: 0 }
+        Self { hosts: Hosts::new(1, options()), tickets: 0 }
     }
 
     fn ticket(&mut self) -> Ticket {
@@ -256,7 +256,7 @@ impl Script {
             Command::Ahead { host, by } => self.hosts.set_ahead(NodeId(*host), millis(*by)),
             Command::Campaign(host) => self.hosts.campaign(NodeId(*host)),
             Command::Cluster { size, leader } => {
-                *self = Self { hosts: Hosts::new(*size, Options::default()), tickets: 0 };
+                *self = Self { hosts: Hosts::new(*size, options()), tickets: 0 };
                 if let Some(leader) = leader {
                     self.hosts.settle();
                     self.hosts.campaign(NodeId(*leader));
@@ -473,4 +473,11 @@ fn a_promise_that_is_counted_from_the_answer_is_noticed() {
         script,
         "{name} does not notice the mutation"
     );
+}
+
+/// Returns the options of scripts, in which a round election timeout keeps times easy to follow.
+fn options() -> Options {
+    let mut options = Options::default();
+    options.raft.election_timeout = Span::from_secs(1);
+    options
 }

@@ -256,7 +256,7 @@ impl Replica {
                 self.published.leases.push(LeaseChange::Began(lease.id));
                 // The caller that requested this lease gets `OutcomeUnknown`. Nobody would ever end
                 // the lease, so it is revoked.
-                if is_own && !matches!(lease.bind, Bind::Node | Bind::None) {
+                if is_own && lease.parent.is_some() {
                     orphans.push(lease.id);
                 }
             } else if is_own && former.lease(lease.id).is_some_and(|it| it.boot != lease.boot) {

@@ -408,6 +408,9 @@ pub enum Bind {
     None,
     /// The daemon, as long as the process lives.
     Process,
+    /// Nobody. With this lease a daemon announces that it stops: until it expires, the short leases
+    /// of that node do not. Needs format 2.
+    Restart,
 }
 
 /// A lease to create. A lease that is bound to a connection or a process becomes a child of the

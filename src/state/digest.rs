@@ -197,6 +197,7 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         Bind::Node => 2,
         Bind::None => 3,
         Bind::Process => 4,
+        Bind::Restart => 5,
     };
     let hash = Hash::new(2)
         .word(lease.id.get())

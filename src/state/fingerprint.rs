@@ -64,6 +64,7 @@ fn new_lease(hash: Hash, lease: &NewLease) -> Hash {
         Bind::Connection => hash.word(1),
         Bind::Node => hash.word(2),
         Bind::None => hash.word(3),
+        Bind::Restart => hash.word(5),
         // Another process would hold by a lease that ends with the first one.
         Bind::Process => hash.word(4).word(lease.pid.unwrap_or(0).into()),
     }

@@ -29,11 +29,27 @@ use super::machine::Effects;
 /// - `children` has exactly the pairs (parent, child) of all leases with a parent. The parent
 ///   exists.
 /// - `hosts` has exactly the leases with `Bind::Node`: at most one for each boot of a node.
+/// - `restarts` has exactly the leases with `Bind::Restart`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Leases {
     map: BTreeMap<LeaseId, Lease>,
     children: BTreeSet<(LeaseId, LeaseId)>,
     hosts: BTreeMap<(NodeId, Boot), LeaseId>,
+    restarts: BTreeSet<(NodeId, LeaseId)>,
+}
+
+impl Bind {
+    /// Returns true if the lease belongs to the daemon itself, so that no caller may end it.
+    pub fn is_of_daemon(self) -> bool {
+        matches!(self, Self::Node | Self::Restart)
+    }
+}
+
+impl Lease {
+    /// Returns true if an announced restart of its node prolongs this lease.
+    pub fn waits_for_restart(&self) -> bool {
+        matches!(self.bind, Bind::None | Bind::Process) && self.ttl < limits::RESTART_TTL
+    }
 }
 
 impl Leases {
@@ -95,6 +111,9 @@ impl Leases {
             let other = self.hosts.insert((lease.node, lease.boot), id);
             assert!(other.is_none(), "{}/{} has two host leases", lease.node, lease.boot);
         }
+        if lease.bind == Bind::Restart {
+            self.restarts.insert((lease.node, id));
+        }
         let other = self.map.insert(id, lease);
         assert!(other.is_none(), "lease {id} was made twice");
     }
@@ -132,6 +151,7 @@ impl Leases {
         if lease.bind == Bind::Node {
             self.hosts.remove(&(lease.node, lease.boot));
         }
+        self.restarts.remove(&(lease.node, id));
         lease
     }
 }
@@ -147,6 +167,15 @@ pub(super) fn numbered_lease(number: u64) -> LeaseId {
 }
 
 impl StateMachine {
+    /// Returns the announced restarts that must end before this lease may expire.
+    pub fn restarts_before(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
+        let waits = self.leases.find(lease).filter(|lease| {
+            lease.waits_for_restart() && !mutation::active(Mutation::RestartEndsLeases)
+        });
+        let of_node = waits.map(|lease| (lease.node, LeaseId(0))..=(lease.node, LeaseId(u64::MAX)));
+        of_node.into_iter().flat_map(|all| self.leases.restarts.range(all)).map(|&(_, id)| id)
+    }
+
     /// Applies `Operation::GrantLease`.
     ///
     /// `Bind::Node` has no refusal of its own, because callers cannot send it. The answer is the
@@ -174,7 +203,7 @@ impl StateMachine {
     ) -> LeaseId {
         let parent = match new.bind {
             Bind::Connection | Bind::Process => Some(self.host_lease_of(request, effects)),
-            Bind::Node | Bind::None => None,
+            Bind::Node | Bind::None | Bind::Restart => None,
         };
         self.leases_created += 1;
         let id = numbered_lease(self.leases_created);
@@ -250,7 +279,7 @@ impl StateMachine {
     ///
     /// A host lease ends only if all its children are named too. A child that was created after the
     /// leader decided has its full time to live. Then the host lease stays as well, and its time to
-    /// live starts again.
+    /// live starts again. The same holds for a lease whose node has announced a restart since.
     pub(super) fn expire(
         &mut self,
         named: Term,
@@ -262,11 +291,11 @@ impl StateMachine {
                 self.leases.find(*lease).is_some_and(|lease| lease.generation == *generation)
             });
             let due: BTreeMap<LeaseId, u64> = due.copied().collect();
-            let all_children_due = |lease: &LeaseId| {
-                self.leases.children(*lease).all(|child| due.contains_key(&child))
-            };
-            let (ends, stay): (BTreeSet<_>, BTreeSet<_>) =
-                due.keys().copied().partition(all_children_due);
+            let is_over =
+                |lease| self.restarts_before(lease).chain([lease]).all(|it| due.contains_key(&it));
+            let may_end =
+                |&lease: &LeaseId| self.leases.children(lease).chain([lease]).all(is_over);
+            let (ends, stay): (BTreeSet<_>, BTreeSet<_>) = due.keys().copied().partition(may_end);
             effects.leases.extend(stay.into_iter().map(LeaseChange::Began));
             let left = self.end_leases(&ends, effects);
             if !left.is_empty() {
@@ -405,6 +434,6 @@ impl StateMachine {
 pub(super) fn check_bind(new: &NewLease) -> Result<(), Refusal> {
     match new.bind {
         Bind::Node => Err(Refusal::LeaseNotFound { lease: LeaseId(0) }),
-        Bind::Connection | Bind::None | Bind::Process => Ok(()),
+        Bind::Connection | Bind::None | Bind::Process | Bind::Restart => Ok(()),
     }
 }

@@ -194,7 +194,7 @@ one_of! {
 }
 
 codes! {
-    Bind { 1 Connection, 2 Node, 3 None, 4 Process }
+    Bind { 1 Connection, 2 Node, 3 None, 4 Process, 5 Restart }
     Mode { 0 Exclusive, 1 Shared }
     QueueKind { 1 Election, 2 Lock, 3 Barrier }
     WaitPolicy { 1 Try, 2 Wait }

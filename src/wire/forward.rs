@@ -15,8 +15,6 @@ use crate::wire::{DigestReport, MembersAnswer, MembersRequest, SnapshotMessage};
 pub enum PeerMessage {
     /// The digest of the sender's state, which the receiver compares with its own.
     Digest(DigestReport),
-    /// The disk of the sender is nearly full, so the leader chooses another successor.
-    DiskNearlyFull,
     /// Requests from the sender's clients, for the leader to append.
     Forward {
         /// The commands, in the order in which the sender received them.
@@ -43,6 +41,8 @@ pub enum PeerMessage {
     Raft(Message),
     /// A message about the transfer of a snapshot.
     Snapshot(SnapshotMessage),
+    /// The sender is a witness, or its disk is nearly full: the leader chooses another successor.
+    UnfitToLead,
 }
 
 /// A forwarded request, with its command as encoded by `encode_command`.

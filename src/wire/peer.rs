@@ -55,7 +55,7 @@ frames! {
     0x13 Keepalive(message),
     0x14 KeepaliveAnswer(message),
     0x18 Digest(message),
-    0x19 DiskNearlyFull {},
+    0x19 UnfitToLead {},
     0x20 Snapshot(message),
     0x30 Members(message),
     0x31 MembersAnswer(message),
@@ -81,7 +81,7 @@ one_of! {
         9 ReadRequest(context),
         10 ReadResponse { 1 context, 2 index },
         11 VoteRequest { 1 campaign, 2 last_index, 3 last_term },
-        12 VoteResponse { 1 campaign, 2 granted },
+        12 VoteResponse { 1 campaign, 2 granted, 3 leaderless },
         13 TimeoutNow {},
         14 CommitNotice { 1 index, 2 entry_term },
     }

@@ -623,7 +623,7 @@ pub(crate) fn message(rng: &mut Rng, kind: u64) -> Message {
             last_index: Index(number(rng)),
             last_term: Term(number(rng)),
         },
-        8 => Body::VoteResponse { campaign, granted: rng.chance(1, 2) },
+        8 => Body::VoteResponse { campaign, granted: rng.chance(1, 2), leaderless: Span::ZERO },
         9 => Body::TimeoutNow,
         10 => Body::CommitNotice { index: Index(number(rng)), entry_term: Term(number(rng)) },
         _ => Body::VoteRequest {
@@ -639,7 +639,7 @@ pub(crate) fn message(rng: &mut Rng, kind: u64) -> Message {
 /// Returns a random report. `kind` selects the variant.
 pub(crate) fn report(rng: &mut Rng, kind: u64) -> PeerMessage {
     let digest = DigestReport { index: Index(number(rng)), digest: number(rng) };
-    if kind.is_multiple_of(2) { PeerMessage::Digest(digest) } else { PeerMessage::DiskNearlyFull }
+    if kind.is_multiple_of(2) { PeerMessage::Digest(digest) } else { PeerMessage::UnfitToLead }
 }
 
 /// Returns a random message about a snapshot. `kind` selects the variant.

@@ -8,7 +8,8 @@ use bytes::BytesMut;
 
 use super::backup_test::blocks as backup_blocks;
 use super::samples_test as samples;
-use crate::base::{Epoch, Index, NodeId, Revision, Rng, Token, WallMillis};
+use crate::base::{Epoch, Index, NodeId, Revision, Rng, Span, Token, WallMillis};
+use crate::raft::{Body, Campaign, Message};
 use crate::state::{
     Author, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, Operation, PendingRestore,
     QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
@@ -173,6 +174,10 @@ fn authors(line: &mut impl FnMut(&str, &[u8])) {
     ] {
         line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
     }
+    let (campaign, leaderless) = (Campaign::Vote, Span::from_millis(700));
+    let body = Body::VoteResponse { campaign, granted: true, leaderless };
+    let vote = Message { body, ..samples::message(&mut Rng::new(8), 8) };
+    line("frame", &encode_frame(&PeerMessage::Raft(vote)));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

@@ -103,6 +103,13 @@ impl<'a> Section<'a> {
         })
     }
 
+    pub fn flag(&mut self, key: &'static str, report: &mut Report) -> Setting<bool> {
+        self.value(key, report, |value| match value {
+            Value::Bool(flag) => Ok(*flag),
+            _ => Err("true or false".to_owned()),
+        })
+    }
+
     /// Reads a file mode. A number is refused, because programs that write YAML turn 0644 into 420.
     pub fn mode(&mut self, key: &'static str, report: &mut Report) -> Setting<u32> {
         self.value(key, report, |value| match value {

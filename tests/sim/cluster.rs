@@ -145,6 +145,7 @@ impl Cluster {
             Lean::Elections | Lean::Leases | Lean::Lives | Lean::Members | Lean::Snapshots => {
                 voters.max(3)
             }
+            Lean::Failover => voters.max(3) | 1,
             Lean::Nothing | Lean::Sizes => voters,
             // An even number of voters: half of them is no majority.
             Lean::Restarts => 2 * (1 + voters % 2),
@@ -155,11 +156,11 @@ impl Cluster {
         }
         let drift = if rng.chance(1, 2) { crate::clocks::DRIFT_PPM_MAX } else { 100 };
         let mut options = draw_options(plan.lean, &mut rng);
-        if plan.learners.is_some() {
+        if plan.is_quiet() {
             options = Options::default();
         }
         // Hosts that belong to no cluster yet.
-        let spare = if plan.learners.is_some() { 0 } else { rng.below(3) };
+        let spare = if plan.is_quiet() { 0 } else { rng.below(3) };
         let all = voters + learners + spare;
         let nodes: Vec<Node> = (1..=all)
             .map(|id| {
@@ -175,7 +176,7 @@ impl Cluster {
             network,
             oracle: Oracle::default(),
             faults,
-            upgrade: Upgrade::draw(&rng),
+            upgrade: if plan.is_quiet() { Upgrade::DONE } else { Upgrade::draw(&rng) },
             operator: Operator::draw(plan.lean, &mut rng, all),
             workload,
             trace,
@@ -202,7 +203,7 @@ impl Cluster {
         for node in 0..self.nodes.len() {
             self.start(node);
         }
-        if self.plan.learners.is_some() {
+        if self.plan.is_quiet() {
             return self.make_idle();
         }
         self.begin_clients();
@@ -220,7 +221,7 @@ impl Cluster {
         self.disk_latency_max = 1_000;
         self.workload.is_stopped = true;
         self.workload.watchers.clear();
-        self.oracle.committed_only = true;
+        self.oracle.committed_only = self.plan.learners.is_some();
     }
 
     /// Calls `act` with its own random numbers, so that leaving it out changes nothing else.
@@ -358,7 +359,8 @@ impl Cluster {
             return;
         }
         let inflight = self.inflight.remove(&node);
-        let options = Options { format: self.readable_format(), ..self.options.clone() };
+        let mut options = Options { format: self.readable_format(), ..self.options.clone() };
+        options.raft.is_witness = node == 0 && self.plan.seed.is_multiple_of(4);
         let now = self.now;
         let host = &mut self.nodes[node];
         if let Err(error) = host.start(now, &options, inflight.as_ref(), &mut self.rng) {
@@ -600,7 +602,9 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
         // A lease lasts about as long, so that a promise may outlast the election of a new leader.
         Lean::Leases => rng.between(600, 1_000),
         Lean::Lives | Lean::Members => rng.between(100, 250),
-        Lean::Nothing | Lean::Restarts | Lean::Sizes | Lean::Snapshots => rng.between(150, longest),
+        Lean::Failover | Lean::Nothing | Lean::Restarts | Lean::Sizes | Lean::Snapshots => {
+            rng.between(150, longest)
+        }
     };
     options.raft.election_timeout = Span::from_millis(timeout);
     options.raft.heartbeat_interval = options.raft.election_timeout.divided_by(6);

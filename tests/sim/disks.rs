@@ -27,6 +27,7 @@ impl Cluster {
     pub(crate) fn begin_write(&mut self, node: usize) {
         let all = self.rng.chance(2, 3);
         let after = 50 + self.rng.below(self.disk_latency_max) * self.nodes[node].slowness;
+        let after = after + self.nodes[node].hangs_until.saturating_sub(self.now);
         let boot = self.nodes[node].boot;
         let Some(process) = &mut self.nodes[node].process else { return };
         if process.writing.is_some() {
@@ -140,7 +141,7 @@ impl Cluster {
                     self.state_work_done(node, &work);
                 }
                 if was_full {
-                    self.handle(node, Event::Disk { full: false });
+                    self.handle(node, Event::DiskLow { low: false });
                 }
                 match (done, work) {
                     (Some(done), _) => self.handle(node, Event::Snapshot(done)),
@@ -207,7 +208,11 @@ impl Cluster {
     fn failed(&mut self, node: usize, error: &StorageError, again: SimEvent) {
         self.log(|| format!("n{}: {error}", self.nodes[node].id));
         if matches!(error, StorageError::Full { .. }) {
-            self.handle(node, Event::Disk { full: true });
+            let event = match again {
+                SimEvent::Saved { .. } => Event::DiskLow { low: true },
+                _ => Event::Disk { full: true },
+            };
+            self.handle(node, event);
             self.plan(FULL_RETRY, again);
             return;
         }

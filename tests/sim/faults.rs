@@ -119,6 +119,7 @@ impl Faults {
                 Kind::Isolate,
                 Kind::IsolateLeader,
                 Kind::PauseLeader,
+                Kind::Shutdown,
                 Kind::SlowLinks,
             ],
             Lean::Members => [drawn, vec![Kind::CrashLeader, Kind::IsolateLeader]].concat(),
@@ -131,7 +132,7 @@ impl Faults {
                     .chain([Kind::Isolate, Kind::Night, Kind::Shutdown])
                     .collect()
             }
-            Lean::Nothing | Lean::Sizes => drawn,
+            Lean::Failover | Lean::Nothing | Lean::Sizes => drawn,
             Lean::Restarts => vec![
                 Kind::Crash,
                 Kind::CrashAll,
@@ -316,6 +317,7 @@ impl Cluster {
         if std::mem::replace(&mut process.draining, true) {
             return;
         }
+        self.announce_restart(node);
         self.handle(node, Event::Drain);
         let after = self.rng.below(1_000_000);
         let boot = self.nodes[node].boot;

@@ -261,7 +261,7 @@ impl Cluster {
                 let hangs_on_it = match session.bind {
                     Bind::Connection => true,
                     Bind::Process => with_host,
-                    Bind::Node | Bind::None => false,
+                    Bind::Node | Bind::None | Bind::Restart => false,
                 };
                 hangs_on_it && session.node == node
             };

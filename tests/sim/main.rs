@@ -22,6 +22,7 @@ mod disks;
 mod diverged;
 mod event_queue;
 mod expected_log;
+mod failover;
 mod faults;
 mod links;
 mod lives;

@@ -18,6 +18,7 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::DedupeOffByOne, Lean::Elections),
     (Mutation::ExpiryIgnoresTerm, Lean::Leases),
     (Mutation::HeartbeatCommitsUnmatched, Lean::Elections),
+    (Mutation::LeasesIgnoreVoters, Lean::Leases),
     (Mutation::PromiseFromAnswer, Lean::Leases),
     (Mutation::ReadBeforeOwnCommit, Lean::Elections),
     (Mutation::SharedOvertakes, Lean::Leases),
@@ -37,6 +38,8 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::FoundingRepeatsNumbers, Lean::Lives),
     (Mutation::HoldTimedByLogClock, Lean::Lives),
     (Mutation::RecoveryKeepsRevision, Lean::Lives),
+    (Mutation::NewLeaderRestartsLeases, Lean::Failover),
+    (Mutation::RestartEndsLeases, Lean::Leases),
     (Mutation::RestoreIgnoresBackup, Lean::Lives),
 ];
 

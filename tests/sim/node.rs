@@ -51,6 +51,8 @@ pub struct Node {
     pub full: bool,
     /// Factor by which the longest write takes longer than usual.
     pub slowness: u64,
+    /// True time before which no new write to the log ends.
+    pub hangs_until: u64,
     /// True from the moment a disk error is planned until it ends the process.
     pub faulty_disk: bool,
     /// A byte that is wrong at the next start. The flag is true for `state.redb` and false for
@@ -132,6 +134,7 @@ impl Node {
             inbox: Vec::new(),
             full: false,
             slowness: 1,
+            hangs_until: 0,
             faulty_disk: false,
             rot: None,
             state: StateHealth::default(),

@@ -65,9 +65,12 @@ impl Operator {
             active: match lean {
                 Lean::Lives | Lean::Members => true,
                 Lean::Nothing => drawn,
-                Lean::Elections | Lean::Leases | Lean::Restarts | Lean::Sizes | Lean::Snapshots => {
-                    false
-                }
+                Lean::Elections
+                | Lean::Failover
+                | Lean::Leases
+                | Lean::Restarts
+                | Lean::Sizes
+                | Lean::Snapshots => false,
             },
             pause_between: rng.between(200_000, 1_500_000),
             rng: rng.fork(),

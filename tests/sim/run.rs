@@ -18,6 +18,8 @@ use crate::workload::{Purpose, read};
 pub enum Lean {
     /// Leaders often lose their followers or are stopped for a while, under load.
     Elections,
+    /// A cluster with the default settings loses one host, and the times are checked.
+    Failover,
     /// Leaders are cut off together with the holders of short leases.
     Leases,
     /// The cluster is lost, and continues from one member or from a backup, up to three times. All
@@ -38,8 +40,9 @@ pub enum Lean {
 }
 
 impl Lean {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Elections,
+        Self::Failover,
         Self::Leases,
         Self::Lives,
         Self::Members,
@@ -49,7 +52,7 @@ impl Lean {
         Self::Snapshots,
     ];
 
-    /// Returns the default lean of a seed. Half of the seeds lean towards nothing, one in eight
+    /// Returns the default lean of a seed. Half of the seeds lean towards nothing, one in nine
     /// towards lives, and one in some hundreds towards sizes.
     pub fn of(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
@@ -64,6 +67,7 @@ impl Lean {
     pub fn name(self) -> &'static str {
         match self {
             Self::Elections => "elections",
+            Self::Failover => "failover",
             Self::Leases => "leases",
             Self::Lives => "lives",
             Self::Members => "members",
@@ -92,6 +96,11 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Returns true if the run has the default settings, and no random clients and faults.
+    pub fn is_quiet(&self) -> bool {
+        self.learners.is_some() || self.lean == Lean::Failover
+    }
+
     /// Returns the full run of a seed with its default lean.
     pub fn of(seed: u64) -> Self {
         Self::leaning(Lean::of(seed), seed)
@@ -149,7 +158,12 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
         report.count("lives ended", 1);
         cluster = cluster.next_life();
     }
-    live_to_the_end(&mut cluster);
+    if plan.lean == Lean::Failover {
+        cluster.fail_over();
+        report.count("failovers timed", 1);
+    } else {
+        live_to_the_end(&mut cluster);
+    }
     report.add(&cluster.report());
     report.count("micros", cluster.now);
     report

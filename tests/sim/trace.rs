@@ -80,7 +80,7 @@ impl Trace {
 pub fn brief(message: &PeerMessage) -> String {
     match message {
         PeerMessage::Digest(report) => format!("digest {report:?}"),
-        PeerMessage::DiskNearlyFull => "disk nearly full".to_owned(),
+        PeerMessage::UnfitToLead => "unfit to lead".to_owned(),
         PeerMessage::Forward { commands } => {
             let all: Vec<String> =
                 commands.iter().map(|c| format!("{}#{}", c.sequence, c.attempt)).collect();

@@ -62,7 +62,7 @@ pub(super) async fn revoke(
     let lease = LeaseId(unsigned(request.ID));
     call.context.check_revocation(&call.requester(), lease).await?;
     let bind = call.context.node.view().machine.lease(lease).map(|lease| lease.bind);
-    if bind == Some(Bind::Node) {
+    if bind.is_some_and(Bind::is_of_daemon) {
         return Err(PERMISSION_DENIED);
     }
     let by = Some(call.client.subject.uid());

@@ -77,7 +77,8 @@ pub async fn wait_for_promise_end(node: &Node, lease: LeaseId) {
 /// Decides if a message about the state is due, and when to check again.
 ///
 /// The next check is before the promise ends. An active lease is reported again when half of the
-/// last reported time has passed, so that the reader always knows a recent promise.
+/// last reported time has passed, so that the reader always knows a recent promise, and at once if
+/// the promise has grown by more than a keepalive adds, as it does before a restart.
 pub fn when(
     reported: Option<(LeaseState, Instant, Duration)>,
     state: LeaseState,
@@ -90,10 +91,14 @@ pub fn when(
         true => far,
         false => at + valid_for / 2,
     };
+    let has_grown =
+        |before: Duration| valid_for.is_some_and(|it| it.as_duration() > before * 5 / 4);
     match reported {
         Some((reported, ..)) if reported == state && state != LeaseState::Active => (false, end),
         Some((reported, at, reported_valid_for))
-            if reported == state && refresh(at, reported_valid_for) > now =>
+            if reported == state
+                && refresh(at, reported_valid_for) > now
+                && !has_grown(reported_valid_for) =>
         {
             (false, end.min(refresh(at, reported_valid_for)))
         }

@@ -27,7 +27,7 @@ pub fn check(message: &Message, durable: &ExpectedLog, raft: &Raft) {
                 held.term
             );
         }
-        Body::VoteResponse { campaign, granted: true } if campaign != Campaign::PreVote => {
+        Body::VoteResponse { campaign, granted: true, .. } if campaign != Campaign::PreVote => {
             let kept = held.term > term || (held.term, held.vote) == (term, Some(message.to));
             crate::ensure!(
                 kept,

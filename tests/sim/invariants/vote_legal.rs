@@ -25,7 +25,7 @@ impl VoteLegal {
             {
                 self.candidates.insert((message.from, term), (last_term, last_index));
             }
-            Body::VoteResponse { campaign, granted: true } if campaign != Campaign::PreVote => {
+            Body::VoteResponse { campaign, granted: true, .. } if campaign != Campaign::PreVote => {
                 // Another candidate has won, in this term or a later one. Its entries may have made
                 // this log longer since the vote was given.
                 let has_another = raft.leader().is_some_and(|leader| leader != message.to);

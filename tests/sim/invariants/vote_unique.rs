@@ -63,7 +63,7 @@ impl VoteUnique {
     /// Checks a message before it leaves a node.
     pub fn sent(&mut self, message: &Message) {
         let candidate = match message.body {
-            Body::VoteResponse { campaign, granted: true } if campaign != Campaign::PreVote => {
+            Body::VoteResponse { campaign, granted: true, .. } if campaign != Campaign::PreVote => {
                 message.to
             }
             Body::VoteRequest { campaign, .. } if campaign != Campaign::PreVote => message.from,
