@@ -23,6 +23,7 @@
 //! - `yaml`: YAML files whose mistakes are reported with line and column
 //! - [`config`]: the configuration file of the daemon
 //! - `files`: files that are rendered from keys, and directories that are published as keys
+//! - `address`: an IP address that moves between hosts
 //! - [`daemon`]: starts, reloads and stops the process
 //! - [`cli`]: the command line `quorumctl`
 //!
@@ -44,6 +45,8 @@
 #[cfg(test)]
 extern crate self as quorumd;
 
+#[cfg(feature = "daemon")]
+mod address;
 #[cfg(feature = "daemon")]
 pub mod api;
 /// Only the JSON of the local API, for the client.

@@ -10,6 +10,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
 use super::access::AccessCommand;
+use super::address::Address;
 use super::backup::BackupCommand;
 use super::barrier::Barrier;
 use super::ca::CaCommand;
@@ -27,6 +28,7 @@ use super::lock::Lock;
 use super::members::Members;
 use super::node::{reload, status};
 use super::output::{Output, print_note};
+use super::pause::{Pause, Resume};
 use super::session::{Session, VERSION};
 use super::token::TokenCommand;
 use super::under_hold::{ExecArgs, GuardArgs, OwnProgram, UnitStop};
@@ -63,7 +65,10 @@ pub(super) struct CommandLine {
 
 /// The sections of `quorumctl --help`. `command_test.rs` checks that each command is in one.
 pub(super) const SECTIONS: &[(&str, &[&str])] = &[
-    ("Run something on exactly one host", &["lock", "elect", "barrier"]),
+    (
+        "Run something on exactly one host",
+        &["lock", "elect", "address", "pause", "resume", "barrier"],
+    ),
     ("Store and watch configuration", &["get", "put", "delete", "list", "watch", "txn", "files"]),
     (
         "Look after the cluster",
@@ -81,6 +86,8 @@ pub(super) enum Command {
     /// Show the access rules of this host, and check what they allow
     #[command(subcommand)]
     Access(AccessCommand),
+    /// Keep an IP address on one host, or show where the addresses are
+    Address(Address),
     /// Save all keys in a file, and restore them
     #[command(subcommand)]
     Backup(BackupCommand),
@@ -125,10 +132,14 @@ pub(super) enum Command {
     /// List and change the members of the cluster
     #[command(subcommand_precedence_over_arg = true)]
     Members(Members),
+    /// Stop a service on all hosts, until it is resumed
+    Pause(Pause),
     /// Set a key
     Put(Put),
     /// Reload the daemon's configuration, certificates and token
     Reload,
+    /// Let a paused service run again
+    Resume(Resume),
     /// Show the state of this node and its cluster
     #[command(after_help = "Examples:\n  quorumctl status\n  quorumctl status --cluster")]
     Status {
@@ -241,6 +252,7 @@ impl CommandLine {
             Command::Access(access) => {
                 access.run(session).await.map_err(Failure::into_read_failure)
             }
+            Command::Address(address) => address.run(session).await,
             Command::Backup(command) => command.run(session).await,
             Command::Barrier(barrier) => barrier.run(session).await,
             Command::Ca(command) => command.run(session).await,
@@ -264,8 +276,10 @@ impl CommandLine {
                 Ok(SUCCESS)
             }
             Command::Members(members) => members.run(session).await,
+            Command::Pause(pause) => pause.run(session).await,
             Command::Put(put) => put.run(session).await,
             Command::Reload => reload(session).await,
+            Command::Resume(resume) => resume.run(session).await,
             Command::Status { cluster } => {
                 let shown =
                     if cluster { cluster_status(session).await } else { status(session).await };

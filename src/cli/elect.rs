@@ -10,7 +10,9 @@ use super::exit::{Failure, SUCCESS};
 use super::history::history_page;
 use super::output::{bytes_of, escaped, place_line, print_note};
 use super::session::{Session, duration};
-use super::under_hold::{CommandOptions, HoldRequest, UnitOptions, wait_and_hold};
+use super::under_hold::{
+    CandidateOptions, CommandOptions, HoldRequest, Ttl, UnitOptions, wait_and_hold,
+};
 use crate::client::{
     CampaignOptions, ElectionMessage, ElectionView, ElectionWatch, Error, Place, WriteOptions,
 };
@@ -36,9 +38,10 @@ pub(super) struct Elect {
     /// How long to wait for the leadership; 0s: do not wait [default: without limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
-    /// How long the leadership lasts after this host fails [default: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    ttl: Option<Duration>,
+    /// How long the leadership lasts after this host fails [default: auto, which is 6s for a
+    /// command, 8s to 15s for a unit, otherwise 10s]
+    #[arg(long, value_name = "DURATION", value_parser = Ttl::parse)]
+    ttl: Option<Ttl>,
     /// Description for people, which others can read
     #[arg(long)]
     info: Option<String>,
@@ -63,6 +66,8 @@ pub(super) struct Elect {
     run: CommandOptions,
     #[command(flatten)]
     unit: UnitOptions,
+    #[command(flatten)]
+    host: CandidateOptions,
 }
 
 impl Elect {
@@ -92,14 +97,15 @@ impl Elect {
         }
         let request = HoldRequest::Election(CampaignOptions {
             value: self.value.as_deref().map_or_else(Bytes::new, bytes_of),
-            ttl: self.ttl,
+            ttl: self.ttl.and_then(|ttl| ttl.0),
             wait: self.wait,
             info: self.info,
             outlives_process: false,
         });
+        let candidate = self.host.candidate(request, &name);
         match self.unit.job() {
-            Some(job) => self.unit.run(session, job, request, &name).await,
-            None => wait_and_hold(session, request, &name, &self.run).await,
+            Some(job) => self.unit.run(session, job, candidate).await,
+            None => wait_and_hold(session, candidate, &self.run).await,
         }
     }
 }

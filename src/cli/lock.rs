@@ -9,7 +9,9 @@ use super::exit::{Failure, SUCCESS};
 use super::history::history_page;
 use super::output::{bytes_of, escaped, place_line};
 use super::session::{Session, duration};
-use super::under_hold::{CommandOptions, HoldRequest, UnitOptions, wait_and_hold};
+use super::under_hold::{
+    CandidateOptions, CommandOptions, HoldRequest, Ttl, UnitOptions, wait_and_hold,
+};
 use crate::client::{AcquireOptions, LockView, Mode, WriteOptions};
 
 #[derive(Args, Debug)]
@@ -32,9 +34,10 @@ pub(super) struct Lock {
     /// Share the lock with all other callers that use --shared
     #[arg(long, conflicts_with = "slots")]
     shared: bool,
-    /// How long the lock stays taken after this host fails [default: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    ttl: Option<Duration>,
+    /// How long the lock stays taken after this host fails [default: auto, which is 6s with
+    /// --restart, --priority or --interface, 8s to 15s for a unit, otherwise 10s]
+    #[arg(long, value_name = "DURATION", value_parser = Ttl::parse)]
+    ttl: Option<Ttl>,
     /// Description for people, which others can read
     #[arg(long)]
     info: Option<String>,
@@ -55,6 +58,8 @@ pub(super) struct Lock {
     run: CommandOptions,
     #[command(flatten)]
     unit: UnitOptions,
+    #[command(flatten)]
+    host: CandidateOptions,
 }
 
 impl Lock {
@@ -76,16 +81,17 @@ impl Lock {
         }
         let mode = if self.shared { Mode::Shared } else { Mode::Exclusive };
         let request = HoldRequest::Lock(AcquireOptions {
-            ttl: self.ttl,
+            ttl: self.ttl.and_then(|ttl| ttl.0),
             wait: self.wait,
             slots: self.slots,
             mode,
             info: self.info,
             outlives_process: false,
         });
+        let candidate = self.host.candidate(request, &name);
         match self.unit.job() {
-            Some(job) => self.unit.run(session, job, request, &name).await,
-            None => wait_and_hold(session, request, &name, &self.run).await,
+            Some(job) => self.unit.run(session, job, candidate).await,
+            None => wait_and_hold(session, candidate, &self.run).await,
         }
     }
 }

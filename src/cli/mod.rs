@@ -7,6 +7,7 @@
 //! `under_hold/` runs the commands and units of `lock` and `elect`.
 
 mod access;
+mod address;
 mod backup;
 mod barrier;
 mod ca;
@@ -25,6 +26,7 @@ mod members;
 mod node;
 mod notices;
 mod output;
+mod pause;
 mod session;
 mod signals;
 mod token;

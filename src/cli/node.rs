@@ -4,15 +4,35 @@ use std::time::Duration;
 
 use std::io::IsTerminal as _;
 
+use serde::Serialize;
+
+use super::address::{Location, locations, locations_table};
 use super::exit::{Failure, SUCCESS};
 use super::members::members_table;
 use super::output::table;
+use super::pause::Paused;
 use super::session::Session;
 use crate::client::{DurationText, NodeRole, NodeState, StatusAnswer};
 
+/// The status of the node, and what runs on the cluster. A list is `None` if the daemon is still
+/// starting, or if the caller may not read it.
+#[derive(Serialize)]
+struct Status {
+    #[serde(flatten)]
+    node: StatusAnswer,
+    addresses: Option<Vec<Location>>,
+    paused: Option<Vec<Paused>>,
+}
+
 pub(super) async fn status(session: &Session) -> Result<u8, Failure> {
-    let answer = session.client.status().await?;
-    session.output.print(&answer, status_page(&answer))?;
+    let client = &session.client;
+    let node = client.status().await?;
+    let (addresses, paused) = tokio::join!(locations(client), Paused::all(client));
+    let status = Status { node, addresses: addresses.ok(), paused: paused.ok() };
+    let mut parts = vec![status_page(&status.node)];
+    parts.extend(status.addresses.as_deref().and_then(locations_table));
+    parts.extend(status.paused.iter().flatten().map(Paused::line));
+    session.output.print(&status, parts.join("\n\n"))?;
     Ok(SUCCESS)
 }
 

@@ -143,6 +143,27 @@ impl Client {
         self.first("/v1/elections", limit).await
     }
 
+    /// Returns the elections whose names continue `prefix`, as this node has applied them. Needs no
+    /// leader.
+    pub async fn elections_below(
+        &self,
+        prefix: impl AsRef<[u8]>,
+    ) -> Result<Vec<ElectionView>, Error> {
+        let prefix = prefix.as_ref();
+        let mut all: Vec<ElectionView> = Vec::new();
+        loop {
+            let after = all.last().map_or(prefix, |last| &last.name);
+            let call = Call::new(Method::GET, "/v1/elections").query("start_after", after);
+            let page: ElectionsAnswer = self.json(&call.read(&ReadOptions::local())).await?;
+            let is_below = |view: &ElectionView| view.name.starts_with(prefix);
+            let goes_on = page.more && page.elections.last().is_some_and(is_below);
+            all.extend(page.elections.into_iter().filter(is_below));
+            if !goes_on {
+                return Ok(all);
+            }
+        }
+    }
+
     async fn first<T: DeserializeOwned>(&self, list: &str, limit: u64) -> Result<T, Error> {
         let call = Call::new(Method::GET, list).query("limit", limit.to_string());
         self.json(&call.read(&ReadOptions::local())).await

@@ -290,6 +290,7 @@ enum ResolvedRight {
     ReadElections(KeyRange),
     ReadKeys(KeyRange),
     ReadLocks(KeyRange),
+    ReadPauses(KeyRange),
     ReadReservations,
     Write(KeyRange),
 }
@@ -306,6 +307,7 @@ impl ResolvedRight {
                 Resource::Internal => Self::Admin,
                 Resource::Keys(keys) => Self::ReadKeys(keys),
                 Resource::Locks(names) => Self::ReadLocks(names),
+                Resource::Pauses(names) => Self::ReadPauses(names),
                 Resource::Reservations => Self::ReadReservations,
             },
             RequiredRight::Write(range) => match Resource::of(range) {
@@ -366,6 +368,9 @@ impl Rule {
             ResolvedRight::ReadKeys(keys) => covers(&self.read, keys),
             ResolvedRight::ReadLocks(names) => {
                 covers(&self.read, names) || covers(&self.lock, names)
+            }
+            ResolvedRight::ReadPauses(names) => {
+                [&self.read, &self.lock, &self.campaign].into_iter().any(|list| covers(list, names))
             }
             ResolvedRight::ReadReservations => !self.read.is_empty(),
             ResolvedRight::Write(keys) => covers(&self.write, keys),

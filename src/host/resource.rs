@@ -18,6 +18,8 @@ pub(super) enum Resource {
     Locks(KeyRange),
     /// Places of elections with these names.
     Elections(KeyRange),
+    /// Pauses of the services under locks and elections with these names.
+    Pauses(KeyRange),
     /// Reservations of names for nodes.
     Reservations,
     /// Other keys in the reserved namespace, or keys of more than one kind.
@@ -27,6 +29,7 @@ pub(super) enum Resource {
 /// Namespaces in which rights depend on the name of the lock or barrier.
 const LOCKS: [&[u8]; 2] = [b"_locks/", b"_barriers/"];
 const ELECTIONS: &[u8] = b"_elections/";
+const PAUSES: &[u8] = b"_paused/";
 const RESERVATIONS: &[u8] = b"_access/";
 
 impl Resource {
@@ -37,6 +40,13 @@ impl Resource {
         }
         if bytes.starts_with(RESERVATIONS) {
             return Self::Reservations;
+        }
+        if bytes.starts_with(PAUSES) {
+            let name = bytes.slice(PAUSES.len()..);
+            return Self::Pauses(match range {
+                KeyRange::Key(_) => KeyRange::Key(name),
+                KeyRange::Prefix(_) => KeyRange::Prefix(name),
+            });
         }
         let within = |namespace: &[u8]| {
             let rest = bytes.strip_prefix(namespace)?;

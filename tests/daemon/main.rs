@@ -22,6 +22,7 @@ mod access;
 mod api_scripts;
 mod backup;
 mod bad_input;
+mod candidates;
 mod certs;
 mod cli;
 mod cluster;

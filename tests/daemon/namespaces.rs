@@ -14,6 +14,8 @@
 //!
 //! Needs `ip` of iproute2.
 
+mod address;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -187,7 +189,7 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            for log in ["log", "job.log", "boss.log"] {
+            for log in ["log", "job.log", "boss.log", "address.log"] {
                 let text = fs::read_to_string(self.home.join(log)).unwrap_or_default();
                 let lines: Vec<&str> = text.lines().collect();
                 let last = lines[lines.len().saturating_sub(30)..].join("\n");
@@ -208,18 +210,31 @@ impl Drop for Host {
 struct TestHosts {
     hosts: Vec<Host>,
     net: Net,
+    /// The lines that all configurations share.
+    config: String,
     _directory: TempDir,
 }
 
+/// Returns the voters as the configuration lists them.
+fn voters() -> String {
+    (1..=VOTERS).map(|n| format!("  n{n}: \"10.77.0.{n}:7443\"\n")).collect()
+}
+
 impl TestHosts {
-    fn start(net: Net) -> Self {
-        let directory = test_directory();
-        let authority = Authority::create(CLUSTER).unwrap();
-        let mut test_hosts = Self { hosts: Vec::new(), net, _directory: directory };
-        let voters: String =
-            (1..=VOTERS).map(|n| format!("  n{n}: \"10.77.0.{n}:7443\"\n")).collect();
-        (0..VOTERS).for_each(|host| test_hosts.add(host, &authority, &voters));
+    fn start_voters(net: Net, authority: &Authority, config: String) -> Self {
+        let mut test_hosts = Self { hosts: Vec::new(), net, config, _directory: test_directory() };
+        (0..VOTERS).for_each(|host| test_hosts.add(host, authority, &voters()));
         test_hosts.hosts.iter().for_each(Host::until_ready);
+        test_hosts
+    }
+
+    fn start(net: Net) -> Self {
+        let authority = Authority::create(CLUSTER).unwrap();
+        // Five daemons and their commands run beside other tests. Longer timeouts keep a busy
+        // machine from causing elections.
+        let config = TEST_CONFIG.replace("300ms", "1s").replace("60ms", "200ms");
+        let mut test_hosts = Self::start_voters(net, &authority, config);
+        let voters = voters();
         for host in VOTERS..HOSTS {
             let learner = format!("  n{0}: \"10.77.0.{0}:7443\"\n", host + 1);
             test_hosts.add(host, &authority, &format!("{voters}{learner}"));
@@ -247,26 +262,29 @@ impl TestHosts {
         let home = self._directory.path().join(&name);
         fs::create_dir(&home).unwrap();
         certify(authority, &name, &home, "");
-        // Five daemons and their commands run beside other tests. Longer timeouts keep a busy
-        // machine from causing elections.
-        let config = TEST_CONFIG.replace("300ms", "1s").replace("60ms", "200ms");
+        let config = &self.config;
         let text = format!(
             "cluster: {CLUSTER}\nname: {name}\nlisten: \"10.77.0.{}:7443\"\nmembers:\n{members}\
              data_dir: {}\n{config}",
             host + 1,
             home.join("data").display()
         );
+        fs::write(home.join("quorumd.yaml"), text).unwrap();
+        let socket = home.join("s");
+        self.hosts.push(Host { name, home, socket, campaigns: Vec::new(), daemon: None });
+        self.run_daemon(host);
+    }
+
+    fn run_daemon(&mut self, host: usize) {
+        let home = &self.hosts[host].home;
         let config = home.join("quorumd.yaml");
-        fs::write(&config, text).unwrap();
         let log = File::options().create(true).append(true).open(home.join("log")).unwrap();
         let mut command = quorumd();
         command.arg("run").arg("--config").arg(&config);
         command.args(["--exit-with-parent", &std::process::id().to_string()]);
         let mut within = within(host, &command);
         let daemon = within.stdout(log.try_clone().unwrap()).stderr(log);
-        let daemon = Some(Process::spawn(daemon));
-        let socket = home.join("s");
-        self.hosts.push(Host { name, home, socket, campaigns: Vec::new(), daemon });
+        self.hosts[host].daemon = Some(Process::spawn(daemon));
     }
 
     /// Starts a campaign for the lock and one for the election on each host. A campaign begins

@@ -147,6 +147,8 @@ fn active_passive_example_works_as_printed() {
     let example = fs::read_to_string(repository("examples/active-passive/README.md")).unwrap();
     let printed = example.lines().find_map(|line| line.strip_prefix("Environment=")).unwrap();
     let unit = fs::read_to_string(repository("systemd/quorumd-elect@.service")).unwrap();
+    // The example sets no options, and systemd makes no argument of an empty `$NAME`.
+    let unit = unit.replace(" \\\n    $OPTIONS", "");
     let setting = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)).unwrap();
     let mut command = setting("ExecStart=/usr/bin/quorumctl ").replace("%i", "backup");
     command = command.replace("%H", "web1");

@@ -109,8 +109,9 @@ pub const LAYERS: &[Layer] = &[
             "yaml",
         ],
     ),
+    impure("address", &["base", "yaml"]),
     // `cli/` checks the backups that it writes and reads.
-    impure("cli", &["wire::Backup*", "os", "client", "files", "messages"]),
+    impure("cli", &["wire::Backup*", "os", "client", "files", "address", "messages"]),
     impure(
         "daemon",
         &[

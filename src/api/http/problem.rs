@@ -64,7 +64,7 @@ impl ApiError {
     pub fn reserved() -> Self {
         Self::forbidden(
             "keys that begin with \"_\" are reserved for the daemon; the only exception is PUT and \
-             DELETE of /v1/kv/_access/{name}",
+             DELETE of /v1/kv/_access/{name} and /v1/kv/_paused/{name}",
         )
     }
 

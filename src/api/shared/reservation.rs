@@ -22,8 +22,11 @@ pub fn name(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(PREFIX)
 }
 
-/// Refuses keys that callers must not write. Reservations are allowed.
+/// Refuses keys that callers must not write. Reservations and pauses are allowed.
 pub fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
+    if key.strip_prefix(b"_paused/").is_some_and(|name| !name.is_empty()) {
+        return context.check_key(key);
+    }
     let Some(name) = name(key) else { return context.check_written_key(key) };
     let letter = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
     match (1..=limits::RESERVATION_NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(letter)

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::cli::address::ELECTION_PREFIX;
 use crate::cli::output::escaped;
 use crate::client::{
     ElectionsAnswer, Error, LeaseView, LeasesAnswer, LocksAnswer, MemberRole, MemberView, Mode,
@@ -69,7 +70,7 @@ pub(crate) struct MemberRow {
 /// A lock or an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct QueueRow {
-    /// `lock` or `election`.
+    /// `lock`, `election` or `address`.
     pub(crate) kind: &'static str,
     pub(crate) name: String,
     pub(crate) slots: u32,
@@ -170,7 +171,9 @@ impl Observations {
         }
         for election in elections.iter().flat_map(|answer| &answer.elections) {
             let leader = election.leader.as_slice();
-            let row = self.queue("election", &election.name, leader, &mut holders, clock);
+            let address = election.name.strip_prefix(ELECTION_PREFIX.as_bytes());
+            let (kind, name) = address.map_or(("election", &*election.name), |it| ("address", it));
+            let row = self.queue(kind, name, leader, &mut holders, clock);
             overview.queues.push(QueueRow { waiting: election.candidates.len(), ..row });
         }
         self.replace_holders(holders, now);

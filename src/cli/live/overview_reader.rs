@@ -10,6 +10,7 @@ use tokio::time::{sleep_until, timeout};
 
 use super::overview::{Answers, Observations, Overview};
 use crate::cli::exit::{Failure, UNAVAILABLE};
+use crate::cli::pause::Paused;
 use crate::client::{
     Client, Code, Error, Target, Watch, WatchEvent, WatchMessage, WatchOptions, WatchStep,
 };
@@ -61,7 +62,10 @@ impl OverviewReader {
     pub(crate) async fn next(&mut self) -> Overview {
         self.until_due().await;
         let started = Instant::now();
-        let answers = timeout(ROUND_TIMEOUT, ask(&self.client)).await;
+        let (answers, paused) = tokio::join!(
+            timeout(ROUND_TIMEOUT, ask(&self.client)),
+            timeout(ROUND_TIMEOUT, Paused::all(&self.client)),
+        );
         let answers = answers.unwrap_or(Err(Error::TimedOut { waited: ROUND_TIMEOUT }));
         let now = Instant::now();
         self.last_round = Some((started, now));
@@ -72,6 +76,7 @@ impl OverviewReader {
         let refused = self.keys.failure.as_ref().filter(|it| it.code() == Some(Code::Forbidden));
         let problem = refused.map(|error| format!("changes of keys cannot be shown: {error}"));
         overview.problems.extend(problem);
+        overview.problems.extend(paused.iter().flatten().flatten().map(Paused::line));
         overview
     }
 

@@ -10,10 +10,11 @@ use std::time::Duration;
 use clap::Args;
 use rustix::process::Signal;
 
-use super::hold::{HoldRequest, waiting_line};
+use super::candidate::Candidate;
+use super::hold::waiting_line;
 use super::keep::{Ended, Keeper, Work};
 use super::rounds::{Next, Task};
-use super::stopping::StopTime;
+use super::stopping::{COMMAND_TTL, KILL_AGAIN_AFTER, StopTime};
 use super::supervise::Supervised;
 use crate::cli::exit::{CANNOT_RUN, Failure, HOLD_LOST, OUTCOME_UNKNOWN, UNAVAILABLE};
 use crate::cli::notices::Notices;
@@ -26,6 +27,8 @@ use crate::client::{BootInstant, HexId, Hold, Place};
 /// after a run that lasted longer than the longest pause.
 const PAUSE_FIRST: Duration = Duration::from_millis(200);
 const PAUSE_LONGEST: Duration = Duration::from_secs(10);
+/// How long a command that gives way may take after SIGTERM: as long as systemd gives a service.
+const GIVE_WAY_WITHIN: Duration = Duration::from_secs(90);
 
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct CommandOptions {
@@ -41,10 +44,13 @@ pub(in crate::cli) struct CommandOptions {
 /// exit status.
 pub(super) async fn run_while_holding(
     session: &Session,
-    request: HoldRequest,
-    name: &[u8],
+    mut candidate: Candidate,
     options: &CommandOptions,
 ) -> Result<u8, Failure> {
+    if options.restart {
+        candidate.make_service();
+    }
+    let name = &candidate.queue.name().clone();
     let notices = &Notices::start();
     let mut keeper = Keeper { client: &session.client, notices, signals: Signals::listen()? };
     let mut task = CommandTask {
@@ -55,9 +61,10 @@ pub(super) async fn run_while_holding(
         supervised: Supervised::new(session.own.clone())?,
         started_at: None,
         last_signal: None,
+        kill_at: None,
         pause: PAUSE_FIRST,
     };
-    keeper.run_rounds(request, name, &mut task).await
+    keeper.run_rounds(candidate, &mut task).await
 }
 
 struct CommandTask<'a> {
@@ -70,6 +77,8 @@ struct CommandTask<'a> {
     started_at: Option<BootInstant>,
     /// The last signal of this round that may end the command.
     last_signal: Option<Signal>,
+    /// When a command that gives way is killed.
+    kill_at: Option<BootInstant>,
     /// The pause before the next restart.
     pause: Duration,
 }
@@ -91,7 +100,17 @@ impl Work for CommandTask<'_> {
         Ok(())
     }
 
+    fn give_way(&mut self, reason: String) -> io::Result<()> {
+        self.notices.print_note(&format!("stopping the command with SIGTERM: {reason}"));
+        self.kill_at = Some(BootInstant::now() + GIVE_WAY_WITHIN);
+        self.supervised.terminate()
+    }
+
     fn terminate(&mut self) -> io::Result<()> {
+        if self.kill_at.is_some() {
+            // Many programs take a second SIGTERM as the order to skip their cleanup.
+            return Ok(());
+        }
         self.notices.print_note("stopping the command with SIGTERM, before anybody else can hold");
         self.supervised.terminate()
     }
@@ -101,6 +120,15 @@ impl Work for CommandTask<'_> {
     }
 
     async fn ended(&mut self) -> io::Result<u8> {
+        while let Some(kill_at) = self.kill_at {
+            tokio::select! {
+                biased;
+                status = self.supervised.ended() => return status,
+                () = kill_at.reached() => {}
+            }
+            self.supervised.kill()?;
+            self.kill_at = Some(BootInstant::now() + KILL_AGAIN_AFTER);
+        }
         self.supervised.ended().await
     }
 }
@@ -114,6 +142,10 @@ impl Task for CommandTask<'_> {
         ends_waiting(signal).then(|| status_of(signal))
     }
 
+    async fn service_ttl(&self) -> Option<Duration> {
+        Some(COMMAND_TTL)
+    }
+
     fn prepare(&mut self, lease: HexId) -> Result<(), Failure> {
         let socket = self.session.client.socket();
         self.supervised.prepare(&self.options.command, socket, lease).map_err(cannot_start)
@@ -123,8 +155,12 @@ impl Task for CommandTask<'_> {
         self.notices.print_note(&waiting_line(self.name, position, holders));
     }
 
+    fn report_obstacle(&mut self, reason: &str) {
+        self.notices.print_note(&format!("waiting; {reason}"));
+    }
+
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
-        (self.started_at, self.last_signal) = (Some(BootInstant::now()), None);
+        (self.started_at, self.last_signal, self.kill_at) = (Some(BootInstant::now()), None, None);
         self.prepare(hold.lease())?;
         // An absolute path, because the command may change its directory.
         let socket = std::path::absolute(self.session.client.socket())?;
@@ -143,8 +179,11 @@ impl Task for CommandTask<'_> {
     fn after(&mut self, round: Result<Ended, Failure>) -> Result<Next, Failure> {
         let restarts = self.options.restart;
         let reason = match round {
-            Ok(Ended { mut status, is_lost }) => {
+            Ok(Ended { mut status, is_lost, gave_way }) => {
                 let was_asked = self.last_signal.is_some_and(|it| is_answer_to(it, status));
+                if gave_way && !was_asked {
+                    return Ok(Next::Again(Duration::ZERO));
+                }
                 if is_lost {
                     let name = escaped(self.name);
                     let line = format!("\"{name}\" was lost and the command has been stopped");

@@ -7,16 +7,28 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::candidate::Candidate;
 use super::command::{CommandOptions, run_while_holding};
+use super::preference::Preference;
 use crate::cli::exit::{Failure, HOLD_LOST, SUCCESS};
 use crate::cli::notices::Notices;
 use crate::cli::output::{escaped, place_line};
-use crate::cli::session::Session;
+use crate::cli::session::{Session, duration};
 use crate::cli::signals::{Signals, ends_waiting, status_of};
 use crate::client::{
     AcquireOptions, Acquiring, CampaignOptions, Client, Condition, Error, Hold, HoldState, Loss,
     Place, Turn,
 };
+
+/// The value of `--ttl`. `None` is `auto`, by which a unit file asks for the default.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::cli) struct Ttl(pub(in crate::cli) Option<Duration>);
+
+impl Ttl {
+    pub(in crate::cli) fn parse(text: &str) -> Result<Self, String> {
+        (text != "auto").then(|| duration(text)).transpose().map(Self)
+    }
+}
 
 /// A request for a lock or an election.
 #[derive(Clone, Debug)]
@@ -42,13 +54,30 @@ impl HoldRequest {
         }
     }
 
-    /// Lets the hold outlive this process, for its time to live.
-    pub(super) fn outlive_process(mut self) -> Self {
-        match &mut self {
-            Self::Election(options) => options.outlives_process = true,
-            Self::Lock(options) => options.outlives_process = true,
+    /// Returns how long to wait for the hold. `None`: without limit.
+    pub(super) fn wait(&self) -> Option<Duration> {
+        match self {
+            Self::Election(options) => options.wait,
+            Self::Lock(options) => options.wait,
         }
-        self
+    }
+
+    /// Returns the request for one place of a candidate that has `waited` already. The hold
+    /// outlives this process, for its time to live.
+    pub(super) fn for_work(
+        &self,
+        preference: Option<Preference>,
+        default_ttl: Option<Duration>,
+        waited: Duration,
+    ) -> Self {
+        let mut request = self.clone();
+        let (Self::Election(CampaignOptions { ttl, wait, info, outlives_process, .. })
+        | Self::Lock(AcquireOptions { ttl, wait, info, outlives_process, .. })) = &mut request;
+        *ttl = ttl.or(default_ttl);
+        *wait = wait.map(|wait| wait.saturating_sub(waited));
+        *info = preference.unwrap_or_default().describe(info.take());
+        *outlives_process = true;
+        request
     }
 }
 
@@ -85,16 +114,16 @@ impl PrintedState<'_> {
 /// interrupted.
 pub(in crate::cli) async fn wait_and_hold(
     session: &Session,
-    request: HoldRequest,
-    name: &[u8],
+    candidate: Candidate,
     options: &CommandOptions,
 ) -> Result<u8, Failure> {
     if !options.command.is_empty() {
-        return run_while_holding(session, request, name, options).await;
+        return run_while_holding(session, candidate, options).await;
     }
+    let Candidate { request, queue, .. } = candidate;
     let mut signals = Signals::listen()?;
     let notices = Notices::start();
-    let mut acquiring = request.place(&session.client, name);
+    let mut acquiring = request.place(&session.client, queue.name());
     acquiring.enter().await?;
     let hold = loop {
         tokio::select! {

@@ -1,6 +1,8 @@
 //! Keeps a hold until its work has ended, and stops the work before anybody else can hold.
 
+use std::future::pending;
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -29,6 +31,11 @@ pub(super) trait Work {
     /// Asks the work to stop, because the hold is lost or about to end.
     fn terminate(&mut self) -> io::Result<()>;
 
+    /// Asks the work to stop although the hold is well, which is kept until the work has ended.
+    fn give_way(&mut self, _reason: String) -> io::Result<()> {
+        self.terminate()
+    }
+
     /// Kills what is left, and returns false if that was nothing. It is called again and again.
     fn kill(&mut self) -> io::Result<bool>;
 
@@ -43,6 +50,8 @@ pub(super) struct Ended {
     pub(super) status: u8,
     /// True if the work was stopped because the hold was lost or about to end.
     pub(super) is_lost: bool,
+    /// True if the work was stopped by [`Work::give_way`].
+    pub(super) gave_way: bool,
 }
 
 /// The process that keeps a hold: `quorumctl` or its heir.
@@ -54,8 +63,18 @@ pub(super) struct Keeper<'a> {
 
 impl Keeper<'_> {
     /// Keeps `hold` until `work` has ended, and then releases it.
-    pub(super) async fn keep(&mut self, mut hold: Hold, work: &mut impl Work) -> io::Result<Ended> {
-        let ended = self.until_ended(&mut hold, work).await;
+    pub(super) async fn keep(&mut self, hold: Hold, work: &mut impl Work) -> io::Result<Ended> {
+        self.keep_until(pending(), hold, work).await
+    }
+
+    /// As [`Keeper::keep`], and lets the work give way when `must_stop` returns a reason.
+    pub(super) async fn keep_until(
+        &mut self,
+        must_stop: impl Future<Output = String>,
+        mut hold: Hold,
+        work: &mut impl Work,
+    ) -> io::Result<Ended> {
+        let ended = self.until_ended(must_stop, &mut hold, work).await;
         match ended {
             Ok(_) => self.release(hold).await,
             // The work may still run, and dropping the hold would release it. This process ends
@@ -65,9 +84,15 @@ impl Keeper<'_> {
         ended
     }
 
-    async fn until_ended(&mut self, hold: &mut Hold, work: &mut impl Work) -> io::Result<Ended> {
+    async fn until_ended(
+        &mut self,
+        must_stop: impl Future<Output = String>,
+        hold: &mut Hold,
+        work: &mut impl Work,
+    ) -> io::Result<Ended> {
         let mut stopping = Stopping::new(hold.ttl(), hold.valid_until(), work.stop_time());
         let mut condition = Condition::Held;
+        let (mut must_stop, mut gave_way) = (pin!(must_stop), false);
         let status = loop {
             stopping.set_stop_time(work.stop_time());
             match stopping.step(BootInstant::now()) {
@@ -96,6 +121,10 @@ impl Keeper<'_> {
                         condition = state.condition;
                     }
                 }
+                reason = &mut must_stop, if !gave_way && !stopping.has_begun() => {
+                    gave_way = true;
+                    work.give_way(reason)?;
+                }
             }
             // If this process was stopped for a while, the work may have ended long before.
             tokio::select! {
@@ -106,7 +135,7 @@ impl Keeper<'_> {
         };
         // A guard reports success only for a command that has ended in time.
         let is_late = status != SUCCESS && stopping.is_due(BootInstant::now());
-        Ok(Ended { status, is_lost: stopping.has_begun() || is_late })
+        Ok(Ended { status, is_lost: stopping.has_begun() || is_late, gave_way })
     }
 
     /// Releases a hold under which nothing runs, also if the daemon restarts at this moment.

@@ -121,6 +121,11 @@ impl Setup<'_> {
                 }
                 Promise::Silence => Reply::Silence,
             },
+            "GET" if seen.target.starts_with("/v1/kv/") => {
+                Reply::problem(404, "key_not_found", "no")
+            }
+            "GET" if seen.target.starts_with("/v1/watch") => Reply::Silence,
+            "GET" => Reply::json(200, r#"{"name":"e","slots":1}"#),
             "DELETE" => lease_revoked(),
             _ if seen.target == "/v1/leases" => lease_granted(),
             _ => answer.lock().unwrap().take().unwrap_or(Reply::Drop),

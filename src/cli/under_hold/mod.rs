@@ -1,8 +1,9 @@
-//! Runs a command or a systemd unit while a lock or an election is held, and lets go only after its
-//! last process has ended.
+//! Runs a command or a systemd unit, or keeps an address, while a lock or an election is held, and
+//! lets go only after the last of it has ended.
 //!
-//! Both run in the same loops: `rounds.rs` waits for the hold and starts the work, and `keep.rs`
-//! stops the work in time (`stopping.rs`) and then releases the hold.
+//! All run in the same loops: `rounds.rs` waits for the hold and starts the work, and `keep.rs`
+//! stops the work in time (`stopping.rs`) and then releases the hold. `candidate.rs` says when a
+//! host gives way although it could hold.
 //!
 //! The lease is not bound to `quorumctl`, because the daemon would then end it while the work of a
 //! killed `quorumctl` still runs. Instead `quorumctl` renews it, and keeps an *heir* informed. If
@@ -12,6 +13,7 @@
 //! |---|---|---|
 //! | a command (`command.rs`) | its guard (`guard.rs`) | a socket (`orders.rs`) |
 //! | a unit (`unit.rs`) | `unit-stop`, which systemd runs | a file (`unit_notes.rs`) |
+//! | an address (`address.rs`) | the kernel, which only removes it | its lifetime |
 //!
 //! A command runs below two processes:
 //!
@@ -31,12 +33,17 @@
 //! - Both get SIGSTOP: CMD keeps running while the lease expires.
 //! - CMD changes to another user: it cannot be signalled.
 
+mod address;
+mod candidate;
 mod command;
 mod guard;
 mod hold;
 mod keep;
+mod need;
 mod orders;
+mod preference;
 mod processes;
+mod queue;
 mod rounds;
 mod stopping;
 mod supervise;
@@ -55,9 +62,12 @@ mod lock_test;
 #[cfg(test)]
 mod running_test;
 
+pub(super) use address::serve_address;
+pub(super) use candidate::CandidateOptions;
 pub(super) use command::CommandOptions;
 pub(super) use guard::{ExecArgs, GuardArgs};
-pub(super) use hold::{HoldRequest, wait_and_hold};
+pub(super) use hold::{HoldRequest, Ttl, wait_and_hold};
+pub(super) use queue::Queue;
 pub use supervise::OwnProgram;
 pub(super) use supervise::Supervised;
 pub(super) use unit::{UnitOptions, UnitStop};

@@ -23,6 +23,21 @@ use crate::client::BootInstant;
 /// the round before.
 pub(super) const KILL_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
+/// The time to live of a command that is a service: the shortest one that leaves it two seconds
+/// after SIGTERM, and lets it run on while the cluster elects a leader or a daemon is restarted.
+pub(super) const COMMAND_TTL: Duration = Duration::from_secs(6);
+const COMMAND_STOP_TIME: Duration = Duration::from_secs(2);
+/// The same for units, which get three seconds. They get a longer lease if they ask for more.
+pub(super) const UNITS_TTL_MIN: Duration = Duration::from_secs(8);
+const UNITS_TTL_MAX: Duration = Duration::from_secs(15);
+const UNITS_STOP_TIME: Duration = Duration::from_secs(3);
+
+/// Returns the time to live of units that want this much time to stop, in whole seconds.
+pub(super) fn units_ttl(wanted: Duration) -> Duration {
+    let ttl = wanted.saturating_mul(2).clamp(UNITS_TTL_MIN, UNITS_TTL_MAX);
+    Duration::from_secs(ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0))
+}
+
 /// The next signal to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -37,19 +52,28 @@ pub(super) enum Step {
 /// How long work may take between SIGTERM and SIGKILL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StopTime {
-    /// A fifth of the time to live, and never more, because a command may ignore SIGTERM.
+    /// An address is removed at once.
+    Address,
+    /// A fifth of the time to live, and at least two seconds from [`COMMAND_TTL`] on. No
+    /// confirmation prolongs it, because a command may ignore SIGTERM.
     Command,
-    /// The time that units ask for, from a fifth to half of the time to live. If the lease is
-    /// confirmed again they get more, because systemd has its own limit.
+    /// The time that units ask for, from a fifth to half of the time to live, and at least three
+    /// seconds from [`UNITS_TTL_MIN`] on. If the lease is confirmed again they get more, because
+    /// systemd has its own limit.
     Units(Duration),
 }
 
 impl StopTime {
     /// Returns the time that the work gets if the lease is not confirmed again.
     pub(super) fn within(self, ttl: Duration) -> Duration {
+        // What a lease is shorter than the default is taken from the time to stop.
+        let least = |time: Duration, default: Duration| {
+            time.saturating_sub(default.saturating_sub(ttl)).max(ttl / 5)
+        };
         match self {
-            Self::Command => ttl / 5,
-            Self::Units(wanted) => wanted.clamp(ttl / 5, ttl / 2),
+            Self::Address => ttl / 20,
+            Self::Command => least(COMMAND_STOP_TIME, COMMAND_TTL),
+            Self::Units(wanted) => wanted.clamp(least(UNITS_STOP_TIME, UNITS_TTL_MIN), ttl / 2),
         }
     }
 }
@@ -189,13 +213,23 @@ mod tests {
     #[test]
     fn units_get_the_time_they_ask_for_and_more_if_the_daemon_returns() {
         let units = |seconds| StopTime::Units(Duration::from_secs(seconds));
-        assert_eq!([0, 4, 90].map(|wanted| units(wanted).within(TTL).as_secs()), [2, 4, 5]);
+        assert_eq!([0, 4, 90].map(|wanted| units(wanted).within(TTL).as_secs()), [3, 4, 5]);
         let mut stopping = Stopping::new(TTL, at(9_000), units(4));
         assert_eq!(stopping.step(at(4_499)), None);
         assert_eq!(stopping.step(at(4_500)), Some(Step::Terminate));
         stopping.confirm(at(15_000));
         assert_eq!(stopping.step(at(14_499)), None);
         assert_eq!(stopping.step(at(14_500)), Some(Step::Kill));
+    }
+
+    #[test]
+    fn the_default_leases_leave_as_much_time_to_stop_as_those_of_the_first_release() {
+        assert_eq!(StopTime::Command.within(COMMAND_TTL), Duration::from_secs(2));
+        for millis in (0..20_000).step_by(130) {
+            let wanted = Duration::from_millis(millis);
+            let given = StopTime::Units(wanted).within(units_ttl(wanted));
+            assert_eq!(given, Duration::from_millis(millis.clamp(3_000, 7_500)));
+        }
     }
 
     #[test]

@@ -14,14 +14,14 @@ use clap::Args;
 use rustix::process::Signal;
 use sd_notify::NotifyState;
 
-use super::hold::HoldRequest;
+use super::candidate::Candidate;
 use super::keep::{Ended, Keeper, Work};
 use super::rounds::{Next, Task};
-use super::stopping::StopTime;
+use super::stopping::{StopTime, UNITS_TTL_MIN, units_ttl};
 use super::systemctl::{self, Killer};
 use super::unit_group::{Job, UnitGroup};
 use super::unit_notes::Notes;
-use super::watchdog::{Watchdog, notify};
+use super::watchdog::{Watchdog, notify, report};
 use crate::cli::exit::{Failure, HOLD_LOST, OUTCOME_UNKNOWN, SUCCESS, UNAVAILABLE};
 use crate::cli::notices::Notices;
 use crate::cli::session::{Session, duration};
@@ -80,13 +80,12 @@ impl UnitOptions {
         self,
         session: &Session,
         job: Job,
-        request: HoldRequest,
-        name: &[u8],
+        mut candidate: Candidate,
     ) -> Result<u8, Failure> {
         let notices = &Notices::start();
         let mut keeper = Keeper { client: &session.client, notices, signals: Signals::listen()? };
         notify(&[NotifyState::Status("starting")]);
-        let _watchdog = Watchdog::start(request.ttl());
+        let _watchdog = Watchdog::start(candidate.request.ttl().or(Some(UNITS_TTL_MIN)));
         if self.notes.notes.is_none() {
             notices.print_note("no --notes: if this process is killed, nothing stops its unit");
         }
@@ -100,7 +99,8 @@ impl UnitOptions {
         let units = UnitGroup::new(job);
         let pause = self.pause.unwrap_or(PAUSE_DEFAULT);
         let mut task = UnitTask { pause, ..UnitTask::new(&units, &notes, notices) };
-        keeper.run_rounds(request, name, &mut task).await
+        candidate.make_service();
+        keeper.run_rounds(candidate, &mut task).await
     }
 }
 
@@ -210,8 +210,12 @@ impl Work for UnitTask<'_> {
     }
 
     fn terminate(&mut self) -> io::Result<()> {
+        self.give_way("the hold was lost, or was not confirmed in time".to_owned())
+    }
+
+    fn give_way(&mut self, reason: String) -> io::Result<()> {
         let (units, was_running) = (self.units, matches!(self.phase, Phase::Running(_)));
-        self.stop("the hold was lost, or was not confirmed in time".to_owned());
+        self.stop(reason);
         if was_running && let Job::Is(own) = &units.job {
             // systemd then starts the bound units again when this host holds the next time.
             self.phase = Phase::Stopping(Box::pin(async move {
@@ -258,6 +262,15 @@ impl Task for UnitTask<'_> {
         asks_to_end(signal).then_some(SUCCESS)
     }
 
+    async fn service_ttl(&self) -> Option<Duration> {
+        Some(units_ttl(self.units.ask_stop_time().await.unwrap_or(Duration::MAX)))
+    }
+
+    fn report_obstacle(&mut self, reason: &str) {
+        self.last_stop.take_if(|last| last == reason);
+        self.set_status(format!("waiting; {reason}"));
+    }
+
     fn report_waiting(&mut self, _: u64, holders: &[Place]) {
         let hosts: Vec<_> = holders.iter().filter_map(|place| place.node.as_deref()).collect();
         self.set_status(match hosts.is_empty() {
@@ -302,6 +315,7 @@ impl Task for UnitTask<'_> {
             }
             // systemd restarts this unit.
             Ok(_) if matches!(self.units.job, Job::Is(_)) => Ok(Next::Exit(HOLD_LOST)),
+            Ok(Ended { gave_way: true, .. }) => Ok(Next::Again(Duration::ZERO)),
             Ok(_) => {
                 self.set_status(format!("other hosts go first for {}", DurationText(self.pause)));
                 Ok(Next::Again(self.pause))
@@ -313,12 +327,6 @@ impl Task for UnitTask<'_> {
             Err(failure) => Err(failure),
         }
     }
-}
-
-/// Writes a line to the journal, and shows it in `systemctl status`.
-fn report(notices: &Notices, line: &str) {
-    notices.print_note(line);
-    notify(&[NotifyState::Status(line)]);
 }
 
 /// Says what to set, unless the units get all the time to stop that they have asked for.

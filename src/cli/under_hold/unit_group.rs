@@ -53,6 +53,18 @@ impl UnitGroup {
         own.flatten().fold(Duration::ZERO, Duration::saturating_add)
     }
 
+    /// Returns the present [`UnitGroup::stop_time`], or `None` if systemd does not answer.
+    pub(super) async fn ask_stop_time(&self) -> Option<Duration> {
+        self.learn_default_stop_timeout().await;
+        self.look().await.map(|_| self.stop_time())
+    }
+
+    async fn learn_default_stop_timeout(&self) {
+        if self.default_stop_timeout.get().is_none() {
+            self.default_stop_timeout.set(systemctl::default_stop_timeout().await);
+        }
+    }
+
     /// Returns the units to kill. The only process of a mount is the one that unmounts it.
     pub(super) fn with_processes(&self) -> Vec<String> {
         let seen = self.seen.borrow();
@@ -109,9 +121,7 @@ impl UnitGroup {
 
     /// Stops the units if somebody else has started one of them, and returns a report about it.
     pub(super) async fn stop_strays(&self) -> Option<String> {
-        if self.default_stop_timeout.get().is_none() {
-            self.default_stop_timeout.set(systemctl::default_stop_timeout().await);
-        }
+        self.learn_default_stop_timeout().await;
         let units = self.look().await?;
         if let Job::Is(_) = self.job {
             // A stop would also cancel the starts that wait for this process to be ready.

@@ -1,8 +1,10 @@
-//! Tells systemd that this process still works (sd_notify(3)).
+//! Tells systemd what this process does, and that it still works (sd_notify(3)).
 
 use std::time::Duration;
 
 use sd_notify::NotifyState;
+
+use crate::cli::notices::Notices;
 
 /// Longest pause between two watchdog messages.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -10,6 +12,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Sends a message to systemd. Does nothing outside systemd.
 pub(super) fn notify(states: &[NotifyState<'_>]) {
     let _ = sd_notify::notify(states);
+}
+
+/// Writes a line to the journal, and shows it in `systemctl status`.
+pub(super) fn report(notices: &Notices, line: &str) {
+    notices.print_note(line);
+    notify(&[NotifyState::Status(line)]);
 }
 
 /// Sends watchdog messages (`WatchdogSec=`) until it is dropped. They come from the thread that

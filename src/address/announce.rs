@@ -1,0 +1,85 @@
+//! Tells the neighbours and the switches that an address is on this host now.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::sys::socket::{MsgFlags, sendto};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
+
+use super::interface::Interface;
+
+type Mac = [u8; 6];
+
+const TYPE_ARP: [u8; 2] = [0x08, 0x06];
+const TYPE_IPV6: [u8; 2] = [0x86, 0xdd];
+/// Ethernet and IPv4, and the lengths of their addresses.
+const ARP_HEAD: [u8; 6] = [0, 1, 0x08, 0x00, 6, 4];
+const ARP_REQUEST: [u8; 2] = [0, 1];
+const ARP_REPLY: [u8; 2] = [0, 2];
+const ICMPV6: u8 = 58;
+const ADVERTISEMENT: u8 = 136;
+const ROUTER: u8 = 0x80;
+const OVERRIDE: u8 = 0x20;
+/// The type and the length of the option "target link-layer address".
+const TARGET_OPTION: [u8; 2] = [2, 1];
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+const ALL_NODES_MAC: Mac = [0x33, 0x33, 0, 0, 0, 1];
+
+/// A socket that sends Ethernet frames and receives none (packet(7)).
+pub(crate) struct Announcer(OwnedFd);
+
+impl Announcer {
+    pub(crate) fn open() -> io::Result<Self> {
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        Ok(Self(socket_with(AddressFamily::PACKET, SocketType::RAW, flags, None)?))
+    }
+
+    /// Sends one announcement, if the interface is an Ethernet.
+    pub(crate) fn announce(&self, ip: IpAddr, interface: &Interface) -> io::Result<()> {
+        let Some((link, mac)) = interface.ethernet.and_then(|it| Some((it, it.addr()?))) else {
+            return Ok(());
+        };
+        let frames = match ip {
+            // RFC 5227 asks for a request, but some devices learn only from replies.
+            IpAddr::V4(ip) => vec![arp(ARP_REQUEST, ip, mac, [0; 6]), arp(ARP_REPLY, ip, mac, mac)],
+            IpAddr::V6(ip) => vec![advertisement(ip, mac, OVERRIDE | router_flag(interface))],
+        };
+        for frame in frames {
+            sendto(self.0.as_raw_fd(), &frame, &link, MsgFlags::empty())?;
+        }
+        Ok(())
+    }
+}
+
+fn arp(operation: [u8; 2], ip: Ipv4Addr, mac: Mac, target: Mac) -> Vec<u8> {
+    let ip = ip.octets();
+    [&[0xff; 6][..], &mac, &TYPE_ARP, &ARP_HEAD, &operation, &mac, &ip, &target, &ip].concat()
+}
+
+/// Without this flag, neighbours would stop using the address as their gateway.
+fn router_flag(interface: &Interface) -> u8 {
+    let setting = std::fs::read(format!("/proc/sys/net/ipv6/conf/{}/forwarding", interface.name));
+    if setting.is_ok_and(|text| text != b"0\n") { ROUTER } else { 0 }
+}
+
+/// Returns an unsolicited neighbour advertisement (RFC 4861).
+fn advertisement(ip: Ipv6Addr, mac: Mac, flags: u8) -> Vec<u8> {
+    let head = [ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0];
+    let mut message = [&head[..], &ip.octets(), &TARGET_OPTION, &mac].concat();
+    let length = u8::try_from(message.len()).expect("the message is short");
+    let addresses = [ip.octets(), ALL_NODES.octets()].concat();
+    let sum = checksum(&[&addresses[..], &[0, length, 0, ICMPV6], &message].concat());
+    message[2..4].copy_from_slice(&sum.to_be_bytes());
+    let (version, hop_limit) = (0x60, 255);
+    let ip_head = [version, 0, 0, 0, 0, length, ICMPV6, hop_limit];
+    [&ALL_NODES_MAC[..], &mac, &TYPE_IPV6, &ip_head, &addresses, &message].concat()
+}
+
+/// Returns the Internet checksum of an even number of bytes.
+fn checksum(bytes: &[u8]) -> u16 {
+    !bytes.as_chunks().0.iter().fold(0_u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
+        sum + u16::from(carry)
+    })
+}

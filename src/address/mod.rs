@@ -1,0 +1,17 @@
+//! An IP address that moves between hosts: its file, and what the kernel and the neighbours are
+//! told about it.
+//!
+//! Nothing here knows the cluster. `cli/under_hold/address.rs` decides when this host has the
+//! address, and `lifetime.rs` explains why it is gone before another host has it.
+
+mod announce;
+mod file;
+mod interface;
+mod lifetime;
+mod netlink;
+
+pub(crate) use announce::Announcer;
+pub(crate) use file::{AddressOptions, Followed, load};
+pub(crate) use interface::{Interface, interface_name, interface_with};
+pub(crate) use lifetime::{Renewal, SUCCESSOR_WAITS};
+pub(crate) use netlink::{Assignment, LinkChanges};

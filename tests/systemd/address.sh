@@ -1,0 +1,61 @@
+# The part of `scenario` about an address that follows a unit, with the default times.
+
+owners() {
+    local name
+    for name in $MACHINES; do
+        if inside "$name" grep -qF -- "-- $NET.100" /proc/net/fib_trie; then echo "$name"; fi
+    done
+}
+served_by() { works site && [ "$holder" = "$1" ] && is "$1" owners; }
+# Prints what changes if the address or the service is interrupted.
+incarnations() {
+    property web2 quorumd-address@site InvocationID
+    inside web2 quorumctl elect address/site --list | grep -o 'leader: token [0-9]*'
+    journal web2 -u quorumd-address@site | { grep -c 'gave up' || true; }
+    starts site
+}
+
+addresses() {
+    local holder before
+    put_file site.service '[Service]' 'ExecStart=/shared/worker %N'
+    put_file /etc/quorumd/addresses/site.yaml "address: $NET.100" 'interface: eth0' \
+        'follows: {election: site}'
+    MACHINES=web2 put_file quorumd-elect@site.service.d/test.conf '[Service]' \
+        'Environment="OPTIONS=--priority 9 --preempt --interface eth0"'
+    MACHINES=web3 put_file quorumd-elect@site.service.d/test.conf '[Service]' \
+        'Environment="OPTIONS=--priority 5"'
+    on_all systemctl enable --quiet --now quorumd-elect@site quorumd-address@site
+    until_so 20 "web2 takes over" served_by web2
+    inside web1 quorumctl status | grep -E "^site +web2 +$NET.100/32" >/dev/null
+    inside web1 quorumctl lease list -o json | grep -F '"ttl_ms":8000,' >/dev/null
+    shown "the preferred machine runs the service and has its address"
+
+    inside web1 quorumctl pause site >/dev/null
+    is "" "holders site"
+    until_so 10 "the address is gone" is "" owners
+    until_so 10 "web3 says why nothing runs" says web3 quorumd-elect@site "is paused"
+    inside web1 quorumctl status | grep -E "^site +no host" >/dev/null
+    before=$(starts site)
+    inside web1 quorumctl resume site >/dev/null
+    until_so 20 "web2 serves again" served_by web2
+    is $((before + 1)) "starts site"
+    shown "a pause stops both on all machines, and only the best one starts after it"
+
+    before=$(incarnations)
+    inside web2 systemctl restart quorumd.service
+    until_so 20 "web2 is ready" ready web2
+    inside web2 dpkg -i /shared/quorumd.deb >/dev/null 2>&1
+    is "$before" incarnations
+    served_by web2
+    shown "a restart of the daemon and an upgrade move neither"
+
+    cut_off web2
+    until_so 20 "the second best machine takes over" served_by web3
+    heal web2
+    until_so 20 "web2 is ready" ready web2
+    on_all systemctl disable --quiet --now quorumd-address@site
+    is "" owners
+    on_all rm /etc/quorumd/addresses/site.yaml
+    retire site
+    shown "both leave a machine that is cut off, and the address ends with its unit"
+}
