@@ -7,6 +7,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use rustix::fs::FallocateFlags;
 use tokio::sync::watch;
@@ -16,7 +17,9 @@ use crate::node::runner::Gauges;
 use crate::replica::Event;
 
 /// Time between two checks of the free space.
-const INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Pause after an allocation that failed, or that the file system ignored.
+const ALLOCATE_RETRY: Duration = Duration::from_secs(60);
 
 /// Maximum number of bytes that are allocated ahead for the log: some 30,000 small writes.
 const SPARE_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -58,6 +61,8 @@ pub(super) async fn run(
     let mut low = Threshold { bytes: reserve, reached: false };
     let mut full = Threshold { bytes: reserve / 2, reached: false };
     let (log_path, spare_wanted) = (data_dir.join("raft.log"), SPARE_BYTES_MAX.min(reserve / 4));
+    let state_path = data_dir.join("state.redb");
+    let mut allocate_from = Instant::now();
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -68,10 +73,10 @@ pub(super) async fn run(
         }
         let Ok(bytes) = free_bytes(&data_dir) else { continue };
         gauges.free_bytes.store(bytes, Ordering::Relaxed);
-        gauges.raft_bytes.store(size(&log_path), Ordering::Relaxed);
-        gauges.state_bytes.store(size(&data_dir.join("state.redb")), Ordering::Relaxed);
+        let (log_bytes, spare) = length_and_spare(&log_path);
+        gauges.raft_bytes.store(log_bytes, Ordering::Relaxed);
+        gauges.state_bytes.store(length_and_spare(&state_path).0, Ordering::Relaxed);
         // The spare space is a part of the reserve.
-        let spare = spare_bytes(&log_path);
         let (is_low, tell_low) = low.look(bytes + spare.min(spare_wanted));
         if is_low != low.reached {
             log(is_low, bytes, reserve);
@@ -79,9 +84,15 @@ pub(super) async fn run(
         if !tell_low || mailbox.send_event(Event::DiskLow { low: is_low }) {
             low.reached = is_low;
         }
-        if spare < spare_wanted / 2 && bytes >= reserve / 2 + 2 * spare_wanted {
+        if spare < spare_wanted / 2
+            && bytes >= reserve / 2 + 2 * spare_wanted
+            && Instant::now() >= allocate_from
+        {
             // Without it, as on ZFS, the node only stops earlier on a full disk.
-            let _ = allocate_ahead(&log_path, spare_wanted);
+            let allocated = allocate_ahead(&log_path, spare_wanted);
+            if allocated.is_err() || length_and_spare(&log_path).1 <= spare {
+                allocate_from = Instant::now() + ALLOCATE_RETRY;
+            }
         }
         // Repeated while the disk is full, because the writer reports "not full" after each
         // successful write.
@@ -101,13 +112,10 @@ fn log(is_low: bool, free_bytes: u64, reserve_bytes: u64) {
     }
 }
 
-fn size(path: &Path) -> u64 {
-    std::fs::metadata(path).map_or(0, |metadata| metadata.len())
-}
-
-/// Returns the bytes that belong to a file beyond its end.
-fn spare_bytes(path: &Path) -> u64 {
-    std::fs::metadata(path).map_or(0, |file| (file.blocks() * 512).saturating_sub(file.len()))
+/// Returns the length of a file, and the bytes that belong to it beyond its end.
+fn length_and_spare(path: &Path) -> (u64, u64) {
+    let Ok(file) = std::fs::metadata(path) else { return (0, 0) };
+    (file.len(), (file.blocks() * 512).saturating_sub(file.len()))
 }
 
 /// Allocates space beyond the end of a file, whose length and content stay as they are.
