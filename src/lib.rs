@@ -1,6 +1,16 @@
 //! quorumd: cluster coordination as a sidecar.
 //!
-//! The modules, lowest layer first. `tests/tidy.rs` lists which of them each one may use. A module
+//! | to see how | read |
+//! |---|---|
+//! | a request finds its handler | `api/http/route.rs` |
+//! | a key is written | `api/kv.rs`, `replica/requests.rs`, `state/keys.rs` |
+//! | a lock is taken | `api/lock.rs`, `api/shared/place.rs`, `state/queue.rs` |
+//! | a lease expires | `replica/expiry.rs` |
+//! | a certificate is renewed | `enroll/renew.rs` asks, `enroll/issuer.rs` signs |
+//! | `quorumctl lock` kills its command | `cli/under_hold/`: `stopping.rs`, `guard.rs` |
+//! | the daemon starts | `daemon/run.rs`, `daemon/services.rs` |
+//!
+//! The modules, lowest layer first. `tests/tidy/layers.rs` lists what each one may use. A module
 //! marked *pure* reads no clock, does no input or output and starts no thread.
 //!
 //! - [`base`]: types that all layers share
@@ -10,16 +20,17 @@
 //! - [`wire`]: encoding of everything that is stored or sent between processes
 //! - [`storage`]: the durable log and the durable state
 //! - [`replica`]: one member as a synchronous object that receives events and returns actions
+//! - [`os`]: small helpers for files, times and random bytes
 //! - [`pki`]: certificates and TLS settings
 //! - [`peer`]: connections between daemons
 //! - [`node`]: the running daemon: threads and tasks around one replica
 //! - [`enroll`]: how a host joins the cluster: tokens, certificates, the change of members
 //! - [`host`]: services for the processes of this host: identity of callers, access rules
 //! - `file_watch`: tells when files may have changed
+//! - [`telemetry`]: logs and metrics
 //! - [`messages`]: the JSON of the local API
 //! - [`api`]: the local HTTP API
 //! - [`client`]: an asynchronous client of the local API
-//! - [`telemetry`]: logs and metrics
 //! - `yaml`: YAML files whose mistakes are reported with line and column
 //! - [`config`]: the configuration file of the daemon
 //! - `files`: files that are rendered from keys, and directories that are published as keys

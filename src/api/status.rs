@@ -11,7 +11,7 @@ use crate::messages::{
     CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
     SnapshotView, StatusAnswer, StorageView,
 };
-use crate::node::{CertificateStatus, NodeStatus, StartPhase, StartStatus};
+use crate::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartStatus};
 use crate::os::millis_since_1970;
 use crate::replica::{Role, SnapshotPhase, SnapshotStatus};
 
@@ -132,19 +132,19 @@ fn status_view(status: &NodeStatus) -> StatusAnswer {
     }
 }
 
-fn certificate_view(certificate: &CertificateStatus) -> CertificateView {
+fn certificate_view(certificate: &Expiry) -> CertificateView {
     CertificateView {
-        own: certificate.own,
+        own: certificate.kind == ExpiryKind::Own,
         subject: certificate.subject.clone(),
         not_after_ms: millis_since_1970(certificate.not_after),
     }
 }
 
-fn link_view(link: &crate::node::LinkStatus) -> LinkView {
+fn link_view(link: &PeerStatus) -> LinkView {
     LinkView {
         name: link.name.clone(),
-        connected: link.connected,
-        last_error: link.last_error.clone(),
+        connected: link.connected.is_some(),
+        last_error: link.last_error.map(|error| error.to_string()),
     }
 }
 
@@ -270,13 +270,14 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
         }
     }
     for certificate in &status.certificates {
-        let code = if certificate.own { "certificate_expires" } else { "ca_expires" };
-        if let Some(warning) = &certificate.warning {
-            note(code, warning.clone());
+        let code =
+            if certificate.kind == ExpiryKind::Own { "certificate_expires" } else { "ca_expires" };
+        if certificate.urgency(SystemTime::now()) > 0 {
+            note(code, certificate.to_string());
         }
     }
-    for link in status.links.iter().filter(|link| !link.connected) {
-        let reason = link.last_error.as_deref().unwrap_or("not connected yet");
+    for link in status.links.iter().filter(|link| link.connected.is_none()) {
+        let reason = link.last_error.map_or("not connected yet".to_owned(), |it| it.to_string());
         note("peer_unreachable", format!("{}: {reason}", link.name));
     }
     notes

@@ -286,10 +286,6 @@ pub const HELLO_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of frames in the queue of a connected peer. When the queue is full, newer frames
 /// are dropped, and Raft sends them again.
 pub const PEER_QUEUE_FRAMES_MAX: usize = 4_096;
-/// Maximum number of frames that are kept for a peer while it is not connected. Then a vote request
-/// that was sent just before the connection is up need not wait for the next election. The newest
-/// frames are kept, because they make older ones obsolete.
-pub const PEER_QUEUE_UNLINKED_FRAMES_MAX: usize = 64;
 /// Maximum number of refused connections that are remembered, by reason and source. When all of
 /// them are recent, further ones are neither listed nor logged: connections from many addresses
 /// must fill neither the memory nor the log.

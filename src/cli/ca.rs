@@ -6,6 +6,7 @@ use super::exit::{Failure, SUCCESS, USAGE};
 use super::output::{escaped, table};
 use super::session::Session;
 use crate::client::{CaAnswer, CaMemberView, CaPhase};
+use crate::os::millis_since_1970;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
@@ -72,8 +73,7 @@ fn page(answer: &CaAnswer) -> String {
 }
 
 fn row(member: &CaMemberView) -> Vec<String> {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let now = u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+    let now = millis_since_1970(std::time::SystemTime::now());
     let left = member.not_after_ms.map(|end| end.saturating_sub(now) / 1_000);
     vec![
         escaped(member.name.as_bytes()),

@@ -94,14 +94,9 @@ impl Client {
 
     /// Returns all barriers that have participants. Requests as many pages as there are.
     pub async fn barriers(&self) -> Result<BarriersAnswer, Error> {
-        let mut all: BarriersAnswer = self.json(&Call::new(Method::GET, "/v1/barriers")).await?;
-        while let Some(last) = all.barriers.last().filter(|_| all.more) {
-            let call = Call::new(Method::GET, "/v1/barriers").query("start_after", &last.name);
-            let page: BarriersAnswer = self.json(&call).await?;
-            all.barriers.extend(page.barriers);
-            all.more = page.more;
-        }
-        Ok(all)
+        let name = |it: &BarrierView| it.name.clone();
+        let (barriers, revision) = self.all_pages("/v1/barriers", name).await?;
+        Ok(BarriersAnswer { barriers, more: false, revision })
     }
 
     /// Removes the participant with this place from a barrier, even another user's.

@@ -234,15 +234,12 @@ impl Lines {
                 }
                 return Ok(Some(line));
             }
-            let Some(frame) = self.body.frame().await else { return Ok(None) };
-            let frame = frame.map_err(|error| Error::Broken { detail: error.to_string() })?;
-            if let Ok(data) = frame.into_data() {
-                if self.buffer.len() + data.len() > LINE_BYTES_MAX {
-                    let detail = format!("a line is longer than {LINE_BYTES_MAX} bytes");
-                    return Err(Error::unexpected(200, detail));
-                }
-                self.buffer.extend_from_slice(&data);
+            let Some(data) = self.chunk().await? else { return Ok(None) };
+            if self.buffer.len() + data.len() > LINE_BYTES_MAX {
+                let detail = format!("a line is longer than {LINE_BYTES_MAX} bytes");
+                return Err(Error::unexpected(200, detail));
             }
+            self.buffer.extend_from_slice(&data);
         }
     }
 
@@ -257,7 +254,7 @@ impl Lines {
         }
     }
 
-    /// Returns the next bytes of an answer that does not consist of lines, or `None` at its end.
+    /// Returns the next bytes of the answer, regardless of lines, or `None` at its end.
     pub(super) async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
         while let Some(frame) = self.body.frame().await {
             let frame = frame.map_err(|error| Error::Broken { detail: error.to_string() })?;

@@ -3,10 +3,10 @@
 use hyper::Method;
 use serde::de::DeserializeOwned;
 
-use super::call::{Call, Client, ReadOptions, WriteOptions, message};
+use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
-use super::connection::Lines;
 use super::error::Error;
+use super::stream::Messages;
 use crate::messages::{
     ElectionMessage, ElectionView, ElectionsAnswer, GrantLeaseRequest, HexId, KeepaliveAnswer,
     LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer, LockView, LocksAnswer, ReleaseAnswer,
@@ -24,30 +24,10 @@ pub struct WithValidity<T> {
 }
 
 /// The stream of a lease's states. It ends after `lost`.
-pub struct LeaseEvents {
-    lines: Lines,
-}
-
-impl LeaseEvents {
-    /// Returns the next state, or `None` when the stream has ended. This future may be dropped at
-    /// any time.
-    pub async fn next(&mut self) -> Result<Option<LeaseMessage>, Error> {
-        self.lines.next().await?.map(|line| message(&line)).transpose()
-    }
-}
+pub type LeaseEvents = Messages<LeaseMessage>;
 
 /// The stream of an election's leaders. It begins with the present one.
-pub struct ElectionWatch {
-    lines: Lines,
-}
-
-impl ElectionWatch {
-    /// Returns the next message, or `None` when the stream has ended. This future may be dropped at
-    /// any time.
-    pub async fn next(&mut self) -> Result<Option<ElectionMessage>, Error> {
-        self.lines.next().await?.map(|line| message(&line)).transpose()
-    }
-}
+pub type ElectionWatch = Messages<ElectionMessage>;
 
 fn lease_call(method: Method, lease: HexId, rest: &str) -> Call {
     Call::new(method, &format!("/v1/leases/{lease}{rest}"))
@@ -77,7 +57,7 @@ impl Client {
         let bind = Some(crate::messages::Bind::Connection);
         let request = GrantLeaseRequest { bind, ..request.clone() };
         let call = Call::new(Method::POST, "/v1/leases").json(&request)?;
-        Ok(LeaseEvents { lines: self.stream(&call).await? })
+        self.messages(&call).await
     }
 
     /// Renews a lease.
@@ -115,15 +95,9 @@ impl Client {
 
     /// Returns all leases, without their keys. Requests as many pages as there are.
     pub async fn leases(&self) -> Result<LeasesAnswer, Error> {
-        let mut all: LeasesAnswer = self.json(&Call::new(Method::GET, "/v1/leases")).await?;
-        while let Some(last) = all.leases.last().filter(|_| all.more) {
-            let call =
-                Call::new(Method::GET, "/v1/leases").query("start_after", last.lease.to_string());
-            let page: LeasesAnswer = self.json(&call).await?;
-            all.leases.extend(page.leases);
-            (all.more, all.revision) = (page.more, page.revision);
-        }
-        Ok(all)
+        let name = |it: &LeaseView| it.lease.to_string();
+        let (leases, revision) = self.all_pages("/v1/leases", name).await?;
+        Ok(LeasesAnswer { leases, more: false, revision })
     }
 
     /// Returns the first `limit` leases, as this node has applied them. Needs no leader.
@@ -171,7 +145,7 @@ impl Client {
 
     /// Returns the stream of a lease's states.
     pub async fn lease_events(&self, lease: HexId) -> Result<LeaseEvents, Error> {
-        Ok(LeaseEvents { lines: self.stream(&lease_call(Method::GET, lease, "/events")).await? })
+        self.messages(&lease_call(Method::GET, lease, "/events")).await
     }
 
     /// Returns a lock with its holders and the callers that wait for it.
@@ -181,14 +155,9 @@ impl Client {
 
     /// Returns all locks that somebody holds or waits for. Requests as many pages as there are.
     pub async fn locks(&self) -> Result<LocksAnswer, Error> {
-        let mut all: LocksAnswer = self.json(&Call::new(Method::GET, "/v1/locks")).await?;
-        while let Some(last) = all.locks.last().filter(|_| all.more) {
-            let call = Call::new(Method::GET, "/v1/locks").query("start_after", &last.name);
-            let page: LocksAnswer = self.json(&call).await?;
-            all.locks.extend(page.locks);
-            (all.more, all.revision) = (page.more, page.revision);
-        }
-        Ok(all)
+        let name = |it: &LockView| it.name.clone();
+        let (locks, revision) = self.all_pages("/v1/locks", name).await?;
+        Ok(LocksAnswer { locks, more: false, revision })
     }
 
     /// Releases the lock that is held with this token, or ends the wait, even another user's.
@@ -220,19 +189,14 @@ impl Client {
 
     /// Returns all elections that have a leader or candidates. Requests as many pages as there are.
     pub async fn elections(&self) -> Result<ElectionsAnswer, Error> {
-        let mut all: ElectionsAnswer = self.json(&Call::new(Method::GET, "/v1/elections")).await?;
-        while let Some(last) = all.elections.last().filter(|_| all.more) {
-            let call = Call::new(Method::GET, "/v1/elections").query("start_after", &last.name);
-            let page: ElectionsAnswer = self.json(&call).await?;
-            all.elections.extend(page.elections);
-            (all.more, all.revision) = (page.more, page.revision);
-        }
-        Ok(all)
+        let name = |it: &ElectionView| it.name.clone();
+        let (elections, revision) = self.all_pages("/v1/elections", name).await?;
+        Ok(ElectionsAnswer { elections, more: false, revision })
     }
 
     /// Returns the stream of an election's leaders.
     pub async fn watch_election(&self, name: impl AsRef<[u8]>) -> Result<ElectionWatch, Error> {
         let call = Call::new(Method::GET, "/v1/elections/").name(name.as_ref());
-        Ok(ElectionWatch { lines: self.stream(&call.query_if("watch", true)).await? })
+        self.messages(&call.query_if("watch", true)).await
     }
 }

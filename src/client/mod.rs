@@ -31,7 +31,9 @@ mod kv;
 mod lease;
 mod node;
 mod own_lease;
+mod pages;
 mod retry;
+mod stream;
 mod token;
 mod watch;
 
@@ -72,4 +74,5 @@ pub use node::MembersChange;
 pub(crate) use scripted_daemon::{
     Reply, ScriptedDaemon, Seen, StreamHandle, lease_granted, lease_revoked,
 };
+pub use stream::Messages;
 pub use watch::{Watch, WatchOptions, WatchStep};

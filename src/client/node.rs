@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use super::call::message;
 use super::call::{Call, Client, WriteOptions};
-use super::connection::Lines;
 use super::error::Error;
+use super::stream::Messages;
 use crate::messages::{
     ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, LeaderAnswer, LeaderRequest,
     MembersAnswer, MembersMessage, MembersRequest, ReloadAnswer, StatusAnswer,
@@ -40,7 +39,7 @@ impl Client {
     /// follows it again.
     pub async fn change_members(&self, wanted: &MembersRequest) -> Result<MembersChange, Error> {
         let call = Call::new(Method::PUT, "/v1/members").json(wanted)?.within(CHANGE_TIMEOUT);
-        Ok(MembersChange { lines: self.stream(&call).await? })
+        self.messages(&call).await
     }
 
     /// Cancels a change whose new voters have not caught up. The members stay as they are now.
@@ -89,15 +88,6 @@ const CLUSTER_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 /// Time limit for the start of a change. The daemon first connects to the new nodes.
 const CHANGE_TIMEOUT: Option<Duration> = Some(Duration::from_secs(15));
 
-/// The stream of messages about a change of members.
-pub struct MembersChange {
-    lines: Lines,
-}
-
-impl MembersChange {
-    /// Returns the next message. The last one is `Done` or `Error`. If this fails, the connection
-    /// broke, but the change continues. This future may be dropped at any time.
-    pub async fn next(&mut self) -> Result<Option<MembersMessage>, Error> {
-        self.lines.next().await?.map(|line| message(&line)).transpose()
-    }
-}
+/// The stream of messages about a change of members. The last one is `Done` or `Error`. If the
+/// connection breaks, the change continues.
+pub type MembersChange = Messages<MembersMessage>;

@@ -9,13 +9,13 @@ use std::time::Duration;
 use super::clock::BootInstant;
 use super::error::Error;
 use crate::messages::Applied;
+use crate::os::Backoff;
 
 /// All attempts end within this time from the first one that may have been applied. The cluster
 /// remembers a key for ten minutes, which leaves a minute for an attempt that is delayed.
 pub(super) const REPEAT_WITHIN: Duration = Duration::from_secs(9 * 60);
-/// Pause before the first retry. It doubles after each attempt up to the longest.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_LONGEST: Duration = Duration::from_secs(1);
+/// The pauses between attempts.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// The attempts of one write. Times are those of the boot clock, because the cluster also forgets
 /// while this host sleeps.
@@ -24,12 +24,12 @@ pub(super) struct Retries {
     repeat_within: Duration,
     /// When the first attempt that may have been applied was sent.
     unknown_since: Option<BootInstant>,
-    pause: Duration,
+    pauses: Backoff,
 }
 
 impl Retries {
     pub(super) fn new(give_up: BootInstant, repeat_within: Duration) -> Self {
-        Self { give_up, repeat_within, unknown_since: None, pause: PAUSE_FIRST }
+        Self { give_up, repeat_within, unknown_since: None, pauses: PAUSES }
     }
 
     /// Notes the failure of the attempt that began at `sent`. Returns the pause before the next
@@ -43,8 +43,7 @@ impl Retries {
         if error.applied() == Applied::Maybe {
             self.unknown_since.get_or_insert(sent);
         }
-        let pause = self.pause;
-        self.pause = (pause * 2).min(PAUSE_LONGEST);
+        let pause = self.pauses.pause();
         (now + pause < self.give_up).then_some(pause)
     }
 
@@ -71,7 +70,7 @@ mod tests {
         let absent = Error::Connect { socket: "s".into(), source };
         let unknown = Error::Broken { detail: String::new() };
         let mut retries = Retries::new(at(0) + Duration::MAX, REPEAT_WITHIN);
-        assert_eq!(retries.failed(&absent, at(0), at(0)), Some(PAUSE_FIRST));
+        assert_eq!(retries.failed(&absent, at(0), at(0)), Some(PAUSES.clone().pause()));
         assert_eq!(retries.time_left(at(10_000)), Some(Duration::MAX));
         retries.failed(&unknown, at(10_000), at(10_100));
         retries.failed(&absent, at(10_200), at(10_200));

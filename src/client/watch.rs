@@ -8,13 +8,13 @@ use super::call::{Call, Client, message};
 use super::connection::Lines;
 use super::error::Error;
 use crate::messages::{Code, Target, WatchMessage};
+use crate::os::Backoff;
 
 /// Maximum time without a message before the client reconnects. The daemon sends a message at least
 /// every 10 s.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Pause before the first attempt to reconnect. It doubles after each attempt up to the longest.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_LONGEST: Duration = Duration::from_secs(2);
+/// The pauses before attempts to reconnect.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
 /// The options of a watch.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,6 +68,7 @@ pub struct Watch {
     /// True if a new snapshot must replace everything that was delivered before.
     must_resync: bool,
     pause: Option<Duration>,
+    pauses: Backoff,
     pub(super) silence_max: Duration,
 }
 
@@ -84,6 +85,7 @@ impl Client {
             was_connected: false,
             must_resync: false,
             pause: None,
+            pauses: PAUSES,
             silence_max: SILENCE_MAX,
         }
     }
@@ -118,7 +120,7 @@ impl Watch {
                 Ok(Ok(Some(line))) => match message(&line)? {
                     WatchMessage::Error(problem) => Error::Problem(Box::new(problem)),
                     message => {
-                        self.pause = None;
+                        (self.pause, self.pauses) = (None, PAUSES);
                         match self.take(message) {
                             Some(message) => return Ok(WatchStep::Message(message)),
                             None => continue,
@@ -143,8 +145,7 @@ impl Watch {
         } else if compacted || !failure.is_transient() {
             return Err(failure);
         }
-        let pause = self.pause.map_or(PAUSE_FIRST, |pause| (pause * 2).min(PAUSE_LONGEST));
-        self.pause = Some(pause);
+        self.pause = Some(self.pauses.pause());
         Ok(WatchStep::Interrupted(failure))
     }
 

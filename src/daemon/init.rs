@@ -89,7 +89,7 @@ fn create_node(options: &InitOptions) -> Result<(), Failure> {
 fn config_life(files: &NodeFiles, text: &str) -> Result<Duration, Failure> {
     let authority = files.parse_config(text)?.authority;
     let authority = authority.ok_or_else(|| anyhow!("the configuration has no section `ca`"))?;
-    Ok(Duration::from_micros(authority.life.as_micros()))
+    Ok(authority.life.as_duration())
 }
 
 fn failure_from(error: crate::pki::PkiError) -> Failure {

@@ -305,7 +305,7 @@ fn status_line(status: &NodeStatus) -> String {
         (_, Some(leader)) => format!("follows {leader}"),
         (_, None) => "no leader: reads of the last known state only".to_owned(),
     };
-    let connected = status.links.iter().filter(|link| link.connected).count();
+    let connected = status.links.iter().filter(|link| link.connected.is_some()).count();
     let ready = if replica.ready { "ready" } else { "not ready" };
     let disk = if replica.disk_full { "; disk nearly full" } else { "" };
     format!("{role}; {ready}; {connected} of {} peers connected{disk}", status.links.len())

@@ -4,7 +4,7 @@
 //! `add_members.rs` then makes the hosts with new certificates members.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -20,6 +20,7 @@ use crate::enroll::records::{
 };
 use crate::enroll::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
 use crate::node::{Member, Node, NodeStatus};
+use crate::os::millis_since_1970;
 use crate::peer::JoinRequester;
 use crate::pki::{CheckedRequest, Identity, is_token_id, is_valid_proof, read_pem};
 use crate::replica::MemberStatus;
@@ -219,8 +220,7 @@ impl Issuer {
     /// older one has a copy, such as a backup of the host.
     fn has_newer_certificate(&self, name: &str, end: SystemTime) -> bool {
         let reported = find::<NodeRecord>(&self.node, &format!("{NODES}{name}"));
-        let end_ms = end.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        reported.is_some_and(|it| u128::from(it.record.not_after_ms) > end_ms)
+        reported.is_some_and(|it| it.record.not_after_ms > millis_since_1970(end))
     }
 
     async fn issue(

@@ -139,7 +139,7 @@ impl Keyring {
 
 fn signer(options: &AuthorityOptions, directory: &Path) -> Result<Signer, PkiError> {
     let authority = Authority::load(directory)?;
-    Ok(Signer { authority, life: Duration::from_micros(options.life.as_micros()) })
+    Ok(Signer { authority, life: options.life.as_duration() })
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use tokio::time::sleep;
 
@@ -27,6 +27,7 @@ use crate::enroll::records::{
 use crate::enroll::store::{Change, Stored, find, list, wait_until_current};
 use crate::enroll::{EnrollError, renew, tokens};
 use crate::node::{Node, NodeStatus};
+use crate::os::millis_since_1970;
 use crate::pki::{Credentials, Pin, is_signed_successor, read_pem, replace_file};
 
 /// Wait between two checks of the rotation.
@@ -136,11 +137,10 @@ async fn report(node: &Node) -> Result<(), String> {
         return Ok(());
     }
     let credentials = node.tls().credentials();
-    let ends = credentials.not_after().duration_since(UNIX_EPOCH).unwrap_or_default();
     let record = NodeRecord {
         trusts: credentials.trusted().iter().map(Pin::to_string).collect(),
         issuer: credentials.issuer().map(|pin| pin.to_string()),
-        not_after_ms: u64::try_from(ends.as_millis()).unwrap_or(u64::MAX),
+        not_after_ms: millis_since_1970(credentials.not_after()),
     };
     let key = format!("{NODES}{}", node.status().name);
     if find::<NodeRecord>(node, &key).map(|found| found.record).as_ref() == Some(&record) {

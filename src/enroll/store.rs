@@ -3,7 +3,7 @@
 //! A change that depends on a record compares the record's revision in the same transaction. If two
 //! nodes change the same record at the same time, only one of them succeeds.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use crate::base::{Revision, Span};
 use crate::enroll::records::{decode, encode};
 use crate::node::{Consistency, Node};
+use crate::os::millis_since_1970;
 use crate::replica::RequestError;
 use crate::state::{
     Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation,
@@ -114,8 +115,7 @@ pub(super) fn has_expired(expires_ms: u64, now: u64) -> bool {
 /// Returns the time by which tokens expire, in milliseconds since 1970: the later one of this
 /// node's clock and the clock of the log.
 pub(super) fn now_ms(node: &Node) -> u64 {
-    let own = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    let own = u64::try_from(own).unwrap_or(u64::MAX);
+    let own = millis_since_1970(SystemTime::now());
     later(own, node.view().machine.wall().0)
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
-use std::time::Duration;
 
 use crate::base::{Span, limits};
 use crate::os::script_fault;
@@ -205,8 +204,8 @@ fn read_file(
         mode,
         check,
         reload,
-        command_timeout: Duration::from_micros(timeout.as_micros()),
-        min_interval: Duration::from_micros(interval.as_micros()),
+        command_timeout: timeout.as_duration(),
+        min_interval: interval.as_duration(),
     };
     let count = super::inputs::targets(&entry).len();
     if count > limits::FILE_KEYS_MAX {

@@ -30,7 +30,7 @@ impl FromStr for DurationText {
 
     fn from_str(text: &str) -> Result<Self, DurationTextError> {
         let span = Span::parse(text).ok_or(DurationTextError)?;
-        Ok(Self(Duration::from_micros(span.as_micros())))
+        Ok(Self(span.as_duration()))
     }
 }
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use crate::base::{Rng, Span};
-use crate::node::clock::duration;
 use crate::node::error::StartError;
 use crate::node::peer_auth::NodePeerAuth;
 use crate::node::{Clock, StartPhase, Starting};
@@ -82,7 +81,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
         Past::Unknown | Past::Unrecorded { .. } => {
             newcomer.starting.waits(StartPhase::Listening);
             let dialed = newcomer.peer_auth.hellos_changed.notified();
-            if tokio::time::timeout(duration(LISTEN), dialed).await.is_ok() {
+            if tokio::time::timeout(LISTEN.as_duration(), dialed).await.is_ok() {
                 bootstrap.forbid_founding();
             }
         }
@@ -103,7 +102,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
         }
         newcomer.starting.waits(newcomer.phase_after(round, &bootstrap)?);
         tokio::select! {
-            () = tokio::time::sleep(duration(pause)) => {}
+            () = tokio::time::sleep(pause.as_duration()) => {}
             () = newcomer.peer_auth.hellos_changed.notified() => pause = ROUND,
         }
         pause = pause.times(2).min(ROUND_MAX);

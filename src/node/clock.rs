@@ -1,10 +1,11 @@
 //! Reads the clocks of the process. No other file reads real time for a node.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::base::{Instant, Span, WallMillis};
+use crate::os::millis_since_1970;
 use crate::replica::Now;
 
 /// The clocks of this process.
@@ -25,8 +26,7 @@ impl Clock {
 
     /// Returns the time of both clocks.
     pub fn now(self) -> Now {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let wall = WallMillis(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX));
+        let wall = WallMillis(millis_since_1970(SystemTime::now()));
         Now { instant: self.instant(), wall }
     }
 }

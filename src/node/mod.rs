@@ -46,6 +46,8 @@ mod timings;
 mod wakeups;
 mod writer;
 
+pub use crate::peer::PeerStatus;
+pub use crate::pki::{Expiry, ExpiryKind};
 pub use bootstrap::Past;
 pub use clock::Clock;
 pub use disk::free_bytes;
@@ -55,7 +57,7 @@ pub use handle::{Consistency, Node};
 pub use introduce::{Introduced, IntroductionError};
 pub use start::Options;
 pub use starting::{StartPhase, StartStatus, Starting};
-pub use status::{CertificateStatus, LinkStatus, NodeStatus, StorageStatus};
+pub use status::{NodeStatus, StorageStatus};
 pub use timings::{PeerHistograms, Timings, duration_histogram, observe};
 pub use wakeups::{Subscription, Topic, Watcher};
 

@@ -6,13 +6,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, PoisonError};
-use std::time::SystemTime;
 
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::oneshot;
 
 use crate::base::{Instant, NodeId, Span};
-use crate::node::clock::duration;
 use crate::node::diverged_file;
 use crate::node::error::Ended;
 use crate::node::handle::Shared;
@@ -21,9 +19,8 @@ use crate::node::pauses::Pauses;
 use crate::node::saver::Work;
 use crate::node::timings::RoundTrips;
 use crate::node::writer::Write;
-use crate::node::{CertificateStatus, Clock, LinkStatus, NodeStatus, StorageStatus};
+use crate::node::{Clock, NodeStatus, PeerStatus, StorageStatus};
 use crate::peer::{Inbound, Links, Target};
-use crate::pki::{Expiry, ExpiryKind, LiveTls};
 use crate::raft::{Member, PersistToken};
 use crate::replica::{Action, Event, Replica, ReplicaStatus, Ticket, View};
 
@@ -87,7 +84,7 @@ impl Runner {
         loop {
             let deadline = self.replica.next_deadline();
             if let Some(deadline) = deadline {
-                let wait = duration(deadline.since(Clock.instant()));
+                let wait = deadline.since(Clock.instant()).as_duration();
                 timer.as_mut().reset(tokio::time::Instant::now() + wait);
             }
             let start;
@@ -258,30 +255,13 @@ impl Runner {
 
     fn status(&mut self, replica: ReplicaStatus) -> NodeStatus {
         let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
-        let link = |peer: &crate::peer::PeerStatus| LinkStatus {
-            name: peer.name.clone(),
-            connected: peer.connected.is_some(),
-            last_error: peer.last_error.as_ref().map(ToString::to_string),
-        };
-        let links = self.links.status().peers.iter().map(link).collect();
+        let links = self.links.status().peers;
         let draining = self.shared.draining.load(Ordering::Relaxed);
         let mut status = collect(&self.facts, &self.gauges, replica, &view, links, draining);
-        status.certificates = certificates(&self.shared.introducer.tls);
+        status.certificates = self.shared.introducer.tls.expiries();
         status.longest_pause = self.pauses.longest();
         status
     }
-}
-
-/// Returns the expiry of each certificate in use.
-fn certificates(tls: &LiveTls) -> Vec<CertificateStatus> {
-    let now = SystemTime::now();
-    let status = |expiry: &Expiry| CertificateStatus {
-        own: expiry.kind == ExpiryKind::Own,
-        subject: expiry.subject.clone(),
-        not_after: expiry.not_after,
-        warning: (expiry.urgency(now) > 0).then(|| expiry.to_string()),
-    };
-    tls.expiries().iter().map(status).collect()
 }
 
 /// Builds a status from its parts.
@@ -290,7 +270,7 @@ pub(super) fn collect(
     gauges: &Gauges,
     replica: ReplicaStatus,
     view: &View,
-    links: Vec<LinkStatus>,
+    links: Vec<PeerStatus>,
     draining: bool,
 ) -> NodeStatus {
     let machine = &view.machine;

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::mpsc::Receiver;
 
 use crate::base::Span;
-use crate::node::clock::duration;
 use crate::node::error::Ended;
 use crate::node::mailbox::Mailbox;
 use crate::replica::{Event, OpenSnapshots, SnapshotJob};
@@ -94,7 +93,7 @@ impl Saver {
             if !mailbox.send_always(Event::DiskLow { low: true }) {
                 return Err(Ended::StoppedOnFullDisk);
             }
-            std::thread::sleep(duration(FULL_DISK_RETRY));
+            std::thread::sleep(FULL_DISK_RETRY.as_duration());
             let saved = StateStore::open_path(&path, &identity)
                 .and_then(|(mut store, _)| again(&mut store).map(|()| store));
             match saved {

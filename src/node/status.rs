@@ -1,8 +1,8 @@
 //! The status of a node: a copy that is refreshed regularly.
 
-use std::time::SystemTime;
-
 use crate::base::{Epoch, Revision, Span};
+use crate::peer::PeerStatus;
+use crate::pki::Expiry;
 use crate::replica::ReplicaStatus;
 
 /// A copy of a node's most important values.
@@ -37,10 +37,10 @@ pub struct NodeStatus {
     /// The status of the disk.
     pub storage: StorageStatus,
     /// The links to the other members.
-    pub links: Vec<LinkStatus>,
+    pub links: Vec<PeerStatus>,
     /// The expiry of the certificates in use: first this node's own, then those of trusted
     /// authorities.
-    pub certificates: Vec<CertificateStatus>,
+    pub certificates: Vec<Expiry>,
     /// The longest time in the last one to two minutes in which the replica was busy without taking
     /// events.
     pub longest_pause: Span,
@@ -65,29 +65,4 @@ pub struct StorageStatus {
     pub data_dir: String,
     /// Duration of the last write of the log, including its sync.
     pub last_write: Span,
-}
-
-/// The expiry of one certificate.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CertificateStatus {
-    /// True for this node's own certificate, false for that of a trusted authority.
-    pub own: bool,
-    /// The subject of the certificate.
-    pub subject: String,
-    /// The last moment at which it is valid.
-    pub not_after: SystemTime,
-    /// A warning for operators: the certificate expires within thirty days and is not renewed
-    /// automatically, or its renewal failed.
-    pub warning: Option<String>,
-}
-
-/// The status of the link to one other member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LinkStatus {
-    /// The name of the other member.
-    pub name: String,
-    /// True if messages can be sent to the member now.
-    pub connected: bool,
-    /// Why the link is down, or was down the last time.
-    pub last_error: Option<String>,
 }

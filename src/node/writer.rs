@@ -14,7 +14,6 @@ use tokio::sync::oneshot;
 
 use crate::base::Span;
 use crate::node::Clock;
-use crate::node::clock::duration;
 use crate::node::error::Ended;
 use crate::node::mailbox::Mailbox;
 use crate::node::timings::observe;
@@ -107,7 +106,7 @@ impl Writer {
         drop(store);
         mailbox.send_always(Event::Disk { full: true });
         loop {
-            match queue.recv_timeout(duration(FULL_DISK_RETRY)) {
+            match queue.recv_timeout(FULL_DISK_RETRY.as_duration()) {
                 Ok(Write::Batch(later, more)) if !next.is_empty() => {
                     next.push_back((later, *more));
                     continue;

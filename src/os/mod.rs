@@ -1,11 +1,13 @@
 //! Small helpers for the operating system: replacing a file, random bytes, text, scripts and times.
 
+mod backoff;
 mod random;
 mod replace_file;
 mod script;
 mod text;
 mod time;
 
+pub use backoff::Backoff;
 pub use random::{random_bytes, random_u64};
 pub use replace_file::{ReplacedFile, replace_file};
 pub use script::script_fault;

@@ -31,7 +31,7 @@ pub(super) async fn send(shared: &Shared, peer: &Peer) -> Infallible {
         if let Err(error) = dial_and_send(shared, peer).await {
             link::record_failure(shared, peer, error);
         }
-        peer.bulk.unlink();
+        peer.bulk.clear();
         sleep(RETRY_AFTER).await;
     }
 }
@@ -39,7 +39,6 @@ pub(super) async fn send(shared: &Shared, peer: &Peer) -> Infallible {
 async fn dial_and_send(shared: &Shared, peer: &Peer) -> Result<(), PeerError> {
     let opened = hello::open_connection(shared, peer).await?;
     let mut dialed = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk).await?;
-    peer.bulk.link();
     tracing::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
     dialed.connection.carry(&peer.bulk, &shared.inbound).await
 }

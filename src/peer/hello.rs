@@ -27,8 +27,7 @@ use crate::wire::{
 };
 
 /// Timeout of the handshake with hello and answer, on both sides.
-pub(super) const HANDSHAKE_TIMEOUT: Duration =
-    Duration::from_micros(limits::HANDSHAKE_TIMEOUT.as_micros());
+pub(super) const HANDSHAKE_TIMEOUT: Duration = limits::HANDSHAKE_TIMEOUT.as_duration();
 /// Timeout for closing the connection of an introduction.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes that are read at once before the peer is authenticated.

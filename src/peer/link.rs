@@ -10,9 +10,10 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::base::Rng;
-use crate::peer::backoff::Backoff;
+use crate::os::Backoff;
 use crate::peer::connection::Connection;
 use crate::peer::hello::{self, Accepted, OpenedConnection};
+use crate::peer::jitter::upper_half;
 use crate::peer::links::{FLUSH_TIMEOUT, Peer, Shared};
 use crate::peer::renewal::Renewal;
 use crate::peer::{Inbound, PeerError, bulk};
@@ -28,6 +29,8 @@ const CROSSING_TIMEOUT: Duration = Duration::from_millis(500);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for writing and reading the rest on a connection that was replaced.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest waits between failed attempts to dial.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// Keeps a link with `peer` until its outbox is closed. `accepted` receives the connections that
 /// the peer has dialed.
@@ -37,15 +40,18 @@ pub(super) async fn run(
     mut accepted: mpsc::Receiver<Accepted>,
 ) {
     let mut rng = Rng::new(shared.options.seed ^ peer.node.get());
-    let mut backoff = Backoff::new(rng.fork());
+    // `None` if the next attempt is the first one, which does not wait.
+    let mut pauses: Option<Backoff> = None;
     // True if a link has ended since the peer was last reported as down.
     let mut lost = false;
     while !shared.forget_unneeded(&peer, &accepted) {
+        let pause = pauses.as_mut().map_or(Duration::ZERO, Backoff::pause);
+        pauses.get_or_insert(PAUSES);
         let connected = tokio::select! {
             biased;
             () = peer.outbox.closed() => return,
             Some(newest) = accepted.recv() => Ok(newest),
-            opened = open_after(backoff.next(), &shared, &peer) => match opened {
+            opened = open_after(upper_half(&mut rng, pause), &shared, &peer) => match opened {
                 Ok(opened) => exchange_hello(&shared, &peer, opened, &mut accepted).await,
                 Err(error) => Err(error),
             },
@@ -59,7 +65,7 @@ pub(super) async fn run(
                 let ended = carry_frames(&shared, &peer, first, &mut accepted, &mut rng).await;
                 peer.unlinked();
                 if since.elapsed() >= HEALTHY_AFTER {
-                    backoff.reset();
+                    pauses = None;
                     shared.refusals.forget(&peer.name);
                 }
                 let Err(error) = ended else { return };

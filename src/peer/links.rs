@@ -12,7 +12,7 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-use crate::base::{NodeId, Span, limits};
+use crate::base::{NodeId, limits};
 use crate::peer::hello::Accepted;
 use crate::peer::outbox::Outbox;
 use crate::peer::refusals::RefusalLog;
@@ -51,8 +51,8 @@ impl Options {
         Options {
             cluster_name: cluster_name.to_owned(),
             name: name.to_owned(),
-            connection_age_max: duration(limits::PEER_CONNECTION_AGE_MAX),
-            distrusted_age_max: duration(limits::PEER_DISTRUSTED_AGE_MAX),
+            connection_age_max: limits::PEER_CONNECTION_AGE_MAX.as_duration(),
+            distrusted_age_max: limits::PEER_DISTRUSTED_AGE_MAX.as_duration(),
             seed,
         }
     }
@@ -121,7 +121,7 @@ pub struct PeerStatus {
     pub failures: u64,
     /// Messages in the queue, which have not been written yet.
     pub queued: usize,
-    /// Messages that were dropped since the target was added.
+    /// Messages that found the queue full, or were in it when the link ended.
     pub dropped: u64,
 }
 
@@ -250,13 +250,15 @@ impl Links {
 
     /// Queues a message for `to`. Never blocks; may be called from any thread.
     ///
-    /// Returns false if the message was dropped, because `to` is neither a target nor linked, or
+    /// Returns false if the message was dropped, because there is no link with `to`, or
     /// because the queue is full. True does not mean that the message will arrive: queued messages
     /// are lost with the link, and consensus sends again.
     pub fn send(&self, to: NodeId, message: PeerMessage) -> bool {
         lock(&self.shared.peers).get(&to).is_some_and(|peer| {
             let outbox = if bulk::is_bulk(&message) { &peer.bulk } else { &peer.outbox };
-            outbox.push(message)
+            // The lock keeps a message from entering the queue just after its link has ended.
+            let state = lock(&peer.state);
+            state.connected.is_some() && outbox.push(message)
         })
     }
 
@@ -371,14 +373,13 @@ impl Peer {
     /// Records that the link exists since `since`.
     pub(super) fn linked(&self, since: Instant) {
         lock(&self.state).connected = Some(since);
-        self.outbox.link();
     }
 
     /// Records that the link has ended.
     pub(super) fn unlinked(&self) {
         lock(&self.state).connected = None;
-        self.outbox.unlink();
-        self.bulk.unlink();
+        self.outbox.clear();
+        self.bulk.clear();
         self.link_ended.notify_waiters();
     }
 
@@ -402,10 +403,6 @@ impl Peer {
             dropped,
         }
     }
-}
-
-const fn duration(span: Span) -> Duration {
-    Duration::from_micros(span.as_micros())
 }
 
 /// Locks a mutex. A panic elsewhere cannot damage the value, so a poisoned lock is used as it is.

@@ -132,15 +132,6 @@ async fn it_is_enough_if_one_node_can_reach_the_other() {
 }
 
 #[tokio::test]
-async fn messages_queued_before_the_link_exists_are_delivered() {
-    let cluster = Cluster::new();
-    let (alpha, mut beta) = (cluster.start("alpha"), cluster.start("beta"));
-    alpha.links.set_targets(vec![beta.target("beta")]);
-    assert!(alpha.links.send(node(2), message(1, 5)));
-    assert_eq!(beta.until_message().await, (node(1), message(1, 5)));
-}
-
-#[tokio::test]
 async fn a_stopped_peer_is_reported_at_once_and_can_return() {
     let cluster = Cluster::new();
     let (mut alpha, beta) = cluster.pair().await;
@@ -150,13 +141,12 @@ async fn a_stopped_peer_is_reported_at_once_and_can_return() {
     alpha.until_down("beta").await;
     let took = ended.elapsed();
     assert!(took < Duration::from_secs(1), "the end of a process was reported after {took:?}");
-    alpha.links.send(node(2), message(1, 1));
+    assert!(!alpha.links.send(node(2), message(1, 1)), "nothing is queued without a link");
 
     let mut beta = cluster.start_at("beta", TcpListener::bind(address).unwrap(), 1_024);
     beta.links.set_targets(vec![alpha.target("alpha")]);
     alpha.until_up("beta").await;
     beta.until_up("alpha").await;
-    assert_eq!(beta.until_message().await, (node(1), message(1, 1)));
     exchange(&mut alpha, &mut beta, 2).await;
 }
 
@@ -295,7 +285,7 @@ async fn messages_are_not_sent_to_another_incarnation_of_a_target() {
     alpha.links.set_targets(vec![beta.target("beta"), former]);
     let refused = PeerError::Refused(HelloRefusal::WrongNode);
     alpha.until_refused(refused, 1).await;
-    assert!(alpha.links.send(node(99), message(1, 1)), "the message is queued for node 99");
+    assert!(!alpha.links.send(node(99), message(1, 1)), "node 99 has no link");
     assert!(alpha.links.send(node(2), message(1, 2)));
     let mut beta = beta;
     assert_eq!(beta.until_message().await, (node(1), message(1, 2)), "node 2 gets only its own");
@@ -305,17 +295,16 @@ async fn messages_are_not_sent_to_another_incarnation_of_a_target() {
 async fn a_newer_connection_of_a_peer_replaces_the_older() {
     let cluster = Cluster::new();
     let mut alpha = cluster.start("alpha");
-    let older = cluster.start("beta");
+    let mut older = cluster.start("beta");
     older.links.set_targets(vec![alpha.target("alpha")]);
+    older.until_up("alpha").await;
     assert!(older.links.send(node(1), message(2, 1)));
     assert_eq!(alpha.until_message().await, (node(2), message(2, 1)));
     let mut newer = cluster.start("beta");
     newer.links.set_targets(vec![alpha.target("alpha")]);
     newer.until_up("alpha").await;
-    let mut older = older;
     // The older one dials again and replaces the newer one: two processes with the same identity
     // disturb each other, but no other node. This test only checks that the first link of the older
     // one ended.
-    older.until_up("alpha").await;
     older.until_up("alpha").await;
 }

@@ -81,10 +81,8 @@
 //!
 //! # Channels
 //!
-//! - **Outbox**, from [`Links::send`] to a link. Bound: `PEER_QUEUE_FRAMES_MAX` while connected,
-//!   the newest `PEER_QUEUE_UNLINKED_FRAMES_MAX` while not. Full: while connected, `send` returns
-//!   false and consensus sends again; while not connected, the oldest message is dropped. Closed:
-//!   the target was removed.
+//! - **Outbox**, from [`Links::send`] to a link. Bound: `PEER_QUEUE_FRAMES_MAX`. Full, or without
+//!   a connection: `send` returns false, and consensus sends again. Closed: the target was removed.
 //! - **Bulk outbox**, the same for the second connection. Bound: `PEER_BULK_QUEUE_FRAMES_MAX`.
 //! - **Inbound**, from links to `node/`. Bound: the caller's. Full: the connection is not read
 //!   until there is space, and TCP slows that peer down. Closed: the node has stopped, and links
@@ -95,11 +93,11 @@
 //! No lock is held over an await. A thread that needs several locks takes the one of the map of
 //! peers first.
 
-mod backoff;
 mod bulk;
 mod connection;
 mod error;
 mod hello;
+mod jitter;
 mod join;
 mod join_queue;
 mod link;

@@ -8,7 +8,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::BytesMut;
 use tokio::sync::Notify;
 
-use crate::base::limits::PEER_QUEUE_UNLINKED_FRAMES_MAX;
 use crate::wire::{PeerMessage, encode_frame_into};
 
 /// Frames are gathered up to this many bytes before they are written.
@@ -28,39 +27,21 @@ pub(super) struct Outbox {
 
 struct State {
     queue: VecDeque<PeerMessage>,
-    phase: Phase,
+    is_closed: bool,
     dropped: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    Closed,
-    Linked,
-    Unlinked,
-}
-
 impl Outbox {
-    /// Returns an empty outbox that holds at most `frames_max` messages while there is a link.
+    /// Returns an empty outbox that holds at most `frames_max` messages.
     pub(super) fn new(frames_max: usize) -> Self {
-        let state = State { queue: VecDeque::new(), phase: Phase::Unlinked, dropped: 0 };
+        let state = State { queue: VecDeque::new(), is_closed: false, dropped: 0 };
         Self { state: Mutex::new(state), frames_max, changed: Notify::new() }
     }
 
     /// Queues a message. Returns false if the message was dropped.
     pub(super) fn push(&self, message: PeerMessage) -> bool {
         let mut state = self.lock();
-        let full = match state.phase {
-            Phase::Closed => true,
-            Phase::Linked => state.queue.len() >= self.frames_max,
-            Phase::Unlinked => {
-                if state.queue.len() >= PEER_QUEUE_UNLINKED_FRAMES_MAX.min(self.frames_max) {
-                    state.queue.pop_front();
-                    state.dropped += 1;
-                }
-                false
-            }
-        };
-        if full {
+        if state.is_closed || state.queue.len() >= self.frames_max {
             state.dropped += 1;
             return false;
         }
@@ -87,12 +68,12 @@ impl Outbox {
 
     /// Waits until there are messages, or until the outbox is closed.
     pub(super) async fn filled(&self) {
-        self.wait_until(|state| !state.queue.is_empty() || state.phase == Phase::Closed).await;
+        self.wait_until(|state| !state.queue.is_empty() || state.is_closed).await;
     }
 
     /// Waits until the outbox is closed.
     pub(super) async fn closed(&self) {
-        self.wait_until(|state| state.phase == Phase::Closed).await;
+        self.wait_until(|state| state.is_closed).await;
     }
 
     /// Only one task may wait at a time.
@@ -102,28 +83,16 @@ impl Outbox {
         }
     }
 
-    /// Records that there is a link: the queue may grow to its full length.
-    pub(super) fn link(&self) {
+    /// Drops the queued messages, because their connection has ended.
+    pub(super) fn clear(&self) {
         let mut state = self.lock();
-        if state.phase == Phase::Unlinked {
-            state.phase = Phase::Linked;
-        }
-    }
-
-    /// Records that the link has ended, and drops the queued messages. A new link sends only
-    /// messages that are queued after this call.
-    pub(super) fn unlink(&self) {
-        let mut state = self.lock();
-        if state.phase == Phase::Linked {
-            state.phase = Phase::Unlinked;
-            state.dropped += state.queue.len() as u64;
-            state.queue.clear();
-        }
+        state.dropped += state.queue.len() as u64;
+        state.queue.clear();
     }
 
     /// Accepts no more messages. The queued ones can still be taken.
     pub(super) fn close(&self) {
-        self.lock().phase = Phase::Closed;
+        self.lock().is_closed = true;
         self.changed.notify_one();
     }
 
@@ -144,7 +113,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::Outbox;
-    use crate::base::limits::{PEER_QUEUE_FRAMES_MAX, PEER_QUEUE_UNLINKED_FRAMES_MAX};
+    use crate::base::limits::PEER_QUEUE_FRAMES_MAX;
     use crate::wire::{FrameDecoder, KeepaliveRequest, PeerMessage};
 
     fn message(context: u64) -> PeerMessage {
@@ -160,21 +129,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_queue_drops_the_oldest_while_unlinked_and_refuses_the_newest_while_linked() {
+    async fn a_full_or_closed_queue_refuses_messages() {
         let outbox = Outbox::new(PEER_QUEUE_FRAMES_MAX);
-        for context in 0..100 {
-            assert!(outbox.push(message(context)));
-        }
-        let kept = PEER_QUEUE_UNLINKED_FRAMES_MAX;
-        assert_eq!(outbox.counts(), (kept, 100 - kept as u64));
-        assert_eq!(take(&outbox).await.last(), Some(&message(99)));
-
-        outbox.link();
         for context in 0..PEER_QUEUE_FRAMES_MAX as u64 {
             assert!(outbox.push(message(context)));
         }
         assert!(!outbox.push(message(0)), "a full queue must refuse messages");
-        outbox.unlink();
+        outbox.clear();
         assert_eq!(outbox.counts().0, 0, "the queued messages must be dropped with the link");
 
         assert!(outbox.push(message(7)));

@@ -8,18 +8,17 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::time::sleep_until;
 
 use crate::base::Rng;
+use crate::os::Backoff;
 use crate::peer::PeerError;
-use crate::peer::backoff::between;
 use crate::peer::hello::{self, OpenedConnection, VerifiedChain};
+use crate::peer::jitter::{between, upper_half};
 use crate::peer::links::{Peer, Shared};
 
 /// Longest random wait after the TLS settings changed, so that members do not all dial each other
 /// at the same moment.
 const SPREAD_MAX: Duration = Duration::from_millis(200);
-/// Shortest wait before the next attempt to renew.
-const RETRY_MIN: Duration = Duration::from_millis(500);
-/// Longest wait before the next attempt to renew.
-const RETRY_MAX: Duration = Duration::from_secs(15);
+/// The longest waits between attempts to renew.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
 
 /// The renewal of one connection.
 pub(super) struct Renewal<'a> {
@@ -29,8 +28,7 @@ pub(super) struct Renewal<'a> {
     rng: &'a mut Rng,
     /// The time of the next attempt to replace the connection.
     due: Instant,
-    /// The upper bound of the wait after the next failed attempt.
-    retry: Duration,
+    pauses: Backoff,
     /// Set while the peer's certificate is not trusted: when the connection must end, and why.
     distrusted: Option<(Instant, PeerError)>,
 }
@@ -44,7 +42,7 @@ impl<'a> Renewal<'a> {
     ) -> Self {
         let age_max = shared.options.connection_age_max;
         let due = Instant::now() + between(rng, age_max / 4 * 3, age_max);
-        Self { shared, peer, verified, rng, due, retry: RETRY_MIN, distrusted: None }
+        Self { shared, peer, verified, rng, due, pauses: PAUSES, distrusted: None }
     }
 
     /// Waits until the connection must be renewed, and returns a new connection. The new one may
@@ -99,7 +97,6 @@ impl<'a> Renewal<'a> {
                 "cannot renew the link to a peer; still using the old one"
             );
         }
-        self.due = Instant::now() + between(self.rng, self.retry / 2, self.retry);
-        self.retry = (self.retry * 2).min(RETRY_MAX);
+        self.due = Instant::now() + upper_half(self.rng, self.pauses.pause());
     }
 }

@@ -5,7 +5,7 @@
 //! membership decides who is a member.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -19,6 +19,7 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
+use crate::os::since_1970;
 use crate::pki::identity::{is_name, single_uri};
 use crate::pki::{CheckedRequest, Identity, Pin, PkiError, files};
 
@@ -229,10 +230,9 @@ fn params_with(
     validity: Validity,
 ) -> Result<CertificateParams, rcgen::Error> {
     let epoch = date_time_ymd(1970, 1, 1);
-    let since_epoch = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut params = CertificateParams::default();
-    params.not_before = epoch + since_epoch(validity.not_before);
-    params.not_after = epoch + since_epoch(validity.not_after);
+    params.not_before = epoch + since_1970(validity.not_before);
+    params.not_after = epoch + since_1970(validity.not_after);
     params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);

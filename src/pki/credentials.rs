@@ -16,6 +16,7 @@ use rustls::{CertificateError, Error, RootCertStore};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
+use crate::os::since_1970;
 use crate::pki::identity::peer_identity;
 use crate::pki::tls::ChainVerifier;
 use crate::pki::{Expiry, Identity, Pin, PkiError, files};
@@ -152,7 +153,7 @@ impl Credentials {
     }
 
     fn chains_to(&self, roots: RootCertStore, at: SystemTime) -> bool {
-        let at = UnixTime::since_unix_epoch(at.duration_since(UNIX_EPOCH).unwrap_or_default());
+        let at = UnixTime::since_unix_epoch(since_1970(at));
         let chain = &self.certified.cert;
         ChainVerifier::new(Arc::new(roots))
             .is_ok_and(|verifier| verifier.verify_both_ways(&chain[0], &chain[1..], at).is_ok())
@@ -229,7 +230,7 @@ fn check_chain(
 ) -> Result<(), PkiError> {
     let verifier = ChainVerifier::new(Arc::clone(roots))
         .map_err(|source| PkiError::Usage { path: sources.authority.clone(), source })?;
-    let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
+    let now = UnixTime::since_unix_epoch(since_1970(now));
     let path = sources.certificate.clone();
     verifier.verify_both_ways(&chain[0], &chain[1..], now).map_err(|error| match error {
         Error::InvalidCertificate(CertificateError::Expired)

@@ -20,6 +20,7 @@ use rustls::{
 };
 
 use crate::base::limits;
+use crate::os::since_1970;
 use crate::pki::{Credentials, Identity, Pin, PkiError, not_after};
 
 /// The application protocol of links between members. A connection that did not agree on it is
@@ -66,7 +67,7 @@ impl TlsConfigs {
     /// Checks whether a peer with this chain would be accepted at `now`. Used for connections that
     /// were accepted with former settings.
     pub fn verify(&self, chain: &[CertificateDer<'_>], now: SystemTime) -> Result<(), Error> {
-        let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
+        let now = UnixTime::since_unix_epoch(since_1970(now));
         let (end_entity, intermediates) =
             chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         self.verifier.verify_both_ways(end_entity, intermediates, now)

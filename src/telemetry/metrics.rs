@@ -13,7 +13,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::base::{Span, limits};
-use crate::node::{NodeStatus, Timings};
+use crate::node::{ExpiryKind, NodeStatus, Timings};
 use crate::raft::Role;
 
 /// The content type of the text that [`render`] returns.
@@ -68,12 +68,12 @@ fn add_node(registry: &mut Registry, status: &NodeStatus) {
     let links = Family::<[(&str, String); 1], Gauge>::default();
     for link in &status.links {
         let peer = [("peer", link.name.clone())];
-        links.get_or_create(&peer).set(i64::from(link.connected));
+        links.get_or_create(&peer).set(i64::from(link.connected.is_some()));
     }
     registry.register("peer_connected", "1 if this node has a connection to the member", links);
     let expiries = Family::<[(&str, String); 2], Gauge>::default();
     for certificate in &status.certificates {
-        let kind = if certificate.own { "own" } else { "authority" };
+        let kind = if certificate.kind == ExpiryKind::Own { "own" } else { "authority" };
         let labels = [("kind", kind.to_owned()), ("subject", certificate.subject.clone())];
         expiries.get_or_create(&labels).set(seconds_until(certificate.not_after));
     }
@@ -222,7 +222,9 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     use crate::base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Span, Term};
-    use crate::node::{CertificateStatus, LinkStatus, NodeStatus, StorageStatus, Timings, observe};
+    use crate::node::{
+        Expiry, ExpiryKind, NodeStatus, PeerStatus, StorageStatus, Timings, observe,
+    };
     use crate::raft::{Progress, ProgressState, Role};
     use crate::replica::{MemberStatus, ReplicaStatus};
 
@@ -292,14 +294,22 @@ mod tests {
                 data_dir: "/secret/path".to_owned(),
                 last_write: Span::from_micros(1_500),
             },
-            links: vec![LinkStatus { name: "web2".to_owned(), connected: true, last_error: None }],
+            links: vec![PeerStatus {
+                name: "web2".to_owned(),
+                node: NodeId(2),
+                connected: Some(Duration::ZERO),
+                last_error: None,
+                failures: 0,
+                queued: 0,
+                dropped: 0,
+            }],
             longest_pause: Span::from_micros(2_500),
             uptime: Span::from_millis(2_500),
-            certificates: vec![CertificateStatus {
-                own: true,
+            certificates: vec![Expiry {
+                kind: ExpiryKind::Own,
                 subject: "spiffe://blue/node/n1".to_owned(),
                 not_after: SystemTime::now() + Duration::from_secs(1_000),
-                warning: None,
+                renewal: Default::default(),
             }],
             draining: false,
         }

@@ -41,13 +41,13 @@ pub const LAYERS: &[Layer] = &[
     impure("os", &[]),
     impure("pki", &["base", "os"]),
     // `peer/` uses only the sender of a Raft message, to compare it with the certificate.
-    impure("peer", &["base", "raft", "wire", "pki"]),
+    impure("peer", &["base", "raft", "wire", "os", "pki"]),
     impure(
         "node",
         &["base", "raft", "state", "watch", "wire", "storage", "replica", "os", "pki", "peer"],
     ),
     // `enroll/` uses `raft/` only to see whether this node leads.
-    impure("enroll", &["base", "raft", "state", "wire", "replica", "pki", "peer", "node"]),
+    impure("enroll", &["base", "raft", "state", "wire", "replica", "os", "pki", "peer", "node"]),
     // The promises and request errors that `node/` returns have the types of `replica/`.
     impure("host", &["base", "state", "watch", "replica", "node"]),
     impure("file_watch", &[]),

@@ -7,7 +7,7 @@ const NAME_BYTES_MAX: usize = 100;
 
 /// Returns an archive with these files, each with its name and content. All files get the time
 /// `modified`, in seconds since 1970.
-pub(crate) fn archive(files: &[(String, String)], modified: u64) -> Vec<u8> {
+pub fn archive(files: &[(String, String)], modified: u64) -> Vec<u8> {
     let mut archive = Vec::new();
     for (name, content) in files {
         assert!(name.len() <= NAME_BYTES_MAX, "the caller chooses short names");

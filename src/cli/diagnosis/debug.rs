@@ -19,7 +19,7 @@ use super::findings::findings;
 use crate::cli::exit::{Failure, SUCCESS};
 use crate::cli::output::escaped;
 use crate::cli::session::{Session, VERSION};
-use crate::os::replace_file;
+use crate::os::{replace_file, since_1970};
 
 /// Prints the recent messages of the daemon. It writes those of the level `info` with the priority
 /// `notice`, and those of the level `debug` with a lower one.
@@ -66,7 +66,7 @@ const SECTIONS: &[&str] = &[
 Examples:
   quorumctl debug
   quorumctl debug /tmp/web1.tar")]
-pub(crate) struct DebugArchive {
+pub struct DebugArchive {
     /// The archive to write
     #[arg(default_value = "quorumd-debug.tar", value_name = "FILE")]
     file: PathBuf,
@@ -75,7 +75,7 @@ pub(crate) struct DebugArchive {
 }
 
 impl DebugArchive {
-    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+    pub async fn run(self, session: &Session) -> Result<u8, Failure> {
         let facts = collect(&session.client, &self.config).await?;
         let problems = page(&findings(&facts)) + "\n";
         let cluster = match &facts.cluster {
@@ -92,7 +92,7 @@ impl DebugArchive {
             ("quorumd.yaml", configuration(&self.config.path)),
         ];
         let files = files.map(|(name, content)| (format!("quorumd-debug/{name}"), content));
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = since_1970(SystemTime::now());
         replace_file(&self.file, 0o600, archive(&files, now.as_secs()))
             .map_err(|error| anyhow::anyhow!("cannot write {}: {error}", self.file.display()))?;
         let file = self.file.display().to_string();

@@ -31,17 +31,17 @@ Exit status: 0 without problems, 4 with problems.
 Examples:
   quorumctl doctor
   quorumctl doctor --output json")]
-pub(crate) struct Doctor {
+pub struct Doctor {
     #[command(flatten)]
     config: ConfigArgs,
 }
 
 /// The option of commands that read the configuration of the daemon.
 #[derive(Args, Debug)]
-pub(crate) struct ConfigArgs {
+pub struct ConfigArgs {
     /// Configuration file of the daemon
     #[arg(long = "config", value_name = "FILE", default_value = CONFIG_DEFAULT)]
-    pub(crate) path: PathBuf,
+    pub path: PathBuf,
 }
 
 #[derive(Serialize)]
@@ -50,7 +50,7 @@ struct Report {
 }
 
 impl Doctor {
-    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+    pub async fn run(self, session: &Session) -> Result<u8, Failure> {
         let facts = collect(&session.client, &self.config).await?;
         let findings = findings(&facts);
         let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
@@ -61,7 +61,7 @@ impl Doctor {
 }
 
 /// Returns the findings as text for people.
-pub(crate) fn page(findings: &[Finding]) -> String {
+pub fn page(findings: &[Finding]) -> String {
     match findings {
         [] => "no problems found".to_owned(),
         findings => findings.iter().map(Finding::page).collect::<Vec<_>>().join("\n\n"),
@@ -70,7 +70,7 @@ pub(crate) fn page(findings: &[Finding]) -> String {
 
 /// Asks the daemon about all members. If it does not answer, checks its configuration instead.
 /// Fails if this user is not an administrator.
-pub(crate) async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Failure> {
+pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Failure> {
     // This request has a short time limit, because a daemon that hangs answers none.
     let answer = match client.status().await {
         // It is not among the members, which would not answer it either.
@@ -139,7 +139,7 @@ async fn check(config: &Path) -> Check {
 }
 
 /// Runs a program until it ends, and returns its output.
-pub(crate) async fn output_of(words: &[impl AsRef<OsStr>]) -> io::Result<ProcessOutput> {
+pub async fn output_of(words: &[impl AsRef<OsStr>]) -> io::Result<ProcessOutput> {
     let [program, arguments @ ..] = words else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "no program"));
     };

@@ -1,6 +1,9 @@
 //! `quorumctl doctor` and `quorumctl debug`: what is wrong with a cluster.
+//!
+//! `doctor.rs` collects the facts, and `findings.rs` judges them. `debug.rs` gathers what a bug
+//! report needs, which `archive.rs` packs.
 
-pub(super) mod archive;
+mod archive;
 pub(super) mod debug;
 pub(super) mod doctor;
-pub(super) mod findings;
+mod findings;

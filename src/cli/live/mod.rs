@@ -1,7 +1,10 @@
 //! The live views of a cluster: `top` in the terminal, and `ui` on a web page.
+//!
+//! `overview_reader.rs` asks the daemon, and `overview.rs` turns its answers into the lists that
+//! both show. `screen.rs` owns the terminal.
 
-pub(super) mod overview;
-pub(super) mod overview_reader;
-pub(super) mod screen;
+mod overview;
+mod overview_reader;
+mod screen;
 pub(super) mod top;
 pub(super) mod ui;

@@ -16,7 +16,7 @@ const CTRL_C: u8 = 0x03;
 
 /// The look of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Style {
+pub enum Style {
     Alert,
     Heading,
     Plain,
@@ -24,13 +24,13 @@ pub(crate) enum Style {
 
 /// One line of text without control characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Line {
-    pub(crate) style: Style,
-    pub(crate) text: String,
+pub struct Line {
+    pub style: Style,
+    pub text: String,
 }
 
 /// The terminal of this process. Dropping it restores the terminal.
-pub(crate) struct Screen {
+pub struct Screen {
     before: Termios,
     /// Receives a message, or is closed, when the user wants to quit.
     quit: oneshot::Receiver<()>,
@@ -38,7 +38,7 @@ pub(crate) struct Screen {
 
 impl Screen {
     /// Takes over the terminal, which must be both standard input and standard output.
-    pub(crate) fn open() -> io::Result<Self> {
+    pub fn open() -> io::Result<Self> {
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
         // Ctrl-C and Ctrl-Z arrive as keys. Otherwise Ctrl-Z would leave the terminal like this.
@@ -62,7 +62,7 @@ impl Screen {
     }
 
     /// Replaces the text on the screen. Cuts off what does not fit.
-    pub(crate) fn draw(&self, lines: &[Line]) -> io::Result<()> {
+    pub fn draw(&self, lines: &[Line]) -> io::Result<()> {
         let size = tcgetwinsize(io::stdout())?;
         // Serial consoles do not know their size.
         let or_usual = |size: u16, usual| if size == 0 { usual } else { usize::from(size) };
@@ -70,7 +70,7 @@ impl Screen {
     }
 
     /// Waits until the user wants to quit. This future may be dropped at any time.
-    pub(crate) async fn quit(&mut self) {
+    pub async fn quit(&mut self) {
         // An error means that the thread has ended, which it does after the message too.
         let _ = (&mut self.quit).await;
     }

@@ -17,17 +17,17 @@ use crate::os::replace_file;
 
 /// The content of the state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Cursor {
+pub struct Cursor {
     /// The watched key or prefix, such as `prefix app/`.
-    pub(crate) watch: String,
+    pub watch: String,
     /// The revision up to which all changes have been handled.
-    pub(crate) revision: u64,
+    pub revision: u64,
     /// The epoch that the revision belongs to.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
 }
 
 /// The state file. No other watch can use it until this is dropped.
-pub(crate) struct CursorFile {
+pub struct CursorFile {
     path: PathBuf,
     watch: String,
     _lock: File,
@@ -36,7 +36,7 @@ pub(crate) struct CursorFile {
 impl CursorFile {
     /// Locks the state file, and returns its content if it exists. Fails if the content belongs to
     /// another key or prefix than `watch`.
-    pub(crate) fn open(path: &Path, watch: &str) -> Result<(Self, Option<Cursor>), Failure> {
+    pub fn open(path: &Path, watch: &str) -> Result<(Self, Option<Cursor>), Failure> {
         let fails = |what: &str, error: &dyn std::fmt::Display| {
             Failure::new(FAILED, format!("{what} {}: {error}", path.display()))
         };
@@ -67,7 +67,7 @@ impl CursorFile {
     }
 
     /// Replaces the content durably. If this fails, the file still has its old or its new content.
-    pub(crate) fn save(&self, revision: u64, epoch: u64) -> io::Result<()> {
+    pub fn save(&self, revision: u64, epoch: u64) -> io::Result<()> {
         let cursor = Cursor { watch: self.watch.clone(), revision, epoch };
         replace_file(&self.path, 0o600, serde_json::to_string(&cursor)? + "\n")
     }

@@ -13,7 +13,7 @@ use crate::client::{Record, WatchEvent, WatchEventKind};
 /// The reason for a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Reason {
+pub enum Reason {
     /// The watch has just begun.
     Initial,
     /// The history no longer has all changes since the last event.
@@ -23,7 +23,7 @@ pub(crate) enum Reason {
 /// The standard input of one run of the command: one line of JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum Event {
+pub enum Event {
     Changes {
         revision: u64,
         epoch: u64,
@@ -40,7 +40,7 @@ pub(crate) enum Event {
 }
 
 impl Event {
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Self::Changes { .. } => "changes",
             Self::Snapshot { .. } => "snapshot",
@@ -48,20 +48,20 @@ impl Event {
     }
 
     /// Returns the last revision that the event includes.
-    pub(crate) fn revision(&self) -> u64 {
+    pub fn revision(&self) -> u64 {
         match self {
             Self::Changes { revision, .. } | Self::Snapshot { revision, .. } => *revision,
         }
     }
 
-    pub(crate) fn epoch(&self) -> u64 {
+    pub fn epoch(&self) -> u64 {
         match self {
             Self::Changes { epoch, .. } | Self::Snapshot { epoch, .. } => *epoch,
         }
     }
 
     /// Merges a later event into this one, and keeps only the newest change of each key.
-    pub(crate) fn merge(&mut self, later: Event) {
+    pub fn merge(&mut self, later: Event) {
         let Self::Changes { revision: newer, revisions: more, events: changes, .. } = later else {
             *self = later;
             return;

@@ -28,10 +28,10 @@ use crate::cli::session::Session;
 use crate::cli::signals::{Signals, ends_waiting};
 use crate::cli::under_hold::Supervised;
 use crate::client::{Code, Error, Record, Target, Watch, WatchMessage, WatchOptions, WatchStep};
+use crate::os::Backoff;
 
-/// Pause before a failed command runs again. It doubles after each failure up to the longest.
-const PAUSE_FIRST: Duration = Duration::from_millis(200);
-const PAUSE_LONGEST: Duration = Duration::from_secs(30);
+/// The pauses before a failed command runs again.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 /// Pause before each attempt to reach the daemon.
 const CONNECT_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// Pause between two updates of the state file while no key changes. They keep its revision young
@@ -52,7 +52,7 @@ enum OnError {
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Running a command for each change")]
-pub(crate) struct ExecOptions {
+pub struct ExecOptions {
     /// Merge changes that arrive while the command runs, and keep only the newest of each key
     #[arg(long, requires = "command")]
     coalesce: bool,
@@ -68,7 +68,7 @@ pub(crate) struct ExecOptions {
         long = "exec", id = "command", value_name = "CMD", num_args = 1..,
         allow_hyphen_values = true
     )]
-    pub(crate) command: Vec<OsString>,
+    pub command: Vec<OsString>,
 }
 
 struct Handler<'a> {
@@ -82,7 +82,7 @@ struct Handler<'a> {
     current: Option<Event>,
     is_running: bool,
     retry_at: Option<Instant>,
-    pause: Duration,
+    pauses: Backoff,
     /// The next event. Without `--coalesce`, there is one only while `current` is `None`.
     next: Option<Event>,
     epoch: u64,
@@ -95,7 +95,7 @@ struct Handler<'a> {
 }
 
 /// Runs the command for each change until a signal comes or the command fails.
-pub(crate) async fn watch_and_run(
+pub async fn watch_and_run(
     session: &Session,
     target: Target,
     mut options: WatchOptions,
@@ -198,7 +198,7 @@ impl<'a> Handler<'a> {
             current: None,
             is_running: false,
             retry_at: None,
-            pause: PAUSE_FIRST,
+            pauses: PAUSES,
             next: None,
             epoch: options.epoch.unwrap_or(0),
             state: is_fresh.then_some((Reason::Initial, Vec::new())),
@@ -306,10 +306,10 @@ impl<'a> Handler<'a> {
         match self.exec_options.on_error {
             _ if status == SUCCESS => {}
             OnError::Retry => {
-                let line = failed(&format!("retrying in {} ms", self.pause.as_millis()));
+                let pause = self.pauses.pause();
+                let line = failed(&format!("retrying in {} ms", pause.as_millis()));
                 self.notices.print_note(&line);
-                self.retry_at = Some(Instant::now() + self.pause);
-                self.pause = (self.pause * 2).min(PAUSE_LONGEST);
+                self.retry_at = Some(Instant::now() + pause);
                 return Ok(None);
             }
             OnError::Skip => self.notices.print_note(&failed("skipped")),
@@ -318,7 +318,7 @@ impl<'a> Handler<'a> {
                 return Ok(Some(status));
             }
         }
-        self.pause = PAUSE_FIRST;
+        self.pauses = PAUSES;
         self.current = None;
         self.record_progress(revision, epoch)?;
         Ok(None)

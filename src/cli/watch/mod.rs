@@ -1,6 +1,9 @@
 //! `quorumctl watch`: prints changes, or runs a command for each.
+//!
+//! `command.rs` has the arguments. With `--exec`, `exec.rs` runs the command, `event.rs` is its
+//! input, and `cursor.rs` remembers where the next start resumes.
 
 pub(super) mod command;
-pub(super) mod cursor;
-pub(super) mod event;
-pub(super) mod exec;
+mod cursor;
+mod event;
+mod exec;

@@ -1,0 +1,36 @@
+//! Reads a list of leases, locks, elections or barriers to its end.
+
+use hyper::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::call::{Call, Client};
+use super::error::Error;
+
+#[derive(Deserialize)]
+struct Page<T> {
+    #[serde(alias = "barriers", alias = "elections", alias = "leases", alias = "locks")]
+    items: Vec<T>,
+    #[serde(default)]
+    more: bool,
+    revision: u64,
+}
+
+impl Client {
+    /// Returns the items of all pages, and the revision of the last page. Each page starts after
+    /// the `name` of the item before it.
+    pub(super) async fn all_pages<T: DeserializeOwned, N: AsRef<[u8]>>(
+        &self,
+        path: &str,
+        name: fn(&T) -> N,
+    ) -> Result<(Vec<T>, u64), Error> {
+        let (mut all, mut call) = (Vec::new(), Call::new(Method::GET, path));
+        loop {
+            let page: Page<T> = self.json(&call).await?;
+            let last = page.items.last().filter(|_| page.more).map(name);
+            all.extend(page.items);
+            let Some(last) = last else { return Ok((all, page.revision)) };
+            call = Call::new(Method::GET, path).query("start_after", last);
+        }
+    }
+}
