@@ -5,6 +5,8 @@
 //! once, with file, line and what to do. `cargo test --test tidy` takes less than a second. The
 //! table of layers is in `tidy/layers.rs`. Unit tests below each rule show that it finds bad code.
 
+#[path = "tidy/circles.rs"]
+mod circles;
 #[path = "tidy/layers.rs"]
 mod layers;
 #[path = "tidy/mutations.rs"]
@@ -93,6 +95,11 @@ fn folders_import_only_lower_layers() {
     let root = root();
     let sources = rust_sources(&root, &["src", "examples"]);
     report(layers::check(&sources));
+}
+
+#[test]
+fn files_of_a_folder_do_not_all_import_each_other() {
+    report(circles::check(&rust_sources(&root(), &["src"])));
 }
 
 #[test]
