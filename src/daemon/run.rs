@@ -236,10 +236,12 @@ async fn serve_until_stopped(
     tracing::info!(signal, "stopping; a second signal stops at once");
     notify::stopping();
     let grace = Duration::from_micros(config.shutdown_grace.as_micros());
-    let deadline = Instant::now() + grace;
+    let election = config.election_timeout.times(2);
     let orderly_stop = async {
+        node.announce_restart(election).await;
+        let deadline = Instant::now() + grace;
         // The cluster should have another leader before any part of this node stops.
-        node.transfer_leadership(config.replica_options().raft.election_timeout).await;
+        node.transfer_leadership(election).await;
         node.drain();
         // This fails only if the server has already ended.
         let _ = stop.send(());

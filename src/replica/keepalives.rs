@@ -45,8 +45,8 @@ pub(super) struct Confirmed {
     pub(super) callers: Vec<(Ticket, LeaseId, bool)>,
 }
 
-/// Number of keepalives within the shortest time to live that depends on them. What has passed since
-/// the last one is missing during an election: see `docs/failover.md`.
+/// Number of keepalives within the shortest time to live that depends on them. What has passed
+/// since the last one is missing during an election: see `docs/failover.md`.
 const KEEPALIVES_PER_TTL: u64 = 10;
 /// The time without an answer after which a keepalive counts as lost and is forgotten.
 const FORGET_AFTER: Span = Span::from_secs(30);

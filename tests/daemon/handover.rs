@@ -1,4 +1,4 @@
-//! Tests that a leader transfers its leadership before it stops, so that no request fails.
+//! Tests that a planned stop of the daemon costs no request and no short lease.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, Instant};
 
-use crate::harness::Cluster;
-use crate::http::put;
+use crate::harness::{Cluster, Process, quorumctl, test_directory, wait_for, wait_until};
+use crate::http::{Stream, get, put};
 use crate::workload::Load;
 
 /// A writer that measures how long its writes take.
@@ -78,4 +78,31 @@ fn stopped_leader_transfers_leadership_without_failed_writes() {
         cluster.restart_node(leader);
     }
     cluster.until_states_agree();
+}
+
+/// The daemon of the holder is away for longer than the lease lasts, and another node leads since.
+#[test]
+fn short_lease_outlasts_a_planned_restart() {
+    let mut cluster = Cluster::start();
+    let node = cluster.leader();
+    let other = cluster.socket(cluster.others(node)[0]).to_owned();
+    let directory = test_directory();
+    let command = ["lock", "x", "--ttl", "3s", "--", "sh", "-c", ": >runs; exec sleep 600"];
+    let mut holder =
+        Process::spawn(quorumctl(cluster.socket(node)).args(command).current_dir(&directory));
+    wait_until("the command runs", || directory.path().join("runs").exists().then_some(()));
+    let place = || get(&other, "/v1/locks/x").json()["holders"][0].clone();
+    let before = place();
+    let events = format!("GET /v1/leases/{}/events", before["lease"].as_str().unwrap());
+    let events = Stream::open(cluster.socket(node), &events, &[], b"");
+
+    assert_eq!(cluster.nodes[node].stop().code(), Some(0));
+    while events.until("state", "active").1["valid_for_ms"].as_u64() <= Some(3_000) {}
+    wait_for(Duration::from_secs(3), "the time to live passes");
+    cluster.restart_node(node);
+    wait_until("the announcement has expired", || {
+        (get(&other, "/v1/leases").json()["leases"].as_array()?.len() == 1).then_some(())
+    });
+    assert!(holder.0.try_wait().unwrap().is_none(), "the command was stopped");
+    assert_eq!(place(), before);
 }

@@ -34,6 +34,11 @@ impl Cluster {
         let trouble = [0, PAUSE, DISK_HANG][self.rng.below(3) as usize];
         let cut = self.now + DISK_HANG;
         let trouble_at = self.now + self.rng.below((DISK_HANG + TTL) / STEP) * STEP;
+        // A voter that has missed the last renewals, but no entry, may become the next leader.
+        let deaf = (trouble == 0 && self.rng.chance(1, 2)).then_some(troubled);
+        if let Some(deaf) = deaf {
+            self.network.cut(dead, deaf);
+        }
         // If all voters that are left are needed, the trouble of one delays everything.
         while self.now < cut + FAILOVER_MAX + trouble {
             if self.now == trouble_at {
@@ -46,13 +51,14 @@ impl Cluster {
                     self.network.cut(other, dead);
                 }
             }
-            if self.rng.chance(1, 30) && self.now < cut {
+            if self.rng.chance(1, 30) && self.now < cut && deaf.is_none() {
                 self.put_fresh(dead, "k");
             }
             self.run_until(self.now + STEP);
             for (node, &lease) in leases.iter().enumerate() {
                 let left = self.promise_left(node, lease);
-                let is_kept = node == dead || left + trouble >= PROMISE_LEFT_MIN;
+                let is_kept =
+                    node == dead || Some(node) == deaf || left + trouble >= PROMISE_LEFT_MIN;
                 crate::ensure!(is_kept, "lease_kept", "{lease}: {left} us, trouble {trouble}");
             }
         }

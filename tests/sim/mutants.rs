@@ -18,7 +18,7 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::DedupeOffByOne, Lean::Elections),
     (Mutation::ExpiryIgnoresTerm, Lean::Leases),
     (Mutation::HeartbeatCommitsUnmatched, Lean::Elections),
-    (Mutation::LeasesIgnoreVoters, Lean::Leases),
+    (Mutation::LeasesIgnoreVoters, Lean::Failover),
     (Mutation::PromiseFromAnswer, Lean::Leases),
     (Mutation::ReadBeforeOwnCommit, Lean::Elections),
     (Mutation::SharedOvertakes, Lean::Leases),
