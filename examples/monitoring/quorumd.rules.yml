@@ -89,6 +89,14 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of a limit"
           runbook: docs/troubleshooting.md#quorumdlimitnearlyreached
 
+      - alert: QuorumdRebootOverdue
+        expr: max by (job) (quorumd_reboots_overdue) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A host is not back and healthy after its reboot, and keeps others from theirs"
+          runbook: docs/troubleshooting.md#quorumdrebootoverdue
+
       - alert: QuorumdCertificateExpires
         expr: quorumd_certificate_expires_in_seconds < 14 * 86400
         for: 1h

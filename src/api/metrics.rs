@@ -10,6 +10,7 @@ use super::http::problem::ApiError;
 use super::http::request::ApiRequest;
 use super::http::stream::Body;
 use super::shared::context::Context;
+use super::shared::reboots::RebootReport;
 
 /// `GET /metrics`: returns the metrics as text for Prometheus.
 pub(super) async fn metrics(
@@ -20,6 +21,7 @@ pub(super) async fn metrics(
     let node = &context.node;
     let body = render(&node.status(), node.timings(), |registry| {
         context.metrics.register(registry);
+        RebootReport::of(node).register(registry);
         for (name, help, value) in [
             (
                 "bound_processes",

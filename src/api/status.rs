@@ -22,6 +22,7 @@ use super::http::stream::Body;
 use super::members::change_waits;
 use super::shared::context::Context;
 use super::shared::permit::read_prefix;
+use super::shared::reboots::RebootReport;
 use super::shared::services::Services;
 use super::shared::views::{member_views, node_name};
 
@@ -48,6 +49,7 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
     );
     let differ = |detail| HealthNote { code: "members_differ".to_owned(), detail };
     view.notes.extend(enrolment.members_differ().map(differ));
+    RebootReport::of(host.node()).add_to(&mut view);
     view.bound_processes = host.bindings().processes() as u64;
     view.health.extend(
         host.access().empty_section().map(|warning| HealthNote {

@@ -146,7 +146,7 @@ impl Check {
 }
 
 /// Returns the groups that the processes of a user have after a login.
-fn groups_of(user: &User) -> Vec<u32> {
+pub(super) fn groups_of(user: &User) -> Vec<u32> {
     let name = CString::new(user.name.as_str()).unwrap_or_default();
     let groups = getgrouplist(&name, user.gid).unwrap_or_default();
     groups.into_iter().chain([user.gid]).map(Gid::as_raw).collect()

@@ -27,8 +27,10 @@ use super::live::ui::Ui;
 use super::lock::Lock;
 use super::members::Members;
 use super::node::{reload, status};
+use super::once::Once;
 use super::output::{Output, print_note};
 use super::pause::{Pause, Resume};
+use super::reboot::RebootCommand;
 use super::session::{Session, VERSION};
 use super::token::TokenCommand;
 use super::under_hold::{ExecArgs, GuardArgs, OwnProgram, UnitStop};
@@ -67,7 +69,7 @@ pub(super) struct CommandLine {
 pub(super) const SECTIONS: &[(&str, &[&str])] = &[
     (
         "Run something on exactly one host",
-        &["lock", "elect", "address", "pause", "resume", "barrier"],
+        &["lock", "elect", "once", "address", "pause", "resume", "reboot", "barrier"],
     ),
     ("Store and watch configuration", &["get", "put", "delete", "list", "watch", "txn", "files"]),
     (
@@ -132,10 +134,15 @@ pub(super) enum Command {
     /// List and change the members of the cluster
     #[command(subcommand_precedence_over_arg = true)]
     Members(Members),
+    /// Run a job once for the whole cluster each time it is due
+    Once(Once),
     /// Stop a service on all hosts, until it is resumed
     Pause(Pause),
     /// Set a key
     Put(Put),
+    /// Let hosts reboot one by one
+    #[command(subcommand)]
+    Reboot(RebootCommand),
     /// Reload the daemon's configuration, certificates and token
     Reload,
     /// Let a paused service run again
@@ -276,8 +283,10 @@ impl CommandLine {
                 Ok(SUCCESS)
             }
             Command::Members(members) => members.run(session).await,
+            Command::Once(once) => once.run(session).await,
             Command::Pause(pause) => pause.run(session).await,
             Command::Put(put) => put.run(session).await,
+            Command::Reboot(command) => command.run(session).await,
             Command::Reload => reload(session).await,
             Command::Resume(resume) => resume.run(session).await,
             Command::Status { cluster } => {

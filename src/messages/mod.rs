@@ -20,6 +20,8 @@ mod members;
 mod node;
 mod problem;
 mod queue;
+#[cfg(feature = "daemon")]
+mod reboots;
 mod text;
 mod tokens;
 mod watch;
@@ -57,6 +59,8 @@ pub use queue::{
     LeaseView, LeasesAnswer, LockView, LocksAnswer, Mode, Place, PlaceMessage, ReleaseAnswer,
     RevokeAnswer,
 };
+#[cfg(feature = "daemon")]
+pub(crate) use reboots::{Reboot, Reboots};
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
 pub use tokens::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
 pub use watch::{WatchEvent, WatchEventKind, WatchMessage};

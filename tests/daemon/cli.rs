@@ -14,7 +14,7 @@ use crate::harness::{wait_for, wait_until};
 use crate::http::{Stream, get, put};
 
 /// Runs a command until it ends. Returns its exit status, its output and its errors.
-fn run(command: &mut Command) -> (Option<i32>, String, String) {
+pub fn run(command: &mut Command) -> (Option<i32>, String, String) {
     let Output { status, stdout, stderr } = command.output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     (status.code(), text(stdout), text(stderr))
@@ -26,7 +26,7 @@ fn ctl(socket: &Path, arguments: &[&str]) -> (Option<i32>, String, String) {
 
 /// Runs `quorumctl`, which must succeed, and returns its output.
 #[track_caller]
-fn expect_success(socket: &Path, arguments: &[&str]) -> String {
+pub fn expect_success(socket: &Path, arguments: &[&str]) -> String {
     let (code, out, err) = ctl(socket, arguments);
     assert_eq!(code, Some(0), "{arguments:?}: {out}{err}");
     out
@@ -34,7 +34,7 @@ fn expect_success(socket: &Path, arguments: &[&str]) -> String {
 
 /// Runs `quorumctl`, which must fail with this status and print an error. Returns the error.
 #[track_caller]
-fn expect_failure(socket: &Path, arguments: &[&str], status: i32) -> String {
+pub fn expect_failure(socket: &Path, arguments: &[&str], status: i32) -> String {
     let (code, out, err) = ctl(socket, arguments);
     assert_eq!(code, Some(status), "{arguments:?}: {out}{err}");
     assert!(!err.is_empty(), "{arguments:?} prints no error");

@@ -1,16 +1,14 @@
-//! Runs what the documentation teaches: the recipes for fencing, and a cron job for all hosts.
+//! Runs what the documentation teaches: the recipes for fencing, and a lock in the shell.
 //!
 //! `examples/faults.rs` runs the other examples while daemons and copies fail.
 
 mod faults;
 mod proxies;
 
-use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use crate::harness::{Cluster, Process, has, program, repository};
-use crate::started::runs;
+use crate::harness::{Cluster, has, repository};
 
 fn example(name: &str) -> PathBuf {
     repository("examples").join(name)
@@ -74,40 +72,4 @@ fn shell_lock_passes_its_input_on_and_refuses_a_wrong_ttl() {
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         assert!(output.stdout.starts_with(said.as_bytes()), "{output:?}");
     }
-}
-
-#[test]
-fn cron_example_runs_a_job_once_for_all_hosts() {
-    let cluster = Cluster::start();
-    let quorumctl = program("quorumctl");
-    let bin = quorumctl.parent().unwrap();
-    let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
-    let log = cluster.directory.path().join("cron");
-    let runs_all = |period: &str, script: &str| {
-        let mut all: Vec<Process> = (0..3)
-            .map(|node| {
-                let mut command = Command::new("sh");
-                command.arg(example("cron_once.sh")).args(["nightly", period, "sh", "-c", script]);
-                command.env("PATH", &path).env("QUORUMD_SOCKET", cluster.socket(node));
-                command.env("LOG", &log).stdin(Stdio::null()).stdout(Stdio::null());
-                Process::spawn(command.stderr(Stdio::null()))
-            })
-            .collect();
-        all.iter_mut().map(|process| process.until_ended().code()).collect::<Vec<_>>()
-    };
-    let lines = || fs::read_to_string(&log).unwrap_or_default().lines().count();
-    let good = r#"echo $$ >> "$LOG""#;
-    assert_eq!(runs_all("2026-01-01", good), [Some(0); 3]);
-    assert_eq!(lines(), 1, "the job runs once per period");
-    assert_eq!(runs_all("2026-01-01", good), [Some(0); 3]);
-    assert_eq!(lines(), 1, "the job does not run again in the same period");
-    assert_eq!(runs_all("2026-01-02", good), [Some(0); 3]);
-    assert_eq!(lines(), 2, "the job runs in the next period");
-    // If the job fails on one host, another host runs it.
-    let failing = r#"echo $$ >> "$LOG"; [ $(wc -l < "$LOG") -gt 3 ]"#;
-    let mut codes = runs_all("2026-01-03", failing);
-    codes.sort_unstable();
-    assert_eq!((codes, lines()), (vec![Some(0), Some(0), Some(1)], 4));
-    let pid = fs::read_to_string(&log).unwrap().lines().last().unwrap().parse().unwrap();
-    assert!(!runs(pid));
 }

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::cli::expect_success;
 use crate::harness::{
     Cluster, Options, Port, Process, has, repository, test_directory, wait_until,
 };
@@ -130,7 +131,7 @@ impl Prometheus {
 }
 
 /// All rules load, each query of the dashboard returns data, a healthy cluster causes no alert, and
-/// a killed node causes the right one.
+/// a killed node causes the right ones.
 #[test]
 fn prometheus_reads_the_examples() {
     if !has(&["curl", "prometheus", "promtool"]) {
@@ -169,10 +170,14 @@ fn prometheus_reads_the_examples() {
     assert!(loaded.iter().all(|rule| rule["health"] == "ok"), "{loaded:#?}");
 
     let [killed, _] = cluster.others(leader);
+    expect_success(cluster.socket(killed), &["reboot", "begin", "--alert-after=1ms"]);
     cluster.nodes[killed].kill();
     let expected = ("QuorumdDown".to_owned(), ports[killed].address.to_string());
     wait_until("the alert about the killed node fires", || {
         prometheus.alerts()?.contains(&expected).then_some(())
+    });
+    wait_until("the alert about its reboot slot fires", || {
+        prometheus.alerts()?.into_iter().find(|(name, _)| name == "QuorumdRebootOverdue")
     });
     get(&socket, "/readyz").expect(200);
 }

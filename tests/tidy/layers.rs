@@ -110,8 +110,11 @@ pub const LAYERS: &[Layer] = &[
         ],
     ),
     impure("address", &["base", "yaml"]),
-    // `cli/` checks the backups that it writes and reads.
-    impure("cli", &["wire::Backup*", "os", "client", "files", "address", "messages"]),
+    // `cli/` checks the backups that it writes and reads, and who connects to its FleetLock port.
+    impure(
+        "cli",
+        &["wire::Backup*", "os", "host::Caller", "client", "files", "address", "messages"],
+    ),
     impure(
         "daemon",
         &[

@@ -18,6 +18,7 @@ pub(super) mod permit;
 pub(super) mod place;
 pub(super) mod promise;
 pub(super) mod queue;
+pub(super) mod reboots;
 pub(super) mod reservation;
 pub(super) mod services;
 pub(super) mod views;

@@ -128,6 +128,8 @@ const HEALTH: &[(&str, &str, Place, &str)] = &[
     ("no_leader", "nobody can write or get a lock", Place::Any, "quorumctl status --cluster"),
     ("not_ready", "programs on that host may read old data",
         Place::There, "journalctl -u quorumd -n 50"),
+    ("reboot_overdue", "the host keeps its slot, so that others cannot reboot",
+        Place::Any, "quorumctl reboot list"),
     ("reload_failed", "the daemon could not start again with these files",
         Place::There, "quorumd check"),
     ("removed", "programs on that host cannot use the cluster",

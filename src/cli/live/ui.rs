@@ -14,10 +14,8 @@
 //! - Requests with another `Host` are refused, and so are requests from other web pages. So a web
 //!   page whose name resolves to the loopback address gets nothing (DNS rebinding).
 
-use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
@@ -25,18 +23,15 @@ use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::channel::Channel;
 use hyper::body::{Frame, Incoming};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde::Serialize;
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
-use tokio::time::sleep;
+use tokio::sync::watch;
 
 use super::overview::{Overview, preview};
 use super::overview_reader::OverviewReader;
 use crate::cli::exit::Failure;
+use crate::cli::http_server::serve;
 use crate::cli::node::size;
 use crate::cli::output::{escaped, print_note};
 use crate::cli::session::Session;
@@ -44,12 +39,6 @@ use crate::client::{Client, ListOptions, ReadOptions, StatusAnswer};
 use crate::os::random_bytes;
 
 const PAGE: &str = include_str!("ui.html");
-/// Maximum number of open connections. Further ones are closed.
-const CONNECTIONS_MAX: usize = 64;
-/// Pause after a connection that could not be accepted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Maximum time until a connection has sent the head of its next request.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of keys on a page of the key browser.
 const KEYS_ON_PAGE: u64 = 100;
 /// Maximum number of characters of a value in the key browser.
@@ -83,27 +72,11 @@ impl Ui {
         });
         session.output.print(&serde_json::json!({ "link": &link }), &link)?;
         print_note("open this link in a browser; it works once, and until you press Ctrl-C here");
-        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            let Ok((stream, _)) = listener.accept().await else {
-                // The peer has closed the connection, or this process has too many open files.
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
+        let answer = move |request| {
             let server = server.clone();
-            tokio::spawn(async move {
-                let answer = service_fn(|request| {
-                    let server = server.clone();
-                    async move { Ok::<_, Infallible>(server.answer(request).await) }
-                });
-                let mut connection = http1::Builder::new();
-                connection.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-                // An error means that the browser has closed the connection, or sent no HTTP.
-                let _ = connection.serve_connection(TokioIo::new(stream), answer).await;
-                drop(slot);
-            });
-        }
+            async move { server.answer(request).await }
+        };
+        match serve(listener, |_| answer.clone()).await {}
     }
 }
 

@@ -84,7 +84,7 @@ impl Keeper<'_> {
         ended
     }
 
-    async fn until_ended(
+    pub(super) async fn until_ended(
         &mut self,
         must_stop: impl Future<Output = String>,
         hold: &mut Hold,

@@ -17,7 +17,7 @@ use crate::os::replace_file;
 const NOTE: &str = "held.json";
 /// The fencing token, for `EnvironmentFile=`. It stays until the units have stopped, because
 /// systemd reads it again for `ExecStop=`.
-const ENVIRONMENT: &str = "environment";
+pub(super) const ENVIRONMENT: &str = "environment";
 const STOPPING: &str = "stopping";
 
 /// What `unit-stop` must know.

@@ -15,7 +15,7 @@ pub(super) struct UnitState {
     /// Why systemd could not load the unit.
     load_error: Option<String>,
     active_state: String,
-    sub_state: String,
+    pub(super) sub_state: String,
     /// True if systemd starts, stops or restarts the unit, or will do so.
     pub(super) has_job: bool,
     /// False if a condition of the unit prevented its last start.

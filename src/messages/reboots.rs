@@ -1,0 +1,47 @@
+//! The value of the key that says which hosts reboot. `quorumctl reboot` writes it, and the daemon
+//! reads it for its status and its metrics.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The hosts that have a slot or want one. All groups share one key, so that voters of different
+/// groups cannot both decide that the other one stays up.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Reboots {
+    /// The number of slots of each group that does not have just one.
+    pub(crate) slots: BTreeMap<String, usize>,
+    pub(crate) rebooting: Vec<Reboot>,
+    pub(crate) waiting: Vec<Reboot>,
+}
+
+/// A host that reboots or waits.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Reboot {
+    /// The name of the node, or the id of a FleetLock client.
+    pub(crate) id: String,
+    pub(crate) node: String,
+    pub(crate) group: String,
+    /// The kernel's id of the boot in which the host has asked.
+    pub(crate) boot: String,
+    /// When it got the slot or, if it waits, when it has asked. In milliseconds since 1970.
+    pub(crate) since_ms: u64,
+    /// How soon after that it should be back or, if it waits, ask again.
+    pub(crate) within_ms: u64,
+}
+
+impl Reboots {
+    pub(crate) const KEY: &str = "quorumd-reboot";
+
+    /// Forgets the waiting hosts that have stopped asking.
+    pub(crate) fn forget_silent(&mut self, now_ms: u64) {
+        self.waiting.retain(|host| !host.is_overdue(now_ms));
+    }
+}
+
+impl Reboot {
+    /// A time far in the future counts too, so that a wrong clock cannot suppress the alert.
+    pub(crate) fn is_overdue(&self, now_ms: u64) -> bool {
+        now_ms.abs_diff(self.since_ms) > self.within_ms
+    }
+}
