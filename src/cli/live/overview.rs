@@ -22,91 +22,91 @@ const EVENTS_MAX: usize = 50;
 const PREVIEW_CHARS_MAX: usize = 120;
 
 /// The answers of the daemon to one round of requests. The lists may be forbidden for this user.
-pub(crate) struct Answers {
-    pub(crate) status: StatusAnswer,
-    pub(crate) locks: Result<LocksAnswer, Error>,
-    pub(crate) elections: Result<ElectionsAnswer, Error>,
-    pub(crate) leases: Result<LeasesAnswer, Error>,
+pub struct Answers {
+    pub status: StatusAnswer,
+    pub locks: Result<LocksAnswer, Error>,
+    pub elections: Result<ElectionsAnswer, Error>,
+    pub leases: Result<LeasesAnswer, Error>,
 }
 
 /// The state of the cluster, as the daemon of this host sees it. All texts are on one line and
 /// contain no control characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Overview {
+pub struct Overview {
     /// The reason why the daemon does not answer. The other fields then contain its last answer.
-    pub(crate) unavailable: Option<String>,
-    pub(crate) cluster: String,
+    pub unavailable: Option<String>,
+    pub cluster: String,
     /// The name of this node.
-    pub(crate) node: String,
+    pub node: String,
     /// The name of the leader. `None`: this node knows no leader.
-    pub(crate) leader: Option<String>,
-    pub(crate) term: u64,
-    pub(crate) revision: u64,
-    pub(crate) members: Vec<MemberRow>,
+    pub leader: Option<String>,
+    pub term: u64,
+    pub revision: u64,
+    pub members: Vec<MemberRow>,
     /// Locks first, then elections.
-    pub(crate) queues: Vec<QueueRow>,
+    pub queues: Vec<QueueRow>,
     /// The leases that this node renews and whose renewal is late.
-    pub(crate) leases_at_risk: Vec<LeaseRow>,
+    pub leases_at_risk: Vec<LeaseRow>,
     /// The newest event is the first.
-    pub(crate) events: Vec<EventRow>,
+    pub events: Vec<EventRow>,
     /// Problems of the node, and lists that this user may not read.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct MemberRow {
-    pub(crate) name: String,
+pub struct MemberRow {
+    pub name: String,
     /// `leader`, `voter` or `learner`.
-    pub(crate) role: &'static str,
-    pub(crate) address: String,
+    pub role: &'static str,
+    pub address: String,
     /// True for this node. `None`: this node has no connection to the member, because both are
     /// learners.
-    pub(crate) connected: Option<bool>,
+    pub connected: Option<bool>,
     /// Number of committed log entries that the member lacks. `None`: this node does not know it,
     /// because only the leader does.
-    pub(crate) lag: Option<u64>,
+    pub lag: Option<u64>,
 }
 
 /// A lock or an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct QueueRow {
+pub struct QueueRow {
     /// `lock`, `election` or `address`.
-    pub(crate) kind: &'static str,
-    pub(crate) name: String,
-    pub(crate) slots: u32,
-    pub(crate) holders: Vec<HolderRow>,
+    pub kind: &'static str,
+    pub name: String,
+    pub slots: u32,
+    pub holders: Vec<HolderRow>,
     /// Number of callers that wait.
-    pub(crate) waiting: usize,
+    pub waiting: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct HolderRow {
+pub struct HolderRow {
     /// The host and the process.
-    pub(crate) owner: String,
-    pub(crate) token: u64,
+    pub owner: String,
+    pub token: u64,
     /// How long it has held, such as `12s`. Empty for shared holders.
-    pub(crate) held_for: String,
+    pub held_for: String,
     /// The description or the published value, and `shared` for a shared lock.
-    pub(crate) info: String,
+    pub info: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct LeaseRow {
-    pub(crate) lease: String,
+pub struct LeaseRow {
+    pub lease: String,
     /// The host and the process.
-    pub(crate) owner: String,
-    pub(crate) info: String,
+    pub owner: String,
+    pub info: String,
     /// Time until others can get what the lease protects, such as `3s`. `lost` if it has passed.
-    pub(crate) left: String,
+    pub left: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct EventRow {
+pub struct EventRow {
     /// Time since the event, such as `12s`.
-    pub(crate) age: String,
+    pub age: String,
     /// The thing that has changed, such as `lock deploy`.
-    pub(crate) subject: String,
-    pub(crate) text: String,
+    pub subject: String,
+    pub text: String,
 }
 
 struct Event {
@@ -121,7 +121,7 @@ struct Event {
 /// - `held` has exactly the holders of the last answers: by token, the subject of their events.
 /// - `events` has at most [`EVENTS_MAX`] events. The newest one is the first.
 #[derive(Default)]
-pub(crate) struct Observations {
+pub struct Observations {
     last: Overview,
     held: BTreeMap<u64, String>,
     events: VecDeque<Event>,
@@ -129,7 +129,7 @@ pub(crate) struct Observations {
 
 impl Observations {
     /// Remembers changes of keys.
-    pub(crate) fn record_changes(&mut self, changes: &[WatchEvent], now: Instant) {
+    pub fn record_changes(&mut self, changes: &[WatchEvent], now: Instant) {
         // Only the last changes of a large transaction would be shown.
         for change in &changes[changes.len().saturating_sub(EVENTS_MAX)..] {
             let value = change.record.value.as_deref().unwrap_or_default();
@@ -151,7 +151,7 @@ impl Observations {
     }
 
     /// Returns the state of the cluster after these answers, and remembers what has changed.
-    pub(crate) fn overview(&mut self, answers: Answers, now: Instant) -> Overview {
+    pub fn overview(&mut self, answers: Answers, now: Instant) -> Overview {
         let mut overview = status_overview(&answers.status);
         let mut problem = |what: &str, error: Error| {
             overview.problems.push(format!("the {what} cannot be shown: {error}"));
@@ -186,7 +186,7 @@ impl Observations {
     }
 
     /// Returns the last overview after the daemon has not answered for this reason.
-    pub(crate) fn unavailable(&mut self, error: &Error, now: Instant) -> Overview {
+    pub fn unavailable(&mut self, error: &Error, now: Instant) -> Overview {
         let events = self.event_rows(now);
         self.last.unavailable = Some(error.to_string());
         Overview { events, ..self.last.clone() }
@@ -353,7 +353,7 @@ fn age(time: Duration) -> String {
 }
 
 /// Formats the first `chars_max` characters of a text on one line.
-pub(crate) fn preview(text: &[u8], chars_max: usize) -> String {
+pub fn preview(text: &[u8], chars_max: usize) -> String {
     // A character has at most four bytes.
     let line = escaped(&text[..text.len().min(4 * chars_max + 4)]);
     match line.char_indices().nth(chars_max) {

@@ -29,7 +29,7 @@ const WATCH_PAUSE: Duration = Duration::from_secs(5);
 const LIST_MAX: u64 = 500;
 
 /// Returns the state of the cluster again and again.
-pub(crate) struct OverviewReader {
+pub struct OverviewReader {
     client: Client,
     observations: Observations,
     keys: Changes,
@@ -41,7 +41,7 @@ pub(crate) struct OverviewReader {
 
 impl OverviewReader {
     /// Returns the reader with the present state. Fails if the daemon does not answer.
-    pub(crate) async fn start(client: &Client) -> Result<(Self, Overview), Failure> {
+    pub async fn start(client: &Client) -> Result<(Self, Overview), Failure> {
         let mut reader = Self {
             client: client.clone(),
             observations: Observations::default(),
@@ -59,7 +59,7 @@ impl OverviewReader {
 
     /// Waits until something may have changed, and returns the present state. This future may be
     /// dropped at any time.
-    pub(crate) async fn next(&mut self) -> Overview {
+    pub async fn next(&mut self) -> Overview {
         self.until_due().await;
         let started = Instant::now();
         let (answers, paused) = tokio::join!(

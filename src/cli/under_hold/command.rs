@@ -22,10 +22,10 @@ use crate::cli::output::escaped;
 use crate::cli::session::Session;
 use crate::cli::signals::{Signals, asks_to_end, ends_waiting, status_of};
 use crate::client::{BootInstant, HexId, Hold, Place};
+use crate::os::Backoff;
 
-/// Pause before the first restart. It doubles up to the longest, and starts again from the first
-/// after a run that lasted longer than the longest pause.
-const PAUSE_FIRST: Duration = Duration::from_millis(200);
+/// The pauses before restarts. They start over after a run that outlasted the longest.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), PAUSE_LONGEST);
 const PAUSE_LONGEST: Duration = Duration::from_secs(10);
 /// How long a command that gives way may take after SIGTERM: as long as systemd gives a service.
 const GIVE_WAY_WITHIN: Duration = Duration::from_secs(90);
@@ -62,7 +62,7 @@ pub(super) async fn run_while_holding(
         started_at: None,
         last_signal: None,
         kill_at: None,
-        pause: PAUSE_FIRST,
+        pauses: PAUSES,
     };
     keeper.run_rounds(candidate, &mut task).await
 }
@@ -79,8 +79,7 @@ struct CommandTask<'a> {
     last_signal: Option<Signal>,
     /// When a command that gives way is killed.
     kill_at: Option<BootInstant>,
-    /// The pause before the next restart.
-    pause: Duration,
+    pauses: Backoff,
 }
 
 impl Work for CommandTask<'_> {
@@ -202,10 +201,9 @@ impl Task for CommandTask<'_> {
             Err(failure) => return Err(failure),
         };
         if self.started_at.take().is_some_and(|at| BootInstant::now().since(at) > PAUSE_LONGEST) {
-            self.pause = PAUSE_FIRST;
+            self.pauses = PAUSES;
         }
-        let pause = self.pause;
-        self.pause = (pause * 2).min(PAUSE_LONGEST);
+        let pause = self.pauses.pause();
         self.notices.print_note(&format!("restarting in {} ms: {reason}", pause.as_millis()));
         Ok(Next::Again(pause))
     }
