@@ -26,12 +26,14 @@ bootstrap:
     - data-checksums
 
 postgresql:
-  listen: 10.0.0.1:5432
+  # On all addresses, because that of the primary comes and goes.
+  listen: 0.0.0.0:5432
   connect_address: 10.0.0.1:5432
   data_dir: /var/lib/postgresql/15/main
   bin_dir: /usr/lib/postgresql/15/bin
   pg_hba:
     - local all all peer
+    - host all,replication all samehost scram-sha-256
     - host all all 10.0.0.0/24 scram-sha-256
     - host replication replicator 10.0.0.0/24 scram-sha-256
   authentication:
