@@ -1,0 +1,76 @@
+# The faults of the machine `holder`, and their repairs. docs/benchmarks.md says how they differ
+# from real ones.
+
+# The network goes first, because the kernel would close the connections of the killed processes.
+power_cut() {
+    cut_off "$holder"
+    event halts "$holder"
+    power_off "$holder"
+}
+repair_power_cut() {
+    event runs "$holder"
+    power_on "$holder"
+}
+
+pulled_cable() { ip -n "$HUB" link set "v-$holder" down; }
+repair_pulled_cable() { ip -n "$HUB" link set "v-$holder" up; }
+
+# The bridge drops the frames, so that the machine sees neither an error nor a lost carrier.
+drop() {
+    ip netns exec "$HUB" nft -f - <<END
+table bridge fault {
+    chain lost {
+        type filter hook $1 priority 0
+        $2 "v-$holder" drop
+    }
+}
+END
+}
+drop_nothing() { ip netns exec "$HUB" nft delete table bridge fault; }
+
+cannot_send() { drop prerouting iifname; }
+repair_cannot_send() { drop_nothing; }
+cannot_receive() { drop postrouting oifname; }
+repair_cannot_receive() { drop_nothing; }
+
+# Only processes can be frozen. The kernel would still answer, and would let addresses expire, so
+# the machine is taken off the bridge, and gets its address back with the lifetime that was left.
+stopped_host() {
+    freezer=$(findmnt -nf -t cgroup2 -o TARGET)/qd-$holder-$ID/cgroup.freeze
+    ip -n "qd-$holder-$ID" address save >"$RUN/address"
+    cut_off "$holder"
+    echo 1 >"$freezer"
+    event halts "$holder"
+}
+repair_stopped_host() {
+    ip -n "qd-$holder-$ID" address restore <"$RUN/address" &>/dev/null
+    heal "$holder"
+    event runs "$holder"
+    echo 0 >"$freezer"
+}
+
+# Not even SIGKILL ends a process that waits for a frozen file system. A process in another session
+# therefore releases it when the pipe closes: at the repair, or when this script and its `sleep`
+# have ended in any way.
+hung_disk() {
+    mountpoint -q "$RUN/$holder"
+    exec {disk}> >(exec setsid sh -c 'fsfreeze -f "$0" && { read _; fsfreeze -u "$0"; }' "$RUN/$holder")
+    disk_guard=$!
+}
+repair_hung_disk() { release_disk; }
+release_disk() {
+    [ -n "$disk" ] || return 0
+    exec {disk}>&-
+    disk=
+    wait "$disk_guard"
+}
+
+# systemd restarts the units whose packages ask for it, and the repair starts the others.
+killed_daemon() { kill_daemons; }
+repair_killed_daemon() { inside "$holder" systemctl start $UNITS; }
+
+# Stops all processes of the units first, so that none of them cleans up after another.
+kill_units() {
+    inside "$holder" systemctl kill --signal=STOP $UNITS
+    inside "$holder" systemctl kill --signal=KILL $UNITS
+}

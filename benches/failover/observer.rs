@@ -1,0 +1,96 @@
+//! The service, its client, and the record of which hosts have the address.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+use std::net::{Ipv4Addr, UdpSocket};
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, Result, bail};
+
+const PORT: u16 = 7000;
+/// Time between two requests of the client.
+const PERIOD: Duration = Duration::from_millis(20);
+/// Shortest time between two answers that counts as an outage.
+const SILENCE: Duration = Duration::from_millis(70);
+
+/// Answers each datagram with the name of this host.
+pub fn answer(name: &str) -> Result<()> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT))?;
+    loop {
+        let (_, client) = socket.recv_from(&mut [0])?;
+        // During a fault the client may be unreachable.
+        let _ = socket.send_to(name.as_bytes(), client);
+    }
+}
+
+/// Prints who has `address` and who answers there, whenever that changes.
+pub fn observe(address: Ipv4Addr, hosts: Vec<Ipv4Addr>) -> Result<()> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    let receiver = socket.try_clone()?;
+    let (answers_failed, failure) = mpsc::channel();
+    let addresses_failed = answers_failed.clone();
+    thread::spawn(move || answers_failed.send(print_answers(&receiver)));
+    thread::spawn(move || addresses_failed.send(print_addresses(address, &hosts)));
+    loop {
+        // A request that cannot be sent shows as a missing answer.
+        let _ = socket.send_to(&[0], (address, PORT));
+        if let Ok(result) = failure.recv_timeout(PERIOD) {
+            return result;
+        }
+    }
+}
+
+fn print_answers(socket: &UdpSocket) -> Result<()> {
+    socket.set_read_timeout(Some(SILENCE))?;
+    let mut buffer = [0; 64];
+    let mut last: Option<(f64, String)> = None;
+    loop {
+        if let Ok(length) = socket.recv(&mut buffer) {
+            let (time, host) = (now()?, str::from_utf8(&buffer[..length])?);
+            if last.is_none_or(|(_, last_host)| last_host != host) {
+                println!("{time:.6} answers {host}");
+            }
+            last = Some((time, host.to_owned()));
+        } else if let Some((time, _)) = last.take() {
+            println!("{time:.6} silent");
+        }
+    }
+}
+
+/// One socket receives the changes of all hosts in the kernel's order, so that no overlap is too
+/// short to be seen.
+fn print_addresses(address: Ipv4Addr, hosts: &[Ipv4Addr]) -> Result<()> {
+    let mut monitor = Command::new("setpriv")
+        .args(["--pdeathsig=KILL", "ip", "-4", "-oneline", "monitor", "address", "all-nsid"])
+        .stdout(Stdio::piped())
+        .spawn()?;
+    // Each boot makes a new namespace, which is recognized by the host's own address.
+    let mut numbers = BTreeMap::new();
+    let mut states = BTreeMap::new();
+    for line in BufReader::new(monitor.stdout.take().context("no pipe")?).lines() {
+        // [nsid 0]Deleted 2: eth0    inet 10.78.0.100/24 scope global secondary eth0 ...
+        let line = line?;
+        let unknown = || format!("cannot understand this line of `ip monitor`: {line}");
+        let (namespace, change) = line.split_once(']').with_context(unknown)?;
+        let mut words = change.split([' ', '/']).skip_while(|word| *word != "inet");
+        let changed: Ipv4Addr = words.nth(1).with_context(unknown)?.parse()?;
+        if let Some(index) = hosts.iter().position(|host| *host == changed) {
+            numbers.insert(namespace.to_owned(), index + 1);
+        } else if changed == address {
+            let number = *numbers.get(namespace).with_context(unknown)?;
+            let state = if change.contains("Deleted") { "lacks" } else { "has" };
+            if states.insert(number, state) != Some(state) {
+                println!("{:.6} {state} web{number}", now()?);
+            }
+        }
+    }
+    bail!("`ip monitor` ended with {}", monitor.wait()?)
+}
+
+/// The wall clock is the only one that the shell can read without starting a process.
+fn now() -> Result<f64> {
+    Ok(UNIX_EPOCH.elapsed()?.as_secs_f64())
+}
