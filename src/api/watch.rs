@@ -323,6 +323,7 @@ mod tests {
             kind: EventKind::Delete,
             record: record(key, 0),
             previous: Some(record(key, 1024 * 1024)),
+            order: 0,
         };
         let events = (0..100).map(event).collect();
         let events = RevisionEvents { revision: Revision(3), events };

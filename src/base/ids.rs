@@ -85,7 +85,8 @@ number!(
     Token, "{}"
 );
 number!(
-    /// The identifier of a lease, unique in the life of a cluster. Zero means "no lease".
+    /// The identifier of a lease, unique in the life of a cluster unless a client of etcd chooses
+    /// it again. Zero means "no lease".
     LeaseId, "{:x}"
 );
 number!(

@@ -23,6 +23,9 @@ pub const RESERVATION_NAME_BYTES_MAX: usize = 63;
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
 /// Maximum length of a value in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum length in bytes of a value from the port for etcd, and so of any stored one in format 2.
+/// Kubernetes puts a header around a ConfigMap of 1 MiB.
+pub const STORED_VALUE_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 /// Maximum length of a request body in bytes: a value of the maximum length in base64, and the JSON
 /// of a transaction around it.
 pub const REQUEST_BYTES_MAX: usize = 1024 * 1024 + 512 * 1024;
@@ -74,8 +77,8 @@ pub const ENTRY_CHANGES_MAX: usize = 1_000;
 /// whole. Each change takes some microseconds in a store of a million keys, because its key is no
 /// longer in the processor's cache. Must be equal on all replicas.
 pub const COMPACTED_CHANGES_MAX: usize = 250;
-/// Maximum number of keys that one transaction reads. Deleted keys that are still in the history
-/// count. Must be equal on all replicas.
+/// Maximum number of keys that one transaction reads or deletes. Deleted keys that are still in the
+/// history count. Must be equal on all replicas.
 pub const TXN_READ_KEYS_MAX: usize = 10_000;
 /// Maximum size in bytes of the keys and values that one transaction reads. Must be equal on all
 /// replicas.
@@ -86,10 +89,14 @@ pub const STORE_BYTES_MAX_DEFAULT: u64 = 1024 * 1024 * 1024;
 /// Maximum number of leases.
 pub const LEASES_MAX: usize = 100_000;
 /// Maximum number of keys that are attached to one lease, because the entry that ends the lease
-/// deletes them all. Also the maximum number of keys and leases that one entry ends together. These
-/// keys can be anywhere in the store, so each of them takes longer than a key of a deleted prefix.
-/// Must be equal on all replicas.
-pub const LEASE_KEYS_MAX: usize = 500;
+/// deletes them all. Must be equal on all replicas.
+pub const LEASE_KEYS_MAX: usize = 10_000;
+/// The same limit in format 1.
+pub const LEASE_KEYS_FORMAT_1_MAX: usize = 500;
+/// Maximum number of keys and leases that one entry ends, unless they belong to a single lease.
+/// These keys can be anywhere in the store, so each of them takes longer than a key of a deleted
+/// prefix. Must be equal on all replicas.
+pub const ENDED_CHANGES_MAX: usize = 500;
 /// Memory in bytes that a version of a key needs in addition to its key and value. 480 bytes were
 /// measured with 300,000 small keys.
 pub const VERSION_OVERHEAD_BYTES: usize = 512;
@@ -143,7 +150,7 @@ pub const RESTORE_LEASED_KEYS_MAX: usize = 100_000;
 /// Maximum number of keys in one block of a backup. One entry of the log restores them, which takes
 /// some milliseconds.
 pub const BACKUP_BLOCK_KEYS_MAX: usize = 4_096;
-/// Size in bytes of keys and values at which a block of a backup ends. The first key always fits.
+/// Maximum size in bytes of the keys and values in a block of a backup. The first key always fits.
 pub const BACKUP_BLOCK_BYTES: usize = 256 * 1024;
 /// Number of entries between two comparisons of the members' digests. At 10,000 writes a second,
 /// each member sends ten small messages a second for it; in a quiet cluster hardly any.
@@ -162,6 +169,8 @@ pub const HISTORY_BYTES_DEFAULT: u64 = 64 * 1024 * 1024;
 pub const TTL_MIN: Span = Span::from_secs(1);
 /// Maximum time to live of a lease.
 pub const TTL_MAX: Span = Span::from_secs(24 * 60 * 60);
+/// Maximum time to live of a lease from the port for etcd, and so of any stored one in format 2.
+pub const STORED_TTL_MAX: Span = Span::from_secs(9_000_000_000);
 /// Time to live of a lease when the request sets none.
 pub const TTL_DEFAULT: Span = Span::from_secs(10);
 /// Time to live of a host lease, the parent of the leases that are bound on that host. Each child
@@ -376,7 +385,7 @@ const _: () = assert!(
     "a chunk must reach its maximum size before its maximum number of rows"
 );
 const _: () = assert!(
-    SNAPSHOT_CHUNK_BYTES + KEY_BYTES_MAX * 2 + VALUE_BYTES_MAX < FRAME_BYTES_MAX / 2,
+    SNAPSHOT_CHUNK_BYTES + KEY_BYTES_MAX * 2 + STORED_VALUE_BYTES_MAX < FRAME_BYTES_MAX / 2,
     "a chunk, or a row of the maximum length, must fit in a frame"
 );
 const _: () = assert!(APPEND_BYTES_MAX < INFLIGHT_BYTES_MAX, "the window holds several appends");
@@ -385,8 +394,8 @@ const _: () = assert!(
     "a percent-encoded name with its prefix and lease must not exceed the length of a key"
 );
 const _: () = assert!(
-    BACKUP_BLOCK_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX + 16 * BACKUP_BLOCK_KEYS_MAX
-        < COMMAND_BYTES_MAX,
+    BACKUP_BLOCK_BYTES + 16 * BACKUP_BLOCK_KEYS_MAX < COMMAND_BYTES_MAX
+        && KEY_BYTES_MAX + STORED_VALUE_BYTES_MAX + 1_024 < COMMAND_BYTES_MAX,
     "a block of a backup must fit in a command"
 );
 const _: () = assert!(HELLO_BYTES_MAX < FRAME_BYTES_MAX, "a hello must fit in a frame");

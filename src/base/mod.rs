@@ -19,8 +19,10 @@ pub use ids::{
     Boot, ClusterId, Epoch, Index, LeaseId, NodeId, ReadContext, RequestId, Revision, Sequence,
     Term, Token,
 };
-pub use names::{KeyRange, NamePattern};
+pub use names::{
+    KeyRange, NamePattern, RESERVED_END, RESERVED_START, is_reserved, is_reserved_prefix,
+};
 pub use rng::Rng;
 #[cfg(feature = "daemon")]
-pub(crate) use rng::mix;
+pub(crate) use rng::{mix, unmix};
 pub use time::{Instant, Span, WallMillis};

@@ -1,9 +1,25 @@
-//! Patterns that match names in access rules.
+//! Sets of names: the keys that belong to the daemon, and the patterns of access rules.
 //!
 //! The rules themselves are evaluated in `host/` for the processes of a host, and in `replica/` for
 //! the nodes of a cluster.
 
 use bytes::Bytes;
+
+/// The smallest possible reserved key.
+pub const RESERVED_START: &[u8] = b"_a";
+/// The smallest key after all reserved keys.
+pub const RESERVED_END: &[u8] = b"_{";
+
+/// Returns true if a key belongs to the daemon: it begins with `_` and a lowercase letter. In
+/// format 1 no other key begins with `_`.
+pub fn is_reserved(key: &[u8]) -> bool {
+    matches!(key, [b'_', b'a'..=b'z', ..])
+}
+
+/// Returns true if a prefix selects reserved keys. The empty prefix selects all others.
+pub fn is_reserved_prefix(prefix: &[u8]) -> bool {
+    prefix == b"_" || is_reserved(prefix)
+}
 
 /// A pattern that matches names, which are compared byte by byte. A pattern that ends with `*`
 /// matches every name that starts with the text before the `*`, also that text itself. Several `*`
@@ -25,6 +41,14 @@ pub enum KeyRange {
 }
 
 impl KeyRange {
+    /// Returns true if the range contains reserved keys.
+    pub fn has_reserved(&self) -> bool {
+        match self {
+            Self::Key(key) => is_reserved(key),
+            Self::Prefix(prefix) => is_reserved_prefix(prefix),
+        }
+    }
+
     /// Returns the longest prefix of `start` that all names from `start` up to, but without, `end`
     /// have in common with it. An empty `end` means that there is no end.
     pub fn around(start: &Bytes, end: &[u8]) -> Self {

@@ -181,7 +181,9 @@ fn verdict(question: &str, request: &AccessCheckRequest, answer: &AccessCheckAns
 fn obstacle(request: &AccessCheckRequest) -> &'static str {
     match request.name.as_deref() {
         None => "only voters change the cluster, or the hosts that a reservation names",
-        Some(name) if request.right == AccessRight::Write && name.starts_with('_') => {
+        Some(name)
+            if request.right == AccessRight::Write && crate::base::is_reserved(name.as_bytes()) =>
+        {
             "keys that begin with \"_\" are reserved"
         }
         Some(_) => "the name is invalid or reserved for other hosts: see `quorumctl list _access/`",

@@ -35,7 +35,7 @@ const RESERVATIONS: &[u8] = b"_access/";
 impl Resource {
     pub(super) fn of(range: &KeyRange) -> Self {
         let (KeyRange::Key(bytes) | KeyRange::Prefix(bytes)) = range;
-        if !bytes.starts_with(b"_") {
+        if !range.has_reserved() {
             return Self::Keys(range.clone());
         }
         if bytes.starts_with(RESERVATIONS) {

@@ -167,6 +167,19 @@ impl Node {
         }
     }
 
+    /// Asks the leader how long a lease still lives. Returns `Ok(None)` if there is no such lease.
+    pub async fn lease_time(
+        &self,
+        lease: LeaseId,
+        timeout: Span,
+    ) -> Result<Option<Span>, RequestError> {
+        let deadline = self.deadline(timeout);
+        match self.ask(|ticket| Event::LeaseTime { ticket, lease, deadline }).await? {
+            Outcome::TimeLeft(left) => Ok(Some(left)),
+            _ => Ok(None),
+        }
+    }
+
     /// Returns until when a holder may rely on this lease, or `None` if this node has no promise
     /// for it.
     pub fn promise(&self, lease: LeaseId) -> Option<Promise> {
@@ -201,8 +214,16 @@ impl Node {
 
     /// Opens a watch stream.
     pub fn watch(&self, request: WatchRequest) -> Result<Watcher, WatchError> {
+        self.watch_with(|view| Cursor::open(request, &view.history, &view.machine))
+    }
+
+    /// Opens a watch stream with the cursor that `open` returns.
+    pub fn watch_with(
+        &self,
+        open: impl FnOnce(&View) -> Result<Cursor, WatchError>,
+    ) -> Result<Watcher, WatchError> {
         let view = self.view();
-        let cursor = Cursor::open(request, &view.history, &view.machine)?;
+        let cursor = open(&view)?;
         let (id, notify) = self.wakeups().add_watcher(&cursor, &view.history);
         drop(view);
         Ok(Watcher::new(self.clone(), cursor, id, notify))

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::log_clock::LogClock;
 use super::reservations::{Origin, PREFIX, Reservations};
+use super::upgrade::exceeds_format_1;
 use crate::base::{Instant, NodeId, ReadContext, RequestId, Sequence, WallMillis, limits};
 use crate::replica::Now;
 use crate::state::{Command, Holder, Operation, RevisionEvents, StateMachine, Txn, TxnOperation};
@@ -83,6 +84,9 @@ impl Admission {
         machine: &StateMachine,
         pressure: Pressure,
     ) -> Result<(), ForwardRefusal> {
+        if machine.format() < 2 && exceeds_format_1(&command.operation) {
+            return Err(ForwardRefusal::Malformed);
+        }
         if pressure.disk_full {
             return Err(ForwardRefusal::DiskFull);
         }
@@ -226,6 +230,7 @@ fn adds_data(operation: &Operation) -> bool {
         | Operation::ExpireLeases { .. }
         | Operation::FinishRestore { .. }
         | Operation::Forget { .. }
+        | Operation::GrantChosenLease { .. }
         | Operation::GrantLease(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
@@ -238,7 +243,7 @@ fn adds_data(operation: &Operation) -> bool {
 fn grants_lease(operation: &Operation) -> bool {
     match operation {
         Operation::Acquire(acquire) => matches!(acquire.holder, Holder::New(_)),
-        Operation::GrantLease(_) => true,
+        Operation::GrantChosenLease { .. } | Operation::GrantLease(_) => true,
         _ => false,
     }
 }

@@ -202,7 +202,10 @@ impl Replica {
 /// promise that counts from the retry would last too long.
 fn new_lease(operation: &Operation, applied: &Applied) -> Option<LeaseId> {
     let id = match (operation, &applied.outcome) {
-        (Operation::GrantLease(_), Outcome::Granted { lease, .. }) => *lease,
+        (
+            Operation::GrantChosenLease { .. } | Operation::GrantLease(_),
+            Outcome::Granted { lease, .. },
+        ) => *lease,
         (Operation::Acquire(acquire), Outcome::Acquired { lease, .. })
             if matches!(acquire.holder, Holder::New(_)) =>
         {

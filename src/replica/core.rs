@@ -17,6 +17,7 @@ use crate::replica::divergence::Digests;
 use crate::replica::expiry::ExpiryTable;
 use crate::replica::handover::LeadershipTransfer;
 use crate::replica::keepalives::Keepalives;
+use crate::replica::lease_time::LeaseTimes;
 use crate::replica::members::Members;
 use crate::replica::output::Unwritten;
 use crate::replica::own_membership::OwnMembership;
@@ -63,6 +64,7 @@ pub struct Replica {
     pub(super) reads: Reads,
     pub(super) admission: Admission,
     pub(super) keepalives: Keepalives,
+    pub(super) lease_times: LeaseTimes,
     pub(super) expiry: Option<ExpiryTable>,
     pub(super) checkpoint: Checkpoint,
     pub(super) retention: Retention,
@@ -152,6 +154,11 @@ impl Replica {
                     self.keepalives.queue(ticket, lease);
                 }
             }
+            Event::LeaseTime { ticket, lease, deadline } => {
+                if self.admit(ticket, deadline) {
+                    self.ask_lease_time(ticket, lease);
+                }
+            }
             Event::LeaveQueue { queue, token } => {
                 self.submit_own(Operation::Release { queue, token, by: None }, at);
             }
@@ -165,12 +172,7 @@ impl Replica {
             Event::PeerDown { peer } => self.raft.leader_lost(at, peer),
             Event::PeerMessage { from, message } => self.peer_message(at, from, message),
             Event::RemovalReported { removed } => self.removal_reported(removed),
-            Event::PeerUp { peer } => {
-                self.raft.connected(at, peer);
-                if self.raft.leader() == Some(peer) {
-                    self.resend_all(at);
-                }
-            }
+            Event::PeerUp { peer } => self.peer_up(at, peer),
             Event::Read { ticket, deadline } => {
                 if self.admit(ticket, deadline) {
                     self.reads.ask(ticket);
@@ -208,6 +210,7 @@ impl Replica {
             self.propose_leader_commands(now);
             self.route_requests(now);
             self.route_keepalives(at);
+            self.route_lease_times(at);
             self.request_read_index(at);
             self.advance_snapshots(at);
             if !self.raft.has_ready() {
@@ -400,6 +403,13 @@ impl Replica {
         Some(RequestError::Unavailable(reason))
     }
 
+    fn peer_up(&mut self, now: Instant, peer: NodeId) {
+        self.raft.connected(now, peer);
+        if self.raft.leader() == Some(peer) {
+            self.resend_all(now);
+        }
+    }
+
     fn peer_message(&mut self, now: Instant, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Digest(report) => self.receive_digest(from, report),
@@ -422,6 +432,12 @@ impl Replica {
                 }
             }
             PeerMessage::KeepaliveAnswer(answer) => self.receive_keepalive_answer(now, &answer),
+            PeerMessage::LeaseTime { context, lease } => {
+                self.tell_lease_time(now, from, context, lease)
+            }
+            PeerMessage::LeaseTimeAnswer { context, left } => {
+                self.receive_lease_time(context, left)
+            }
             PeerMessage::Members(request) => self.receive_order(now, from, &request),
             PeerMessage::MembersAnswer(answer) => {
                 self.receive_order_reply(answer.context, answer.reply);

@@ -56,6 +56,15 @@ pub enum Event {
     },
     /// The process is about to stop: transfer leadership, now or as soon as this node leads.
     TransferLeadership,
+    /// A local caller asks how long a lease still lives.
+    LeaseTime {
+        /// Answered with `Ok(Outcome::TimeLeft)` if the lease exists.
+        ticket: Ticket,
+        /// The lease.
+        lease: LeaseId,
+        /// The time at which the request times out.
+        deadline: Instant,
+    },
     /// The holder of this place has left: release the place as soon as a leader can be reached.
     LeaveQueue {
         /// The queue that contains the place.

@@ -148,6 +148,11 @@ impl ExpiryTable {
         overdue
     }
 
+    /// Returns the time until a lease is overdue, or `None` if it does not exist.
+    pub(super) fn time_left(&self, lease: LeaseId, now: Instant) -> Option<Span> {
+        self.entries.contains_key(&lease).then(|| self.end_of(lease).since(now))
+    }
+
     /// Returns the next time at which a lease may be overdue.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.due.first().map(|&(at, _)| at)

@@ -70,7 +70,8 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         | Operation::RevokeLeases { leases: named, .. } => {
             named.extend([lease, lease]);
         }
-        Operation::BindLease { lease: named, .. } => *named = lease,
+        Operation::BindLease { lease: named, .. }
+        | Operation::GrantChosenLease { id: named, .. } => *named = lease,
         Operation::ExpireLeases { term, leases: named } => {
             *term = machine.applied_term();
             named.extend([(lease, 1), (lease, 1)]);

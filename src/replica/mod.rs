@@ -65,6 +65,7 @@ mod handover_test;
 mod keepalives;
 mod known_peers;
 mod last_member;
+mod lease_time;
 mod log_clock;
 mod members;
 #[cfg(test)]

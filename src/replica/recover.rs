@@ -13,6 +13,7 @@ use crate::replica::core::{DiskSpace, Leadership};
 use crate::replica::divergence::Digests;
 use crate::replica::handover::LeadershipTransfer;
 use crate::replica::keepalives::Keepalives;
+use crate::replica::lease_time::LeaseTimes;
 use crate::replica::members::Members;
 use crate::replica::own_membership::OwnMembership;
 use crate::replica::reads::Reads;
@@ -95,8 +96,7 @@ impl Replica {
             log.marks,
         );
         let history = History::of(options.watch_history(), &machine);
-        let promises = Promises::default();
-        let view = View { machine, history, promises, removed: None };
+        let view = View { machine, history, promises: Promises::default(), removed: None };
         let mut replica = Self {
             node,
             boot,
@@ -123,6 +123,7 @@ impl Replica {
             writes: 0,
             leadership: Leadership::default(),
             format: Format::default(),
+            lease_times: LeaseTimes::default(),
             contexts_used: first_number(boot),
             stopped: false,
             forwarding_paused_until: None,

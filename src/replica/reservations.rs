@@ -180,6 +180,7 @@ fn needed_permissions(
         Operation::AdoptLeases { .. }
         | Operation::BindLease { .. }
         | Operation::ExpireLeases { .. }
+        | Operation::GrantChosenLease { .. }
         | Operation::GrantLease(_)
         | Operation::NodeBooted => Vec::new(),
         Operation::Proclaim { name, .. } => vec![Permission::Campaign(name.clone())],
@@ -237,7 +238,7 @@ fn ended(key: &Bytes) -> Permission {
     }
 }
 
-/// Returns the permission to write these keys. Names with a leading `_` belong to the daemons
+/// Returns the permission to write these keys. Reserved keys belong to the daemons
 /// (reservations, tokens, joins), and need administration. The empty prefix means all other keys.
 fn write(range: &KeyRange) -> Permission {
     let touches = |namespace: &[u8]| match range {
@@ -254,7 +255,7 @@ fn write(range: &KeyRange) -> Permission {
     {
         return Permission::Report(key.slice_ref(node));
     }
-    if touches(b"_") { Permission::Admin } else { Permission::Write(range.clone()) }
+    if range.has_reserved() { Permission::Admin } else { Permission::Write(range.clone()) }
 }
 
 impl Reservation {

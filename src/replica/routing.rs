@@ -70,6 +70,7 @@ impl Replica {
         self.requests.resend(sent_before);
         self.reads.resend(sent_before, &self.callers);
         self.keepalives.resend(sent_before, &self.callers);
+        self.lease_times.resend(&self.callers);
         self.members.resend(sent_before);
     }
 

@@ -546,6 +546,9 @@ fn role(role: Role) -> &'static str {
 
 fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) -> String {
     match message {
+        PeerMessage::LeaseTime { .. } | PeerMessage::LeaseTimeAnswer { .. } => {
+            format!("{message:?}")
+        }
         PeerMessage::Digest(report) => {
             format!("has digest {:016x} at {}", report.digest, report.index)
         }

@@ -154,7 +154,7 @@ pub enum UnavailableReason {
     #[error("the cluster has reached its limit of {LEASES_MAX} leases: revoke some")]
     Leases,
     /// The leader could not decode the request: the two nodes run different versions.
-    #[error("the leader cannot decode this request: upgrade the leader")]
+    #[error("not all members can decode this request: upgrade them")]
     Malformed,
     /// The leader is overloaded.
     #[error("the leader is overloaded: retry later")]

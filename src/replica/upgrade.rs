@@ -7,10 +7,10 @@
 //! leader raises the format when all members can read the next one. So nothing new is written
 //! before, and until then every upgrade can be undone.
 
-use crate::base::{Index, Instant};
+use crate::base::{Index, Instant, is_reserved, limits};
 use crate::raft::Progress;
 use crate::replica::{Action, Replica};
-use crate::state::Operation;
+use crate::state::{Compare, CompareField, Operation, Txn, TxnOperation};
 
 /// The format in which the members write.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,6 +19,38 @@ pub(super) struct Format {
     pub(super) present: u32,
     /// The format that this leader has proposed last; zero if it has proposed none.
     pub(super) proposed: u32,
+}
+
+/// Returns true if a member that knows only format 1 could not read what a caller asks for, or
+/// would take one of its keys for reserved.
+pub(super) fn exceeds_format_1(operation: &Operation) -> bool {
+    match operation {
+        Operation::GrantChosenLease { .. } => true,
+        Operation::GrantLease(lease) => lease.ttl > limits::TTL_MAX,
+        Operation::Put { key, value, .. } => record_exceeds(key, value),
+        Operation::RestoreKeys { records, .. } => {
+            records.iter().any(|it| record_exceeds(&it.key, &it.value))
+        }
+        Operation::Txn(txn) => txn_exceeds(txn),
+        _ => false,
+    }
+}
+
+fn record_exceeds(key: &[u8], value: &[u8]) -> bool {
+    value.len() > limits::VALUE_BYTES_MAX || (key.starts_with(b"_") && !is_reserved(key))
+}
+
+fn txn_exceeds(txn: &Txn) -> bool {
+    let is_long = |compare: &Compare| match &compare.field {
+        CompareField::Value(value) => value.len() > limits::VALUE_BYTES_MAX,
+        _ => false,
+    };
+    txn.compares.iter().any(is_long)
+        || txn.then.iter().chain(&txn.or_else).any(|operation| match operation {
+            TxnOperation::Delete(_) | TxnOperation::Get(_) => false,
+            TxnOperation::Put { key, value, .. } => record_exceeds(key, value),
+            TxnOperation::Txn(txn) => txn_exceeds(txn),
+        })
 }
 
 impl Replica {

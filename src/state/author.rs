@@ -14,6 +14,8 @@ pub struct Author {
     pub at: WallMillis,
     /// The reason for the change.
     pub cause: Cause,
+    /// The number of keys that earlier operations of the same transaction have changed.
+    pub order: u32,
 }
 
 /// The reason why a key has changed.
@@ -43,6 +45,6 @@ impl Author {
             Operation::RestoreKeys { .. } => (Cause::Restore, command.uid),
             _ => (Cause::Request, command.uid),
         };
-        Self { node: command.request.node, uid, at, cause }
+        Self { node: command.request.node, uid, at, cause, order: 0 }
     }
 }

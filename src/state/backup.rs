@@ -18,12 +18,12 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Epoch, Revision, WallMillis, limits};
+use crate::base::{Epoch, RESERVED_END, RESERVED_START, Revision, WallMillis, is_reserved, limits};
 use crate::state::{BackupRecord, Limit, Outcome, Refusal, Selection, StateMachine};
 
 use super::digest::{Digest, restore_hash};
 use super::epoch::revision_after;
-use super::keys::{Content, Keys, RESERVED_START, Version, is_reserved};
+use super::keys::{Content, Keys, Version};
 use super::machine::Effects;
 
 /// The restore of a backup that has begun and has not finished.
@@ -169,7 +169,7 @@ impl StateMachine {
 
     /// Returns the newest version of each key that a restore does not replace.
     fn kept_versions(&self) -> Vec<(Bytes, Version)> {
-        let reserved = Selection::Prefix(Bytes::from_static(RESERVED_START));
+        let reserved = Selection::Range { start: RESERVED_START.into(), end: RESERVED_END.into() };
         let reserved = self.keys.selected(&reserved).map(|(key, _)| key);
         let leased = self.leases.all().flat_map(|lease| &lease.keys);
         let keys = reserved.chain(leased.filter(|key| !is_reserved(key)));

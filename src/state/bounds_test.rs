@@ -216,10 +216,10 @@ fn a_lease_has_a_limited_number_of_keys() {
         lease,
         condition: Condition::None,
     };
-    for number in 0..limits::LEASE_KEYS_MAX {
+    for number in 0..limits::LEASE_KEYS_FORMAT_1_MAX {
         log.apply(put(number));
     }
-    assert_eq!(refused(&log.apply(put(limits::LEASE_KEYS_MAX)).outcome), Limit::LeaseKeys);
+    assert_eq!(refused(&log.apply(put(limits::LEASE_KEYS_FORMAT_1_MAX)).outcome), Limit::LeaseKeys);
     let again = log.apply(put(0)).outcome;
     assert!(matches!(again, Outcome::Put { version: 2, .. }), "a key that it has: {again:?}");
 }

@@ -46,6 +46,8 @@ pub struct Event {
     /// The record before the change. `None` if the key did not exist, or if its old record is
     /// compacted.
     pub previous: Option<Record>,
+    /// Sorts the events of a transaction by its operations: see [`Author`](super::Author).
+    pub order: u32,
 }
 
 /// The kind of a key's change.

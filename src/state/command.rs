@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use crate::base::{
     Epoch, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
+    is_reserved,
 };
 use crate::state::EpochStart;
 
 use super::digest::name_hash;
-use super::keys::{RESERVED_END, RESERVED_START, is_reserved};
 
 /// The time at which a leader appended a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +156,13 @@ pub enum Operation {
         /// The keys.
         selection: Selection,
     },
+    /// Create a lease under an id that the caller has chosen. Not in format 1.
+    GrantChosenLease {
+        /// The id, which is not zero.
+        id: LeaseId,
+        /// The lease, with `Bind::None`.
+        lease: NewLease,
+    },
     /// Create a lease.
     GrantLease(NewLease),
     /// End leases of a node's earlier boots after the node has started again: those that are bound
@@ -257,7 +264,7 @@ pub enum Selection {
     /// namespace `_`.
     Prefix(Bytes),
     /// All keys from `start` up to, but without, `end`. An empty `end` means that there is no end.
-    /// Selects reserved keys only if both ends are in the reserved namespace.
+    /// Selects reserved keys only if all keys of the range begin with `_`.
     Range {
         /// The smallest possible key.
         start: Bytes,
@@ -289,7 +296,7 @@ impl Selection {
             Self::Key(_) => true,
             Self::Prefix(prefix) => !prefix.is_empty(),
             Self::Range { start, end } => {
-                start.starts_with(RESERVED_START) && !end.is_empty() && &end[..] <= RESERVED_END
+                start.starts_with(b"_") && !end.is_empty() && end[..] <= b"`"[..]
             }
         }
     }

@@ -110,14 +110,18 @@ impl Hash {
     }
 
     fn author(self, author: Option<Author>) -> Self {
-        let Some(Author { node, uid, at, cause }) = author else { return self };
+        let Some(Author { node, uid, at, cause, order }) = author else { return self };
         let cause = match cause {
             Cause::Request => 2,
             Cause::LeaseEnded => 3,
             Cause::LeaseExpired => 4,
             Cause::Restore => 5,
         };
-        self.word(cause).word(node.get()).word(uid.map_or(0, |uid| u64::from(uid) + 1)).word(at.0)
+        self.optional(1, order.into())
+            .word(cause)
+            .word(node.get())
+            .word(uid.map_or(0, |uid| u64::from(uid) + 1))
+            .word(at.0)
     }
 
     pub(super) fn queue(self, queue: &QueueName) -> Self {
@@ -298,9 +302,10 @@ fn outcome_words(hash: Hash, outcome: &Outcome) -> Hash {
             let hash = hash.word(9).word(u64::from(*succeeded)).word(revision.get());
             results.iter().fold(hash.word(results.len() as u64), result_words)
         }
-        // These two are never remembered (see `dedupe.rs`). A restore refuses a row that holds one.
+        // These are never remembered (see `dedupe.rs`). A restore refuses a row that holds one.
         Outcome::Duplicate => hash.word(10),
         Outcome::Refused(_) => hash.word(11),
+        Outcome::TimeLeft(_) => hash.word(12),
     }
 }
 

@@ -91,6 +91,13 @@ impl StateMachine {
         self.epoch_revision
     }
 
+    /// Returns true if a lease of this epoch has had this number.
+    pub(super) fn has_used_lease_number(&self, number: u64) -> bool {
+        let is_drawn = self.epoch_revision > Revision(0);
+        let before = if is_drawn { self.epoch.get() * LEASES_PER_EPOCH } else { 0 };
+        before < number && number <= self.leases_created
+    }
+
     /// Applies `Operation::StartEpoch`.
     pub(super) fn start_epoch(
         &mut self,

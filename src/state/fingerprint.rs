@@ -50,6 +50,7 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         | Operation::CancelWait { .. }
         | Operation::ExpireLeases { .. }
         | Operation::Forget { .. }
+        | Operation::GrantChosenLease { .. }
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::RestoreKeys { .. }

@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::base::{Boot, Epoch, NodeId, RequestId, Revision, Sequence, Span, Term, WallMillis};
+use super::lease::numbered_lease;
+use crate::base::{
+    Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Sequence, Span, Term, WallMillis, limits,
+};
 use crate::state::{
-    Acquire, BackupRecord, Bind, Command, Condition, EpochStart, Holder, IdempotencyKey, Mode,
-    NewLease, Operation, Outcome, QueueKind, QueueName, Refusal, Row, Selection, Stamp,
-    StateMachine, WaitPolicy, check,
+    Acquire, BackupRecord, Bind, Command, Condition, EpochStart, Holder, IdempotencyKey, Limit,
+    Mode, NewLease, Operation, Outcome, QueueKind, QueueName, Refusal, Row, Selection, Stamp,
+    StateMachine, Txn, TxnOperation, WaitPolicy, check,
 };
 
 fn new_store() -> StateMachine {
@@ -102,6 +105,89 @@ fn lease_that_ends_with_one_process_is_not_repeated_for_another() {
         apply_as(&mut machine, Some("a"), None, grant(2)),
         Refusal::IdempotencyKeyReused.into()
     );
+}
+
+fn unbound() -> NewLease {
+    let (ttl, info) = (Span::from_secs(5), String::new());
+    NewLease { ttl, bind: Bind::None, pid: None, uid: 0, info, process: None }
+}
+
+fn grant(machine: &mut StateMachine, chosen: Option<LeaseId>) -> Option<LeaseId> {
+    let choose = |id| Operation::GrantChosenLease { id, lease: unbound() };
+    match apply(machine, chosen.map_or(Operation::GrantLease(unbound()), choose)) {
+        Outcome::Granted { lease, .. } => Some(lease),
+        Outcome::Refused(Refusal::PreconditionFailed { .. }) => None,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn revoke(lease: LeaseId) -> Operation {
+    Operation::RevokeLeases { leases: vec![lease], by: None }
+}
+
+#[test]
+fn chosen_id_is_free_again_after_its_lease_and_is_safe_from_its_expiry() {
+    let (mut machine, id) = (new_store(), LeaseId(u64::MAX));
+    assert_eq!([(); 2].map(|()| grant(&mut machine, Some(id))), [Some(id), None]);
+    let leases = vec![(id, machine.lease(id).unwrap().generation)];
+    apply(&mut machine, revoke(id));
+    assert_eq!(grant(&mut machine, Some(id)), Some(id));
+    apply(&mut machine, Operation::ExpireLeases { term: Term(1), leases });
+    assert!(machine.lease(id).is_some());
+}
+
+#[test]
+fn numbered_and_chosen_leases_never_take_an_id_from_each_other() {
+    let mut upgraded = StateMachine::founded(None);
+    apply(&mut upgraded, Operation::RaiseFormat { term: Term(1), format: 2 });
+    for mut machine in [new_store(), upgraded] {
+        for _ in 0..20 {
+            let next = numbered_lease(machine.leases_created + 2);
+            assert_eq!(grant(&mut machine, Some(next)), Some(next));
+            let numbered = grant(&mut machine, None).unwrap();
+            assert_ne!(numbered, next);
+            apply(&mut machine, revoke(numbered));
+            assert_eq!(grant(&mut machine, Some(numbered)), None);
+        }
+    }
+}
+
+fn txn(then: impl IntoIterator<Item = TxnOperation>) -> Operation {
+    Operation::Txn(Txn { then: then.into_iter().collect(), ..Txn::default() })
+}
+
+fn set(key: impl ToString, lease: Option<LeaseId>) -> TxnOperation {
+    TxnOperation::Put { key: key.to_string().into(), value: Bytes::new(), lease }
+}
+
+#[test]
+fn a_lease_and_a_deletion_take_ten_thousand_keys_in_format_2() {
+    let mut machine = new_store();
+    let lease = grant(&mut machine, None);
+    apply(&mut machine, txn((1..limits::LEASE_KEYS_MAX).map(|key| set(key, lease))));
+    assert!(matches!(apply(&mut machine, txn([set("last", lease)])), Outcome::Txn { .. }));
+    assert_eq!(
+        apply(&mut machine, txn([set("more", lease)])),
+        Refusal::TooLarge(Limit::LeaseKeys).into()
+    );
+    apply(&mut machine, txn([TxnOperation::Delete(Selection::Prefix(Bytes::new()))]));
+    assert_eq!((machine.live_bytes(), machine.revision()), (0, Revision(4)));
+}
+
+#[test]
+fn order_of_a_transaction_is_saved_in_format_2() {
+    for (mut machine, expected) in [(new_store(), [2, 1, 0]), (StateMachine::founded(None), [0; 3])]
+    {
+        apply(&mut machine, put("1"));
+        apply(
+            &mut machine,
+            txn([set("z", None), TxnOperation::Delete(Selection::Key("k".into())), set("a", None)]),
+        );
+        let saved = machine.take_unsaved().changes().into_iter();
+        let restored = StateMachine::restore(saved.map(|it| (it.key, it.row.unwrap()))).unwrap();
+        let events = &restored.events_from(Revision(3)).next().unwrap().events;
+        assert_eq!(events.iter().map(|event| event.order).collect::<Vec<_>>(), expected);
+    }
 }
 
 #[test]

@@ -16,7 +16,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{LeaseId, Revision, limits};
+use crate::base::{LeaseId, RESERVED_END, RESERVED_START, Revision, limits};
 use crate::state::StateMachine;
 use crate::state::{
     Author, Condition, Event, EventKind, Operation, Outcome, Record, Refusal, Selection,
@@ -314,8 +314,9 @@ impl Keys {
 }
 
 fn event_of(key: &Bytes, version: &Version, previous: Option<Record>) -> Event {
+    let order = version.author.map_or(0, |author| author.order);
     match version.record(key) {
-        Some(record) => Event { kind: EventKind::Put, record, previous },
+        Some(record) => Event { kind: EventKind::Put, record, previous, order },
         None => {
             let record = Record {
                 key: key.clone(),
@@ -325,19 +326,9 @@ fn event_of(key: &Bytes, version: &Version, previous: Option<Record>) -> Event {
                 version: 0,
                 lease: None,
             };
-            Event { kind: EventKind::Delete, record, previous }
+            Event { kind: EventKind::Delete, record, previous, order }
         }
     }
-}
-
-/// The smallest possible reserved key, and the prefix of all reserved keys.
-pub(super) const RESERVED_START: &[u8] = b"_";
-/// The smallest key after all reserved keys.
-pub(super) const RESERVED_END: &[u8] = b"`";
-
-/// Returns true if a key is in the reserved namespace of the daemon.
-pub(super) fn is_reserved(key: &[u8]) -> bool {
-    key.starts_with(RESERVED_START)
 }
 
 impl StateMachine {
@@ -465,9 +456,10 @@ impl StateMachine {
         condition: Condition,
         effects: &mut Effects,
     ) -> Outcome {
+        let format = self.format;
         let check = |leases: &Leases, newest: Option<&Version>| {
             check_condition(condition, newest)?;
-            leases.check_attach(key, lease)
+            leases.check_attach(key, lease, format)
         };
         match self.write_key((key, value), lease, check, effects) {
             Ok((create_revision, version)) => {

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Boot, LeaseId, NodeId, RequestId, Term, limits, mix};
+use crate::base::{Boot, LeaseId, NodeId, RequestId, Revision, Term, limits, mix, unmix};
 use crate::state::{
     Bind, Lease, LeaseChange, Limit, NewLease, Operation, Outcome, Refusal, RowKey, StateMachine,
 };
@@ -85,10 +85,16 @@ impl Leases {
     }
 
     /// Refuses to attach a key to a lease that does not exist, or that has too many keys.
-    pub(super) fn check_attach(&self, key: &[u8], lease: Option<LeaseId>) -> Result<(), Refusal> {
+    pub(super) fn check_attach(
+        &self,
+        key: &[u8],
+        lease: Option<LeaseId>,
+        format: u32,
+    ) -> Result<(), Refusal> {
         let Some(id) = lease else { return Ok(()) };
         let lease = self.find(id).ok_or(Refusal::LeaseNotFound { lease: id })?;
-        if lease.keys.len() >= limits::LEASE_KEYS_MAX && !lease.keys.contains(key) {
+        let max = if format < 2 { limits::LEASE_KEYS_FORMAT_1_MAX } else { limits::LEASE_KEYS_MAX };
+        if lease.keys.len() >= max && !lease.keys.contains(key) {
             return Err(Refusal::TooLarge(Limit::LeaseKeys));
         }
         Ok(())
@@ -166,6 +172,13 @@ pub(super) fn numbered_lease(number: u64) -> LeaseId {
     LeaseId(id)
 }
 
+/// Returns the number whose [`numbered_lease`] is this id, if there is one.
+fn number_of(id: LeaseId) -> Option<u64> {
+    let is_signed = |number: &u64| *number <= i64::MAX as u64;
+    let ids = std::iter::successors(Some(id.get()).filter(is_signed), |id| Some(unmix(*id)));
+    ids.skip(1).find(is_signed)
+}
+
 impl StateMachine {
     /// Returns the announced restarts that must end before this lease may expire.
     pub fn restarts_before(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
@@ -193,6 +206,26 @@ impl StateMachine {
         Outcome::Granted { lease, revision: self.revision }
     }
 
+    /// Applies `Operation::GrantChosenLease`. The id of a numbered lease stays taken after its end,
+    /// because its holder relies on a failing keepalive to learn that its locks are gone.
+    pub(super) fn grant_chosen(
+        &mut self,
+        request: RequestId,
+        id: LeaseId,
+        new: &NewLease,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let was_numbered = number_of(id).is_some_and(|number| self.has_used_lease_number(number));
+        if was_numbered || self.leases.find(id).is_some() {
+            return Refusal::PreconditionFailed { mod_revision: Revision(0) }.into();
+        }
+        self.leases_created += 1;
+        // An expiry that was decided for an earlier lease with this id must be void.
+        let generation = self.applied_index.get();
+        self.begin_lease(Lease { generation, ..lease_of(id, request, new) }, effects);
+        Outcome::Granted { lease: id, revision: self.revision }
+    }
+
     /// Creates a lease. If it needs the host lease as its parent, creates that first.
     pub(super) fn create_lease(
         &mut self,
@@ -205,35 +238,31 @@ impl StateMachine {
             Bind::Connection | Bind::Process => Some(self.host_lease_of(request, effects)),
             Bind::Node | Bind::None | Bind::Restart => None,
         };
-        self.leases_created += 1;
+        self.leases_created = self.free_lease_number(0);
         let id = numbered_lease(self.leases_created);
-        let lease = Lease {
-            id,
-            ttl: new.ttl,
-            bind: new.bind,
-            parent,
-            node: request.node,
-            boot: request.boot,
-            pid: new.pid,
-            uid: new.uid,
-            info: new.info.clone(),
-            generation: 1,
-            owned_by_place,
-            process: new.process.clone().filter(|_| new.bind == Bind::Process),
-            keys: BTreeSet::new(),
-        };
+        self.begin_lease(Lease { parent, owned_by_place, ..lease_of(id, request, new) }, effects);
+        id
+    }
+
+    /// Returns the number of the lease that follows `others` new ones. A number is passed over if a
+    /// caller has chosen its id.
+    fn free_lease_number(&self, others: usize) -> u64 {
+        let is_free = |number: &u64| self.leases.find(numbered_lease(*number)).is_none();
+        (self.leases_created + 1..).filter(is_free).nth(others).expect("the numbers do not end")
+    }
+
+    fn begin_lease(&mut self, lease: Lease, effects: &mut Effects) {
         self.digest.add(lease_hash(&lease));
         self.unsaved.set_lease(&lease);
-        effects.leases.push(LeaseChange::Began(id));
+        effects.leases.push(LeaseChange::Began(lease.id));
         self.leases.insert(lease);
-        id
     }
 
     /// Returns the id that `create_lease` would give to this lease now.
     pub(super) fn next_lease_id(&self, request: RequestId, new: &NewLease) -> LeaseId {
         let is_bound = matches!(new.bind, Bind::Connection | Bind::Process);
         let makes_host = is_bound && !self.leases.has_host(request.node, request.boot);
-        numbered_lease(self.leases_created + 1 + u64::from(makes_host))
+        numbered_lease(self.free_lease_number(usize::from(makes_host)))
     }
 
     fn host_lease_of(&mut self, request: RequestId, effects: &mut Effects) -> LeaseId {
@@ -427,6 +456,24 @@ impl StateMachine {
         self.digest.subtract(lease_hash(&lease));
         self.unsaved.remove(RowKey::Lease(id));
         effects.leases.push(LeaseChange::Ended(id));
+    }
+}
+
+fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
+    Lease {
+        id,
+        ttl: new.ttl,
+        bind: new.bind,
+        parent: None,
+        node: request.node,
+        boot: request.boot,
+        pid: new.pid,
+        uid: new.uid,
+        info: new.info.clone(),
+        generation: 1,
+        owned_by_place: false,
+        process: new.process.clone().filter(|_| new.bind == Bind::Process),
+        keys: BTreeSet::new(),
     }
 }
 

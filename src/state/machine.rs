@@ -91,7 +91,7 @@ impl Effects {
     /// ends as a whole.
     pub(super) fn have_room_for_lease(&self, keys: usize) -> bool {
         let changes = self.events.len() + self.leases.len();
-        changes == 0 || changes + keys < limits::LEASE_KEYS_MAX
+        changes == 0 || changes + keys < limits::ENDED_CHANGES_MAX
     }
 }
 
@@ -223,6 +223,9 @@ impl StateMachine {
                 self.finish_restore(*id, *keys, *epoch, effects)
             }
             Operation::Forget { selection } => self.forget(selection, effects),
+            Operation::GrantChosenLease { id, lease } => {
+                self.grant_chosen(request, *id, lease, effects)
+            }
             Operation::GrantLease(lease) => self.grant(request, lease, effects),
             Operation::NodeBooted => self.node_booted(request, effects),
             Operation::Proclaim { name, token, value } => {

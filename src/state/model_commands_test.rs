@@ -118,7 +118,8 @@ impl Generator {
     }
 
     fn key(&mut self, model: &Model) -> Bytes {
-        let plain: [&[u8]; 8] = [b"a", b"a/b", b"a/c", b"a/\xff", b"b", b"ba", b"", b"_x"];
+        let plain: [&[u8]; 10] =
+            [b"a", b"a/b", b"a/c", b"a/\xff", b"b", b"ba", b"", b"_x", b"__", b"_~"];
         if self.rng.chance(1, 10) {
             // Leaders refuse these keys, but they must not confuse the machine. One of them may be
             // the place that the next lease will get.

@@ -180,12 +180,13 @@ impl Model {
                 Outcome::Done { revision: self.revision() }
             }
             Operation::StartEpoch { .. } => Outcome::Done { revision: self.revision() },
-            // `backup_test.rs` and `trail_test.rs` have models of their own.
+            // `backup_test.rs`, `format_test.rs` and `trail_test.rs` test these.
             Operation::AbortRestore { .. }
             | Operation::BeginRestore { .. }
             | Operation::BeginRestoreAt { .. }
             | Operation::FinishRestore { .. }
             | Operation::Forget { .. }
+            | Operation::GrantChosenLease { .. }
             | Operation::RaiseFormat { .. }
             | Operation::RestoreKeys { .. } => panic!("the generator has no such operations"),
             Operation::Proclaim { name, token, value } => {
@@ -587,7 +588,7 @@ impl Model {
             let record = new.get(key).cloned();
             let kind = if record.is_some() { EventKind::Put } else { EventKind::Delete };
             let record = record.unwrap_or(deleted);
-            Event { kind, record, previous: old.get(key).cloned() }
+            Event { kind, record, previous: old.get(key).cloned(), order: 0 }
         });
         Some(RevisionEvents { revision: Revision(revision), events: events.collect() })
     }
@@ -608,14 +609,14 @@ fn key_of(name: &QueueName, entry: &QueueEntry) -> Bytes {
 }
 
 fn covers(selection: &Selection, key: &Bytes) -> bool {
+    let is_reserved = key.starts_with(b"_") && key.get(1).is_some_and(u8::is_ascii_lowercase);
     match selection {
         Selection::Key(one) => one == key,
-        Selection::Prefix(prefix) if prefix.is_empty() => !key.starts_with(b"_"),
+        Selection::Prefix(prefix) if prefix.is_empty() => !is_reserved,
         Selection::Prefix(prefix) => key.starts_with(prefix),
         Selection::Range { start, end } => {
-            let is_reserved = |key: &Bytes| key.starts_with(b"_");
-            let is_inside = is_reserved(start) && (is_reserved(end) || end == "`");
-            start <= key && (end.is_empty() || key < end) && (is_inside || !is_reserved(key))
+            let is_inside = start.starts_with(b"_") && (end.starts_with(b"_") || end == "`");
+            start <= key && (end.is_empty() || key < end) && (is_inside || !is_reserved)
         }
     }
 }
@@ -968,6 +969,7 @@ fn name_of(outcome: &Outcome) -> &'static str {
         },
         Outcome::Released { .. } => "released",
         Outcome::Revoked { .. } => "revoked",
+        Outcome::TimeLeft(_) => "time left",
         Outcome::Txn { .. } => "txn",
     }
 }

@@ -1,7 +1,7 @@
 //! Defines the outcomes of applied entries. A refusal is an outcome and no error, because it is the
 //! same on every replica.
 
-use crate::base::{LeaseId, Revision, Token};
+use crate::base::{LeaseId, Revision, Span, Token};
 use crate::state::{QueueEntry, Record};
 
 /// The outcome of one applied command.
@@ -71,6 +71,8 @@ pub enum Outcome {
         /// The store's revision after this entry.
         revision: Revision,
     },
+    /// The time until a lease expires. The leader answers this without an entry.
+    TimeLeft(Span),
     /// A transaction ran.
     Txn {
         /// True if all comparisons held, and `then` ran. False if `or_else` ran.
@@ -138,7 +140,8 @@ pub enum Refusal {
         /// The token of that place.
         token: Token,
     },
-    /// The condition of the write does not hold (`If-Match` or `If-None-Match`).
+    /// The condition of the write does not hold (`If-Match` or `If-None-Match`), or the chosen id
+    /// of a lease is taken.
     PreconditionFailed {
         /// The revision of the key's last change; zero if the key does not exist.
         mod_revision: Revision,
@@ -166,7 +169,7 @@ pub enum Limit {
     LeaseKeys,
     /// Keys that are attached to leases while a backup is restored.
     RestoreLeasedKeys,
-    /// Keys that one transaction deletes by prefix.
+    /// Keys that one transaction deletes by prefix in format 1.
     TxnDeletes,
     /// Bytes of keys and values that one transaction reads.
     TxnReadBytes,

@@ -16,7 +16,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{LeaseId, RequestId, Revision, Token};
+use crate::base::{LeaseId, RequestId, Revision, Token, is_reserved};
 use crate::state::{
     Acquire, EventKind, Holder, Mode, Outcome, QueueEntry, QueueKind, QueueName, QueueView, Record,
     Refusal, Row, RowKey, StateMachine, WaitPolicy, parse_queue_key, queue_key,
@@ -223,7 +223,7 @@ impl StateMachine {
                     Ok(None) => {}
                 }
                 let key = queue_key(&acquire.queue, *lease, acquire.mode);
-                if let Err(refusal) = self.leases.check_attach(&key, Some(*lease)) {
+                if let Err(refusal) = self.leases.check_attach(&key, Some(*lease), self.format) {
                     return refusal.into();
                 }
             }
@@ -491,7 +491,7 @@ impl StateMachine {
 
 /// Returns the place that a record represents, and its queue. `None` if the record is no place.
 pub(super) fn place_of(record: &Record) -> Option<(QueueName, PlaceRecord)> {
-    if !super::keys::is_reserved(&record.key) {
+    if !is_reserved(&record.key) {
         return None;
     }
     let (name, lease, mode) = parse_queue_key(&record.key)?;

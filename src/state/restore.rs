@@ -207,7 +207,10 @@ impl StateMachine {
         }
         match (name, row) {
             (RowKey::Idempotency(key), Row::Idempotency(remembered))
-                if !matches!(remembered.outcome, Outcome::Duplicate | Outcome::Refused(_)) =>
+                if !matches!(
+                    remembered.outcome,
+                    Outcome::Duplicate | Outcome::Refused(_) | Outcome::TimeLeft(_)
+                ) =>
             {
                 self.idempotency.insert(key, remembered);
             }

@@ -115,7 +115,7 @@ fn restore_detects_changed_rows() {
 }
 
 const STRANGER: Author =
-    Author { node: NodeId(9), uid: None, at: WallMillis(0), cause: Cause::Request };
+    Author { node: NodeId(9), uid: None, at: WallMillis(0), cause: Cause::Request, order: 0 };
 
 /// Returns copies of the row, each with another field changed.
 fn changed(row: &Row) -> Vec<Row> {

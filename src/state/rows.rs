@@ -325,6 +325,7 @@ fn version_row(version: &Version) -> Row {
 /// Returns the row of the version that an event has made.
 fn event_row(event: &Event, author: Option<Author>) -> Option<Row> {
     let record = &event.record;
+    let author = author.map(|author| Author { order: event.order, ..author });
     Some(match event.kind {
         EventKind::Delete => Row::Tombstone { author },
         EventKind::Put => Row::Version {

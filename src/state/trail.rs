@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::base::{Revision, limits};
+use crate::base::{Revision, is_reserved, limits};
 use crate::state::{Author, Operation, Outcome, Record, Selection, StateMachine, UnsavedRows};
 
 use super::digest::Digest;
-use super::keys::{Trimmed, Version, is_reserved};
+use super::keys::{Trimmed, Version};
 use super::machine::Effects;
 
 /// One change in the log of a key.

@@ -98,7 +98,9 @@ const KEYS: [&str; 3] = ["a", "b\0", "c"];
 impl Model {
     fn note(&mut self, key: &'static str, value: Option<&Bytes>, cause: Cause) {
         let (machine, (node, uid, at)) = (&self.store.machine, self.store.sender);
-        let author = (machine.format() == 2).then_some(Author { node, uid, at, cause });
+        let newest = self.logs.values().filter_map(|log| log.first());
+        let order = newest.filter(|change| change.0 == machine.revision()).count() as u32;
+        let author = (machine.format() == 2).then_some(Author { node, uid, at, cause, order });
         let log = self.logs.entry(key).or_default();
         if value.is_some() || log.first().is_some_and(|last| last.1.is_some()) {
             log.insert(0, (machine.revision(), value.cloned(), author));

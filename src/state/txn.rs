@@ -121,7 +121,7 @@ impl StateMachine {
         chosen.operations(&mut operations);
         for operation in &operations {
             if let TxnOperation::Put { key, lease, .. } = operation {
-                self.leases.check_attach(key, *lease)?;
+                self.leases.check_attach(key, *lease, self.format)?;
             }
         }
         self.check_size(&operations, &mut work)?;
@@ -168,7 +168,11 @@ impl StateMachine {
             for (key, value) in stored.chain(written.map(|(key, value)| (key, Some(value)))) {
                 work.look_at_key()?;
                 let Some(value) = value else { continue };
-                if is_get { work.read(key.len() + value.len())? } else { work.delete()? }
+                if is_get {
+                    work.read(key.len() + value.len())?;
+                } else if self.format < 2 {
+                    work.delete()?;
+                }
             }
         }
         Ok(())
@@ -186,6 +190,9 @@ impl StateMachine {
     }
 
     fn run(&mut self, operation: &TxnOperation, effects: &mut Effects) -> TxnResult {
+        if let Some(author) = &mut effects.author {
+            author.order = effects.events.len() as u32;
+        }
         match operation {
             TxnOperation::Delete(selection) => {
                 TxnResult::Deleted(self.delete_selected(selection, effects))

@@ -146,13 +146,31 @@ impl Cursor {
         history: &History,
         machine: &StateMachine,
     ) -> Result<Self, WatchError> {
+        Self::open_after(newest_dropped(history, machine), request, history, machine)
+    }
+
+    /// Like [`open`](Self::open), but the watch may also begin with the events of the compacted
+    /// revision itself, as in etcd: see [`History::oldest_start`].
+    pub fn open_including_compacted(
+        request: WatchRequest,
+        history: &History,
+        machine: &StateMachine,
+    ) -> Result<Self, WatchError> {
+        Self::open_after(history.oldest_start(machine).previous(), request, history, machine)
+    }
+
+    fn open_after(
+        newest_dropped: Revision,
+        request: WatchRequest,
+        history: &History,
+        machine: &StateMachine,
+    ) -> Result<Self, WatchError> {
         let revision = machine.revision();
         assert!(
             history.newest() == revision,
             "history at {}, store at {revision}",
             history.newest()
         );
-        let newest_dropped = newest_dropped(history, machine);
         let compacted = WatchError::Compacted { compact_revision: newest_dropped, revision };
         if request.epoch.is_some_and(|epoch| epoch != machine.epoch()) {
             return Err(compacted);

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::base::{RESERVED_END, RESERVED_START, is_reserved};
 use crate::state::{Event, RevisionEvents};
 
 /// The keys that a watcher asked for.
@@ -43,7 +44,7 @@ impl Filter {
                 [start..start + usize::from(found), 0..0]
             }
             Filter::Prefix(prefix) if prefix.is_empty() => {
-                [0..before(b"_"), before(b"`")..events.len()]
+                [0..before(RESERVED_START), before(RESERVED_END)..events.len()]
             }
             Filter::Prefix(prefix) => {
                 let start = before(prefix);
@@ -58,12 +59,6 @@ impl Filter {
             _ => Some(Selected::Parts(parts)),
         }
     }
-}
-
-/// Returns true if a key is in the reserved namespace `_` of the daemon. In key order a backtick
-/// follows `_`: see `select`.
-pub(super) fn is_reserved(key: &[u8]) -> bool {
-    key.first() == Some(&b'_')
 }
 
 /// The events of one revision that a watcher receives; there is at least one.

@@ -99,15 +99,17 @@ impl History {
         assert!(self.newest() == revision, "new revision {revision} was dropped");
     }
 
-    /// Drops the revisions up to `compact_revision`, except the newest `grace_revisions`. These are
-    /// kept for running watches; a new watch cannot start there.
+    /// Drops the revisions before `compact_revision`, except the newest `grace_revisions`. These
+    /// are kept for running watches; a new watch cannot start there.
     pub fn trim(&mut self, compact_revision: Revision) {
         assert!(
             compact_revision <= self.newest(),
             "compaction at {compact_revision} is ahead of {}",
             self.newest()
         );
-        while self.floor < compact_revision && self.revisions.len() > self.options.grace_revisions {
+        while self.floor.next() < compact_revision
+            && self.revisions.len() > self.options.grace_revisions
+        {
             self.drop_oldest();
         }
     }
@@ -133,6 +135,13 @@ impl History {
     /// this one misses nothing.
     pub fn floor(&self) -> Revision {
         self.floor
+    }
+
+    /// Returns the compacted revision if its events are stored, or else the oldest stored one after
+    /// it. A history that was rebuilt lacks these events, because the state has dropped their
+    /// deletions, and a watch without them would miss changes silently (etcd#18089).
+    pub fn oldest_start(&self, machine: &StateMachine) -> Revision {
+        machine.compact_revision().max(self.floor.next())
     }
 
     /// Returns the bytes of keys, values and previous values, with a fixed part for each event.

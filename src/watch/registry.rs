@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::Revision;
+use crate::base::{Revision, is_reserved};
 use crate::state::RevisionEvents;
 
 use super::cursor::Cursor;
-use super::filter::{Filter, is_reserved};
+use super::filter::Filter;
 use super::history::{History, weight};
 use super::unread::{Backlog, Unread};
 

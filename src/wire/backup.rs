@@ -24,6 +24,14 @@ const VERSION: u32 = 1;
 /// first number of bytes. A checksum with the second number of bytes follows.
 const ETCD_TRAILER: (u64, u64) = (512, 32);
 
+/// Such a file begins with a database for the tools of etcd (`api/etcd/bolt.rs`), which has this
+/// number after its first 16 bytes. The backup follows the last page.
+pub const BOLT_MAGIC: u32 = 0xed0c_daed;
+/// The size of a page in that database.
+pub const BOLT_PAGE_BYTES: usize = 4_096;
+/// The length of its beginning, which ends with the number of pages.
+const BOLT_HEAD_BYTES: usize = 64;
+
 /// The kind of all frames in a backup. Frames between daemons have other kinds.
 const BLOCK: u8 = 0x40;
 
@@ -141,6 +149,8 @@ pub struct BackupReader {
     buffer: BytesMut,
     /// The number of bytes that have arrived.
     length: u64,
+    /// The number of bytes of etcd's database that are still to be skipped.
+    database_left: u64,
     heads: crc32fast::Hasher,
     position: Position,
     /// The last key that was read.
@@ -170,7 +180,7 @@ impl BackupReader {
     /// Returns the next block. Returns `None` if its bytes have not arrived completely. The keys
     /// may be used only if [`finish`](Self::finish) succeeds at the end.
     pub fn next_block(&mut self) -> Result<Option<BackupBlock>, BackupError> {
-        if self.position == Position::Start && !self.read_start()? {
+        if self.position == Position::Start && !(self.skip_database() && self.read_start()?) {
             return Ok(None);
         }
         if self.position == Position::Complete {
@@ -194,6 +204,7 @@ impl BackupReader {
         match self.position {
             Position::Complete if self.buffer.is_empty() || self.has_etcd_trailer() => Ok(()),
             Position::Complete => Err(WireError::Malformed("bytes after the end").into()),
+            Position::Start if self.database_left > 0 => Err(BackupError::Truncated),
             Position::Start => Err(BackupError::Foreign),
             Position::Header | Position::Records(_) => Err(BackupError::Truncated),
         }
@@ -203,6 +214,21 @@ impl BackupReader {
         let (unit, checksum) = ETCD_TRAILER;
         let padding = (self.buffer.len() as u64).checked_sub(checksum);
         self.length % unit == checksum && padding.is_some_and(|padding| padding < unit)
+    }
+
+    /// Skips what has arrived of a database before the backup. Returns false if more must arrive.
+    fn skip_database(&mut self) -> bool {
+        if self.length == self.buffer.len() as u64 && self.buffer.first() == Some(&0) {
+            let Some(head) = self.buffer.first_chunk::<BOLT_HEAD_BYTES>() else { return false };
+            if (&head[16..]).get_u32_le() == BOLT_MAGIC {
+                let pages = (&head[BOLT_HEAD_BYTES - 8..]).get_u64_le();
+                self.database_left = pages.saturating_mul(BOLT_PAGE_BYTES as u64);
+            }
+        }
+        let skipped = self.database_left.min(self.buffer.len() as u64);
+        self.buffer.advance(skipped as usize);
+        self.database_left -= skipped;
+        self.database_left == 0
     }
 
     /// Returns false if the first bytes have not arrived completely.

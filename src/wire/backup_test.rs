@@ -97,6 +97,19 @@ fn backup_that_etcdctl_has_saved_is_complete() {
 }
 
 #[test]
+fn database_of_etcd_before_a_backup_is_skipped() {
+    let whole = blocks().concat();
+    let mut database = vec![0; 3 * 4_096];
+    database[16..20].copy_from_slice(&[0xed, 0xda, 0x0c, 0xed]);
+    database[56] = 3;
+    for piece in [1, 100, 100_000] {
+        assert_eq!(read(&[&database[..], &whole].concat(), piece), read(&whole, piece));
+        assert_eq!(read(&database[..5_000], piece), Err(BackupError::Truncated));
+        assert_eq!(read(&[&database[..], &[7; 32]].concat(), piece), Err(BackupError::Foreign));
+    }
+}
+
+#[test]
 fn foreign_and_newer_files_are_refused() {
     let whole = blocks().concat();
     for foreign in [&b""[..], b"\x1f\x8b\x08", b"SQLite format 3\0", &whole[1..]] {

@@ -312,16 +312,16 @@ fn limits_of_commands_are_checked() {
         condition: crate::state::Condition::None,
     };
     let answer = |operation| decode_command(&encode_command(&with(operation))).err();
-    assert_eq!(answer(put(limits::KEY_BYTES_MAX, limits::VALUE_BYTES_MAX)), None);
+    assert_eq!(answer(put(limits::KEY_BYTES_MAX, limits::STORED_VALUE_BYTES_MAX)), None);
     assert_eq!(answer(put(0, 0)), Some(WireError::Malformed("a key, name or list is empty")));
     let limit = limits::KEY_BYTES_MAX;
     assert_eq!(answer(put(limit + 1, 0)), Some(WireError::TooLong { limit }));
-    let limit = limits::VALUE_BYTES_MAX;
+    let limit = limits::STORED_VALUE_BYTES_MAX;
     assert_eq!(answer(put(1, limit + 1)), Some(WireError::TooLong { limit }));
     let Operation::GrantLease(lease) = samples::operation(&mut Rng::new(1), 4) else {
         panic!("sample 4 does not grant a lease");
     };
-    for ttl in [Span::ZERO, Span::from_millis(999), Span::from_secs(24 * 3600 + 1)] {
+    for ttl in [Span::ZERO, Span::from_millis(999), Span::from_secs(9_000_000_001)] {
         let lease = crate::state::NewLease { ttl, ..lease.clone() };
         let refused = Some(WireError::Malformed("a number is outside its limits"));
         assert_eq!(answer(Operation::GrantLease(lease)), refused);

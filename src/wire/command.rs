@@ -6,7 +6,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::codec::{Reader, Value, Writer, codes, message, one_of};
-use crate::base::{Epoch, RequestId, WallMillis, limits};
+use crate::base::{Epoch, RequestId, WallMillis, is_reserved, limits};
 use crate::state::{
     Acquire, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition, EpochStart,
     Holder, IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection, Stamp, Txn,
@@ -101,7 +101,7 @@ one_of! {
         },
         17 Put {
             1 key: 1..=limits::KEY_BYTES_MAX,
-            2 value: 0..=limits::VALUE_BYTES_MAX,
+            2 value: 0..=limits::STORED_VALUE_BYTES_MAX,
             3 lease,
             4 condition,
         },
@@ -124,6 +124,7 @@ one_of! {
         30 RaiseFormat { 1 term, 2 format },
         31 BeginRestoreAt { 1 id, 2 revision },
         32 Forget { 1 selection },
+        33 GrantChosenLease { 1 id, 2 lease },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {
@@ -136,12 +137,12 @@ one_of! {
 message! {
     BackupRecord, checked by check_record {
         1 key: 1..=limits::KEY_BYTES_MAX,
-        2 value: 0..=limits::VALUE_BYTES_MAX,
+        2 value: 0..=limits::STORED_VALUE_BYTES_MAX,
     }
 }
 
 fn check_record(record: BackupRecord) -> Result<BackupRecord, WireError> {
-    match record.key.starts_with(b"_") {
+    match is_reserved(&record.key) {
         true => Err(WireError::Malformed("a reserved key in a backup")),
         false => Ok(record),
     }
@@ -157,6 +158,9 @@ fn check_operation(operation: Operation) -> Result<Operation, WireError> {
             Err(INEXACT)
         }
         Operation::FinishRestore { epoch, .. } => check_epoch(epoch).map(|()| operation),
+        Operation::GrantChosenLease { id, lease } if id.get() == 0 || lease.bind != Bind::None => {
+            Err(WireError::Malformed("a chosen id that is zero, or of a bound lease"))
+        }
         Operation::StartEpoch { start: Some(start) } if !start.is_exact() => Err(INEXACT),
         _ => Ok(operation),
     }
@@ -180,7 +184,7 @@ message! {
     }
     QueueName { 1 kind, 2 name: 1..=limits::NAME_BYTES_MAX }
     NewLease, checked by check_new_lease {
-        1 ttl: limits::TTL_MIN..=limits::TTL_MAX,
+        1 ttl: limits::TTL_MIN..=limits::STORED_TTL_MAX,
         2 bind,
         3 pid,
         4 uid,
@@ -272,7 +276,7 @@ one_of! {
         3 CreateRevision(0),
         4 Lease(0),
         5 ModRevision(0),
-        6 Value(0: 0..=limits::VALUE_BYTES_MAX),
+        6 Value(0: 0..=limits::STORED_VALUE_BYTES_MAX),
         7 Version(0),
     }
     TxnOperation {
@@ -280,7 +284,7 @@ one_of! {
         2 Get(0),
         3 Put {
             1 key: 1..=limits::KEY_BYTES_MAX,
-            2 value: 0..=limits::VALUE_BYTES_MAX,
+            2 value: 0..=limits::STORED_VALUE_BYTES_MAX,
             3 lease,
         },
         4 Txn(0),

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::codec::{codes, message};
-use crate::base::{LeaseId, Sequence, limits};
+use crate::base::{LeaseId, Sequence, Span, limits};
 use crate::raft::Message;
 use crate::wire::{DigestReport, MembersAnswer, MembersRequest, SnapshotMessage};
 
@@ -33,6 +33,20 @@ pub enum PeerMessage {
     /// The answer to a keepalive. After the keepalive arrived, a quorum has confirmed that the
     /// answering node still leads.
     KeepaliveAnswer(KeepaliveAnswer),
+    /// Asks the leader how long a lease still lives. Not in format 1.
+    LeaseTime {
+        /// The number of the question, which the answer repeats.
+        context: u64,
+        /// The lease.
+        lease: LeaseId,
+    },
+    /// The leader's answer to that question.
+    LeaseTimeAnswer {
+        /// The number of the question.
+        context: u64,
+        /// The time until the lease expires. `None` if it does not exist.
+        left: Option<Span>,
+    },
     /// A request about the members, for the leader.
     Members(MembersRequest),
     /// The leader's answer to a request about the members.

@@ -59,7 +59,9 @@ pub(crate) mod samples_test;
 #[cfg(test)]
 mod vectors_test;
 
-pub use backup::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
+pub use backup::{
+    BOLT_MAGIC, BOLT_PAGE_BYTES, BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter,
+};
 pub use command::{decode_command, decode_stamp, decode_stamped, encode_command, stamp_command};
 pub use entry::{
     decode_entry_batch, decode_genesis, decode_hard_state, decode_membership, encode_entry_batch,

@@ -21,6 +21,7 @@ one_of! {
         9 Released(revision),
         10 Txn { 1 succeeded, 2 results: 0..=limits::TXN_OPERATIONS_MAX, 4 revision },
         11 Revoked { 1 revoked, 2 revision },
+        12 TimeLeft(0),
     }
     TxnResult {
         1 Deleted(0),
@@ -49,7 +50,7 @@ message! {
     QueueEntry { 1 token, 2 lease, 3 value: 0..=limits::VALUE_BYTES_MAX, 4 mode }
     Record {
         1 key: 1..=limits::KEY_BYTES_MAX,
-        2 value: 0..=limits::VALUE_BYTES_MAX,
+        2 value: 0..=limits::STORED_VALUE_BYTES_MAX,
         3 create_revision,
         4 mod_revision,
         5 version,

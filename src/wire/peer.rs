@@ -54,6 +54,8 @@ frames! {
     0x12 ForwardRefused { 1 requests: 0..=limits::PENDING_REQUESTS_MAX, 3 reason },
     0x13 Keepalive(message),
     0x14 KeepaliveAnswer(message),
+    0x15 LeaseTime { 1 context, 2 lease },
+    0x16 LeaseTimeAnswer { 1 context, 2 left },
     0x18 Digest(message),
     0x19 UnfitToLead {},
     0x20 Snapshot(message),

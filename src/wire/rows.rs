@@ -149,7 +149,7 @@ one_of! {
         5 AppliedRequests { 1 boot, 2 floor, 3 applied: 0..=limits::DEDUPE_WINDOW_MAX },
         6 Tombstone { 1 author },
         7 Version {
-            1 value: 0..=limits::VALUE_BYTES_MAX,
+            1 value: 0..=limits::STORED_VALUE_BYTES_MAX,
             2 create_revision,
             3 version,
             4 lease,
@@ -172,7 +172,7 @@ codes! {
 }
 
 message! {
-    Author { 1 node, 2 uid, 3 at, 4 cause }
+    Author { 1 node, 2 uid, 3 at, 4 cause, 5 order }
     Hold {
         _ token,
         1 queue,
@@ -186,7 +186,7 @@ message! {
     HoldEnd { 1 at, 2 reason, 3 log_time }
     Lease {
         _ id,
-        1 ttl: limits::TTL_MIN..=limits::TTL_MAX,
+        1 ttl: limits::TTL_MIN..=limits::STORED_TTL_MAX,
         2 bind,
         3 parent,
         4 node,

@@ -8,11 +8,11 @@ use bytes::BytesMut;
 
 use super::backup_test::blocks as backup_blocks;
 use super::samples_test as samples;
-use crate::base::{Epoch, Index, NodeId, Revision, Rng, Span, Token, WallMillis};
+use crate::base::{Epoch, Index, LeaseId, NodeId, Revision, Rng, Span, Token, WallMillis, limits};
 use crate::raft::{Body, Campaign, Message};
 use crate::state::{
-    Author, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, Operation, PendingRestore,
-    QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
+    Author, Bind, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, NewLease, Operation,
+    PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
 };
 use crate::wire::{
     BackupBlock, BackupReader, BackupWriter, FrameDecoder, Genesis, PeerMessage, decode_command,
@@ -150,6 +150,7 @@ fn format_2(line: &mut impl FnMut(&str, &[u8])) {
         line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
     }
     authors(line);
+    for_etcd(line);
 }
 
 /// Adds the vectors of format 2 that say who changed a key.
@@ -157,7 +158,7 @@ fn authors(line: &mut impl FnMut(&str, &[u8])) {
     let operation = Operation::Forget { selection: Selection::Key("k".into()) };
     let command = Command { uid: Some(0), operation, ..samples::command(&mut Rng::new(3)) };
     line("command-v1", &encode_command(&command));
-    let by = |uid, cause| Some(Author { node: NodeId(1), uid, at: WallMillis(9), cause });
+    let by = |uid, cause| Some(Author { node: NodeId(1), uid, at: WallMillis(9), cause, order: 0 });
     let put = |author| Row::Version {
         value: "v".into(),
         create_revision: Revision(2),
@@ -178,6 +179,26 @@ fn authors(line: &mut impl FnMut(&str, &[u8])) {
     let body = Body::VoteResponse { campaign, granted: true, leaderless };
     let vote = Message { body, ..samples::message(&mut Rng::new(8), 8) };
     line("frame", &encode_frame(&PeerMessage::Raft(vote)));
+}
+
+/// Adds the vectors of format 2 that only the port for etcd needs.
+fn for_etcd(line: &mut impl FnMut(&str, &[u8])) {
+    let (id, ttl, info) = (LeaseId(7), limits::STORED_TTL_MAX, String::new());
+    let lease = NewLease { ttl, bind: Bind::None, pid: None, uid: 0, info, process: None };
+    let operation = Operation::GrantChosenLease { id, lease };
+    line(
+        "command-v1",
+        &encode_command(&Command { operation, ..samples::command(&mut Rng::new(3)) }),
+    );
+    line("frame", &encode_frame(&PeerMessage::LeaseTime { context: 1, lease: id }));
+    line("frame", &encode_frame(&PeerMessage::LeaseTimeAnswer { context: 1, left: Some(ttl) }));
+    let author =
+        Author { node: NodeId(1), uid: None, at: WallMillis(9), cause: Cause::Request, order: 3 };
+    let key = encode_row_key(&RowKey::Version("k".into(), Revision(2)));
+    line(
+        &format!("row-v1 {}", hex(&key)),
+        &encode_row(&key, &Row::Tombstone { author: Some(author) }),
+    );
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

@@ -594,8 +594,7 @@ fn access_rules_apply_on_the_port_for_etcd_clients() {
         (4_101, "v3/kv/put", app, "200"),
         (4_101, "v3/kv/put", previous, "403"),
         (4_101, "v3/kv/deleterange", previous, "403"),
-        // The connection is closed, because no rule matches this user.
-        (OTHER, "v3/kv/range", app, "000"),
+        (OTHER, "v3/kv/range", app, "403"),
         (0, "v3/kv/range", all, "200"),
     ] {
         assert_eq!(send(uid, &[], path, body), status, "user {uid}, {path} {body}");

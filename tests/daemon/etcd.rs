@@ -12,8 +12,14 @@
 //! If `etcd` is installed, the test also checks that etcd still answers so.
 //! `UPDATE_GOLDENFILES=1 cargo test --test daemon etcd::` writes all answers again.
 
+mod grpc;
+mod operators;
+mod sizes;
+mod streams;
+
 use std::fmt::Write as _;
 use std::fs;
+use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use base64::Engine;
@@ -48,8 +54,11 @@ impl Server {
         let body = body.replace("$lease", &self.lease);
         let body = convert(serde_json::from_str(&body).unwrap(), &|text| STANDARD.encode(text));
         let mut command = Command::new("curl");
-        command.args(["-sS", "--max-time", "20", "-w", "\n%{http_code}", "-d", &body.to_string()]);
-        let output = command.arg(format!("{}/v3/{path}", self.url)).output().unwrap();
+        command.args(["-sS", "--max-time", "60", "-w", "\n%{http_code}", "-d", "@-"]);
+        command.arg(format!("{}/v3/{path}", self.url)).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut curl = command.spawn().unwrap();
+        curl.stdin.take().unwrap().write_all(body.to_string().as_bytes()).unwrap();
+        let output = curl.wait_with_output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         let (answer, status) = text.rsplit_once('\n').unwrap();
         let Ok(mut answer) = serde_json::from_str::<Value>(answer) else {
@@ -69,6 +78,13 @@ impl Server {
             answer = answer.replace(&self.lease, "$lease").replace(&hex, "$hex");
         }
         format!("{status} {answer}")
+    }
+
+    /// Sends a call that must succeed.
+    fn ok(&mut self, path: &str, body: Value) -> Value {
+        let answer = self.call(path, &body.to_string());
+        let json = answer.strip_prefix("200 ").unwrap_or_else(|| panic!("{path}: {answer}"));
+        serde_json::from_str(json).unwrap()
     }
 }
 
@@ -121,6 +137,20 @@ fn start_etcd(directory: &std::path::Path) -> Option<(Started, Server)> {
         String::from_utf8_lossy(&output.stdout).contains("true")
     });
     Some((started, Server::new(client)))
+}
+
+/// Runs a test on etcd, if it is installed, and then on quorumd.
+fn on_both(test: impl Fn(&mut Server)) {
+    if !has(&["curl"]) {
+        return;
+    }
+    let directory = test_directory();
+    if let Some((_process, mut etcd)) = start_etcd(directory.path()) {
+        test(&mut etcd);
+        eprintln!("etcd has passed");
+    }
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    test(&mut Server::new(dev.etcd(0)));
 }
 
 #[test]

@@ -82,11 +82,7 @@ fn each_caller_may_do_what_the_table_says() {
             let answer = beginning_of_answer(&mut curl);
             let is_refused =
                 answer.starts_with("HTTP/1.1 403") || answer.contains("permission denied");
-            let is_right = match (method, letter) {
-                ("etcd", 'n') => answer.is_empty(),
-                _ => !answer.is_empty() && is_refused != allowed.contains(letter),
-            };
-            if !is_right {
+            if answer.is_empty() || is_refused == allowed.contains(letter) {
                 wrong.push(format!("{letter}: {method} {target} {body}: {answer}"));
             }
         }

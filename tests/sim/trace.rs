@@ -79,6 +79,9 @@ impl Trace {
 /// Formats a message in a few words.
 pub fn brief(message: &PeerMessage) -> String {
     match message {
+        PeerMessage::LeaseTime { .. } | PeerMessage::LeaseTimeAnswer { .. } => {
+            format!("{message:?}")
+        }
         PeerMessage::Digest(report) => format!("digest {report:?}"),
         PeerMessage::UnfitToLead => "unfit to lead".to_owned(),
         PeerMessage::Forward { commands } => {

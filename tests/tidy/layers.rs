@@ -61,6 +61,7 @@ pub const LAYERS: &[Layer] = &[
             "state",
             "watch",
             "wire::Backup*",
+            "wire::BOLT_*",
             "replica",
             "os::millis_since_1970",
             "os::random_u64",
@@ -113,7 +114,16 @@ pub const LAYERS: &[Layer] = &[
     // `cli/` checks the backups that it writes and reads, and who connects to its FleetLock port.
     impure(
         "cli",
-        &["wire::Backup*", "os", "host::Caller", "client", "files", "address", "messages"],
+        &[
+            "base::is_reserved",
+            "wire::Backup*",
+            "os",
+            "host::Caller",
+            "client",
+            "files",
+            "address",
+            "messages",
+        ],
     ),
     impure(
         "daemon",

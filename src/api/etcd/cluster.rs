@@ -1,28 +1,31 @@
 //! Members, status and maintenance.
-//!
-//! All members have the address of this daemon, so that a client stays on its own host.
 
-use bytes::{Bytes, BytesMut};
-use ring::digest::{Context as Digest, SHA256, SHA256_OUTPUT_LEN};
-
-use crate::api::backup::{blocks, collect};
 use crate::api::members::{edit_members, lead};
 use crate::base::{NodeId, Revision};
 use crate::host::RequiredRight;
 use crate::node::{Consistency, NodeStatus};
+use crate::replica::MemberStatus;
 
+use super::alarm;
+use super::call::{Call, Protocol, VERSION, signed, unsigned};
 use super::fault::{FUTURE_REVISION, Fault, MEMBER_NOT_FOUND};
 use super::messages::{
-    AlarmMember, AlarmRequest, AlarmResponse, AuthStatusResponse, EmptyRequest, EmptyResponse,
-    HashKVRequest, HashKVResponse, HashResponse, Member, MemberListRequest, MemberRequest,
-    MembersResponse, MoveLeaderRequest, SnapshotResponse, StatusResponse,
+    AuthStatusResponse, EmptyRequest, EmptyResponse, HashKVRequest, HashKVResponse, HashResponse,
+    Member, MemberListRequest, MemberRequest, MembersResponse, MoveLeaderRequest, StatusResponse,
 };
-use super::server::{Answers, Call, Requests, VERSION, signed, unsigned};
 
-/// The alarm of etcd for a store that is full.
-const NO_SPACE: i32 = 1;
-/// `etcdctl` accepts a snapshot only if its length is a multiple of this, and a checksum follows.
-const SNAPSHOT_UNIT: usize = 512;
+/// Returns the address for the clients of a member. It is that of this daemon, so that a client
+/// stays on its host. A member without a connection has its own address instead, which lets no
+/// client in: gRPC passes over it, and `etcdctl endpoint health --cluster` reports it. Clients of
+/// the gateway are spared that, because they would wait for it.
+fn client_url(call: &Call, status: &NodeStatus, member: &MemberStatus) -> String {
+    let is_down =
+        status.links.iter().any(|link| link.name == member.name && link.connected.is_none());
+    match call.protocol {
+        Protocol::Grpc if is_down => format!("https://{}", member.address),
+        _ => format!("http://{}", call.client.address),
+    }
+}
 
 fn member_list(call: &Call) -> MembersResponse {
     let status = call.context.node.status();
@@ -30,7 +33,7 @@ fn member_list(call: &Call) -> MembersResponse {
         ID: member.node.get(),
         name: member.name.clone(),
         peerURLs: vec![format!("https://{}", member.address)],
-        clientURLs: vec![format!("http://{}", call.client.address)],
+        clientURLs: vec![client_url(call, &status, member)],
         isLearner: !member.voter,
     });
     MembersResponse { header: Some(call.present()), members: members.collect() }
@@ -74,10 +77,6 @@ pub(super) async fn promote(call: Call, request: MemberRequest) -> Result<Member
     if is_found.await? { Ok(member_list(&call)) } else { Err(MEMBER_NOT_FOUND) }
 }
 
-fn is_full(status: &NodeStatus) -> bool {
-    status.replica.disk_full || status.history_bytes >= status.store_bytes_max
-}
-
 pub(super) async fn status(call: Call, _: EmptyRequest) -> Result<StatusResponse, Fault> {
     let status = call.context.node.status();
     let replica = &status.replica;
@@ -90,18 +89,10 @@ pub(super) async fn status(call: Call, _: EmptyRequest) -> Result<StatusResponse
         raftIndex: replica.commit.get(),
         raftTerm: replica.term.get(),
         raftAppliedIndex: replica.applied.get(),
-        errors: if is_full(&status) { vec!["NOSPACE".to_owned()] } else { Vec::new() },
+        errors: alarm::all(&call).map(|it| alarm::name(&it).to_owned()).collect(),
         dbSizeInUse: signed(status.history_bytes),
         isLearner: own.is_none_or(|member| !member.voter),
     })
-}
-
-/// Returns the alarms. They end by themselves, so the other actions do nothing.
-pub(super) async fn alarm(call: Call, _: AlarmRequest) -> Result<AlarmResponse, Fault> {
-    let status = call.context.node.status();
-    let alarm = AlarmMember { memberID: status.replica.node.get(), alarm: NO_SPACE };
-    let alarms = if is_full(&status) { vec![alarm] } else { Vec::new() };
-    Ok(AlarmResponse { header: Some(call.present()), alarms })
 }
 
 /// Does nothing, because the files shrink by themselves.
@@ -139,42 +130,6 @@ pub(super) async fn hash_kv(call: Call, request: HashKVRequest) -> Result<HashKV
         compact_revision: signed(compacted.get()),
         hash_revision: signed(revision.get()),
     })
-}
-
-/// Sends a backup. `quorumctl backup restore` reads what `etcdctl snapshot save` writes.
-pub(super) async fn snapshot(
-    call: Call,
-    _: Requests<EmptyRequest>,
-    answers: Answers<SnapshotResponse>,
-) -> Result<(), Fault> {
-    let permit = call.permit(vec![RequiredRight::Admin])?;
-    let _slot = call.context.stream_slot(call.client.caller.uid)?;
-    let (header, pages, store_version) = collect(&call.context).await?;
-    let header_of_answer = call.header(store_version.revision);
-    let send_all = async {
-        let (mut digest, mut length) = (Digest::new(&SHA256), 0);
-        let send = async |blob: Bytes| {
-            let header = Some(header_of_answer.clone());
-            // The size is not known before the end. Clients only show it.
-            answers.send(SnapshotResponse { header, remaining_bytes: 0, blob }).await.is_ok()
-        };
-        for block in blocks(header, pages) {
-            digest.update(&block);
-            length += block.len();
-            if !send(block).await {
-                return;
-            }
-        }
-        let padding = BytesMut::zeroed(length.next_multiple_of(SNAPSHOT_UNIT) - length).freeze();
-        digest.update(&padding);
-        let checksum = digest.finish();
-        debug_assert_eq!(checksum.as_ref().len(), SHA256_OUTPUT_LEN);
-        send([&padding[..], checksum.as_ref()].concat().into()).await;
-    };
-    tokio::select! {
-        () = send_all => Ok(()),
-        () = call.context.must_end(&permit) => Err(call.context.ending(&permit).0.into()),
-    }
 }
 
 pub(super) async fn move_leader(

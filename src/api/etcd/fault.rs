@@ -15,7 +15,7 @@ use crate::messages::Code as ApiCode;
 use crate::replica::RequestError;
 use crate::state::{Outcome, QueryError, Refusal};
 
-use super::server::json_response;
+use super::json::json_response;
 
 /// The error of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,16 +28,21 @@ const fn fault(code: Code, text: &'static str) -> Fault {
     Fault { code, text: Cow::Borrowed(text) }
 }
 
+pub(super) const ANSWER_TOO_LARGE: Fault =
+    fault(Code::InvalidArgument, "etcdserver: the answer would have more than 64 MiB: use a limit");
 pub(super) const AUTH_OFF: Fault =
     fault(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
 pub(super) const COMPACTED: Fault =
     fault(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
+pub(super) const CORRUPT: Fault = fault(Code::DataLoss, "etcdserver: corrupt cluster");
 pub(super) const DUPLICATE_KEY: Fault =
     fault(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
 pub(super) const FUTURE_REVISION: Fault =
     fault(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
 pub(super) const KEY_EMPTY: Fault = fault(Code::InvalidArgument, "etcdserver: key is not provided");
 pub(super) const KEY_NOT_FOUND: Fault = fault(Code::InvalidArgument, "etcdserver: key not found");
+pub(super) const LEASE_EXISTS: Fault =
+    fault(Code::FailedPrecondition, "etcdserver: lease already exists");
 pub(super) const LEASE_GIVEN: Fault = fault(Code::InvalidArgument, "etcdserver: lease is provided");
 pub(super) const LEASE_NOT_FOUND: Fault =
     fault(Code::NotFound, "etcdserver: requested lease not found");
@@ -59,6 +64,7 @@ pub(super) const TOO_MANY_REQUESTS: Fault =
 pub(super) const STORE_FULL: Fault =
     fault(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
 pub(super) const VALUE_GIVEN: Fault = fault(Code::InvalidArgument, "etcdserver: value is provided");
+pub(super) const WEB_PAGE: Fault = fault(Code::PermissionDenied, "web pages may not use this port");
 
 impl Fault {
     /// The request is malformed.
@@ -77,6 +83,13 @@ impl Fault {
             Code::DeadlineExceeded => Self { code: Code::Unavailable, ..self },
             _ => self,
         }
+    }
+
+    /// Returns the error of a request that has written already, with a code after which no client
+    /// repeats it.
+    pub(super) fn after_write(self) -> Self {
+        let text = format!("the request has changed keys, but cannot be answered: {}", self.text);
+        Self { code: Code::FailedPrecondition, text: text.into() }
     }
 
     /// Returns the answer of the JSON gateway.

@@ -6,7 +6,11 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Response, StatusCode};
+use http_body_util::Full;
 use serde_json::{Map, Value};
+use tonic::body::Body;
 
 /// A value that can stand in a field.
 pub(in crate::api) trait Json: Default {
@@ -16,6 +20,13 @@ pub(in crate::api) trait Json: Default {
     fn write(&self) -> Value;
 
     fn read(value: &Value) -> Result<Self, String>;
+}
+
+pub(super) fn json_response(status: StatusCode, text: Bytes) -> Response<Body> {
+    let mut response = Response::new(Body::new(Full::new(text)));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
 }
 
 /// Adds a field, unless it is left out.

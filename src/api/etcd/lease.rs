@@ -8,16 +8,20 @@ use crate::api::shared::new_lease::new_lease;
 use crate::base::{LeaseId, Span, limits};
 use crate::host::RequiredRight;
 use crate::node::Consistency;
+use crate::os::random_u64;
 use crate::replica::PromiseState;
-use crate::state::{Bind, Operation, Outcome};
+use crate::state::{Bind, NewLease, Operation, Outcome, Refusal};
 
-use super::fault::{Fault, LEASE_NOT_FOUND, LEASE_TOO_LONG, PERMISSION_DENIED, unexpected};
+use super::alarm;
+use super::call::{Answers, Call, Requests, lease_id, signed, unsigned};
+use super::fault::{
+    Fault, LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, PERMISSION_DENIED, unexpected,
+};
 use super::messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use super::server::{Answers, Call, Requests, signed, unsigned};
 
 /// Maximum number of leases that are renewed at the same time for one stream.
 const RENEWALS_MAX: usize = 1_000;
@@ -29,27 +33,40 @@ pub(super) async fn grant(
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Fault> {
     call.permit(vec![RequiredRight::Lease])?;
-    if request.ID != 0 {
-        let text = "the daemon chooses the ids of leases: send no ID";
-        return Err(Fault::unsupported(text));
-    }
+    let chosen = (request.ID != 0).then(|| lease_id(request.ID));
     let seconds = request.TTL.max(TTL_SECONDS_MIN);
-    let lease = grant_lease(&call, seconds).await?;
+    let lease = grant_lease(&call, chosen, seconds).await?;
     let header = Some(call.present());
-    let id = signed(lease.get());
+    let id = lease.get().cast_signed();
     Ok(LeaseGrantResponse { header, ID: id, TTL: seconds, error: String::new() })
 }
 
 /// Grants a lease, and returns its id.
-pub(super) async fn grant_lease(call: &Call, seconds: i64) -> Result<LeaseId, Fault> {
+pub(super) async fn grant_lease(
+    call: &Call,
+    chosen: Option<LeaseId>,
+    seconds: i64,
+) -> Result<LeaseId, Fault> {
     let ttl = Span::from_secs(unsigned(seconds));
-    if ttl > limits::TTL_MAX {
+    let is_upgraded = call.is_upgraded();
+    if ttl > if is_upgraded { limits::STORED_TTL_MAX } else { limits::TTL_MAX } {
         return Err(LEASE_TOO_LONG);
     }
-    let lease = new_lease(&call.client.caller, Some(ttl), Bind::None, None, None)?;
-    let operation = Operation::GrantLease(lease);
-    match call.submit(operation).await? {
+    alarm::check_growth(call)?;
+    let lease = NewLease { ttl, ..new_lease(&call.client.caller, None, Bind::None, None, None)? };
+    let operation = match (chosen, is_upgraded) {
+        (Some(id), true) => Operation::GrantChosenLease { id, lease },
+        // Clients may ask for the same id again after its end, which a numbered lease forbids.
+        (None, true) => Operation::GrantChosenLease { id: LeaseId(random_u64() >> 1 | 1), lease },
+        (None, false) => Operation::GrantLease(lease),
+        (Some(_), false) => {
+            return Err(Fault::unsupported("send no ID until all members are upgraded"));
+        }
+    };
+    match call.outcome_of(operation).await? {
         Outcome::Granted { lease, .. } => Ok(lease),
+        Outcome::Refused(Refusal::PreconditionFailed { .. }) => Err(LEASE_EXISTS),
+        Outcome::Refused(refusal) => Err(refusal.into()),
         other => Err(unexpected(&other)),
     }
 }
@@ -59,7 +76,8 @@ pub(super) async fn revoke(
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Fault> {
     call.permit(vec![RequiredRight::Lease])?;
-    let lease = LeaseId(unsigned(request.ID));
+    let lease = lease_id(request.ID);
+    alarm::check_removal(&call)?;
     call.context.check_revocation(&call.requester(), lease).await?;
     let bind = call.context.node.view().machine.lease(lease).map(|lease| lease.bind);
     if bind.is_some_and(Bind::is_of_daemon) {
@@ -78,7 +96,7 @@ pub(super) async fn revoke(
 /// Returns the id of a lease that the caller may use.
 async fn own_lease(call: &Call, id: i64) -> Result<LeaseId, Fault> {
     call.permit(vec![RequiredRight::Lease])?;
-    let lease = LeaseId(unsigned(id));
+    let lease = lease_id(id);
     call.context.check_lease_owners(&call.requester(), [lease]).await?;
     Ok(lease)
 }
@@ -159,11 +177,9 @@ pub(super) async fn time_to_live(
     let mut answer = LeaseTimeToLiveResponse { ID: request.ID, TTL: -1, ..Default::default() };
     match own_lease(&call, request.ID).await {
         Ok(id) => {
-            let promise = node.promise(id);
-            if let Some(lease) = node.view().machine.lease(id) {
-                let margin = limits::promise_margin(lease.ttl);
-                // Only the node that renews a lease knows its remaining time.
-                let left = promise.map_or(lease.ttl, |promise| promise.valid_for + margin);
+            let left = node.lease_time(id, call.timeout).await;
+            let left = left.map_err(|error| Fault::from(error).of_read())?;
+            if let Some((left, lease)) = left.zip(node.view().machine.lease(id)) {
                 (answer.TTL, answer.grantedTTL) =
                     (seconds(left.min(lease.ttl)), seconds(lease.ttl));
                 if request.keys {
@@ -192,7 +208,7 @@ pub(super) async fn leases(
         let shown =
             view.machine.leases().filter(|lease| all || lease.uid == call.client.caller.uid);
         let shown = shown.filter(|lease| lease.bind == Bind::None);
-        shown.map(|lease| LeaseStatus { ID: signed(lease.id.get()) }).collect()
+        shown.map(|lease| LeaseStatus { ID: lease.id.get().cast_signed() }).collect()
     };
     Ok(LeaseLeasesResponse { header: Some(call.present()), leases })
 }

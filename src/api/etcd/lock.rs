@@ -11,17 +11,17 @@ use crate::state::{
     Mode, Operation, Outcome, QueueKind, QueueName, Record, parse_queue_key, queue_key,
 };
 
+use super::call::{Answers, Call, Requests, lease_id, signed, unsigned};
 use super::fault::{
     Fault, KEY_EMPTY, NOBODY_ELECTED, NOT_ELECTED, PERMISSION_DENIED, TOO_LARGE, unexpected,
 };
-use super::kv::key_value;
+use super::keys::key_value;
 use super::lease::grant_lease;
 use super::messages::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, LockRequest,
     LockResponse, ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse, UnlockRequest,
     UnlockResponse,
 };
-use super::server::{Answers, Call, Requests, signed, unsigned};
 
 /// The time to live of a lease that the daemon grants because the request names none. Nobody renews
 /// it, as in etcd.
@@ -46,8 +46,8 @@ async fn acquire(
     let permit = call.permit(vec![use_queue(&queue)])?;
     call.context.check_value(&value)?;
     let lease = match lease {
-        0 => grant_lease(call, OWN_TTL_SECONDS).await?,
-        lease => LeaseId(unsigned(lease)),
+        0 => grant_lease(call, None, OWN_TTL_SECONDS).await?,
+        lease => lease_id(lease),
     };
     let request = PlaceRequest {
         queue: queue.clone(),
@@ -104,9 +104,14 @@ pub(super) async fn campaign(
     request: CampaignRequest,
 ) -> Result<CampaignResponse, Fault> {
     let CampaignRequest { name, lease, value } = request;
-    let held = acquire(&call, QueueKind::Election, name.clone(), lease, value).await?;
-    let (rev, lease) = (signed(held.token.get()), signed(held.lease.get()));
+    let held = acquire(&call, QueueKind::Election, name.clone(), lease, value.clone()).await?;
+    let (rev, lease) = (signed(held.token.get()), held.lease.get().cast_signed());
     let leader = LeaderKey { name, key: held.key, rev, lease };
+    // The lease may have had this place before, with another value.
+    let place = call.context.node.view().machine.get(&leader.key, None)?;
+    if place.is_some_and(|place| place.value != value) {
+        proclaim(call.clone(), ProclaimRequest { leader: Some(leader.clone()), value }).await?;
+    }
     Ok(CampaignResponse { header: Some(call.present()), leader: Some(leader) })
 }
 
@@ -125,7 +130,7 @@ pub(super) async fn proclaim(
         _ => NOT_ELECTED,
     })?;
     let operation = Operation::Proclaim { name: queue.name, token, value: request.value };
-    match call.context.node.submit(operation, None, call.timeout).await? {
+    match call.outcome_of(operation).await? {
         Outcome::Refused(_) => Err(NOT_ELECTED),
         Outcome::Put { revision, .. } => {
             Ok(ProclaimResponse { header: Some(call.header(revision)) })

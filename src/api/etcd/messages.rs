@@ -152,7 +152,8 @@ const COMPARE_TARGETS: &[&str] = &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]
 const EVENT_TYPES: &[&str] = &["PUT", "DELETE"];
 const FILTERS: &[&str] = &["NOPUT", "NODELETE"];
 const ALARM_ACTIONS: &[&str] = &["GET", "ACTIVATE", "DEACTIVATE"];
-const ALARM_TYPES: &[&str] = &["NONE", "NOSPACE", "CORRUPT"];
+pub(super) const ALARM_TYPES: &[&str] = &["NONE", "NOSPACE", "CORRUPT"];
+const SERVING_STATES: &[&str] = &["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
 
 messages! {
     ResponseHeader {
@@ -343,4 +344,7 @@ messages! {
     MoveLeaderRequest { 1 targetID: uint64, }
     SnapshotResponse { 1 header: ResponseHeader, 2 remaining_bytes: uint64, 3 blob: bytes, }
     AuthStatusResponse { 1 header: ResponseHeader, 2 enabled: bool, 3 authRevision: uint64, }
+
+    HealthCheckRequest { 1 service: string, }
+    HealthCheckResponse { 1 status: one_of(SERVING_STATES), }
 }

@@ -4,19 +4,34 @@
 //! each request to a request of the local API. Both APIs check and wait with the same code. Nothing
 //! here decides about keys, leases or queues.
 //!
-//! - `messages.rs` has the messages, and `json.rs` their JSON.
-//! - `server.rs` finds the method of a request, and runs it for both protocols.
-//! - `kv.rs`, `lease.rs`, `lock.rs`, `watch.rs` and `cluster.rs` contain the methods.
-//! - `fault.rs` maps errors to the codes and texts of etcd.
+//! - `server.rs` finds the method of a request, `transport.rs` runs it for both protocols, and
+//!   `authority.rs` mends a header of old clients.
+//! - `range.rs`, `kv.rs`, `txn.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs`, `alarm.rs`,
+//!   `snapshot.rs` and `health.rs` contain the methods, which share `call.rs` and `keys.rs`.
+//! - `watcher.rs` sends the events of one watch, and `bolt.rs` writes etcd's database file.
+//! - `messages.rs` has the messages, `json.rs` their JSON, and `fault.rs` the errors.
 
+mod alarm;
+mod authority;
+mod bolt;
+mod call;
 mod cluster;
 mod fault;
+mod health;
 mod json;
+mod keys;
 mod kv;
 mod lease;
 mod lock;
 mod messages;
+mod range;
 mod server;
+mod snapshot;
+mod transport;
+mod txn;
+mod txn_answer;
 mod watch;
+mod watcher;
 
-pub(super) use server::{Client, serve_connection};
+pub(super) use call::Client;
+pub(super) use server::serve_connection;

@@ -1,156 +1,37 @@
-//! Finds the method of a request, and runs it: for gRPC with tonic, and for the JSON gateway.
+//! Serves a connection: finds the method of each request, and hands the request to it.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
-use std::task::{Context as TaskContext, Poll};
 
-use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST};
-use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, Version};
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Frame, Incoming};
+use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, Version};
+use hyper::body::Incoming;
 use hyper::rt::{Read, Write};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use prost::Message;
-use serde_json::json;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
-use tokio_stream::{Stream, StreamExt};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::server::{Grpc, StreamingService, UnaryService};
-use tonic::{Status, Streaming};
-use tonic_prost::ProstCodec;
 
-use crate::api::http::body::{self, RequestBody};
+use crate::api::http::body::RequestBody;
 use crate::api::http::connection::{Activity, Phase};
 use crate::api::http::loopback::{is_from_web_page, is_loopback_name};
 use crate::api::shared::context::Context;
-use crate::api::shared::permit::{AccessPermit, Requester};
-use crate::base::{Revision, Span, limits};
-use crate::host::{Caller, Denied, RequiredRight, Subject};
-use crate::node::Consistency;
-use crate::state::{Operation, Outcome};
+use crate::base::{Span, limits};
+use crate::host::Denied;
 
-use super::fault::{Fault, TOO_MANY_REQUESTS, accepted, http_status};
-use super::json::Json;
-use super::messages::ResponseHeader;
-use super::{cluster, kv, lease, lock, watch as watches};
+use super::authority::AnyAuthority;
+use super::call::{Call, Client, Protocol};
+use super::fault::{AUTH_OFF, Fault, PERMISSION_DENIED, WEB_PAGE, http_status};
+use super::transport::{stream, unary};
+use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
 
-/// The version that clients see. Some decide by it what they may use.
-pub(super) const VERSION: &str = "3.5.13";
 /// Maximum number of requests and streams at the same time on one connection.
 const STREAMS_MAX: u32 = 1_000;
-/// Number of requests that are received at the same time on one connection. Others wait, so that
-/// incomplete requests occupy little memory.
-const RECEIVED_MAX: usize = 16;
-/// Answers of this size or less are not counted.
-const SMALL_ANSWER_BYTES: usize = 64 * 1024;
-/// Maximum size of all larger answers together that clients have not read yet, in units of one
-/// small answer.
-const LARGE_ANSWERS_MAX: usize = 256 * 1024 * 1024 / SMALL_ANSWER_BYTES;
-
-/// The room for large answers.
-static LARGE_ANSWERS: LazyLock<Arc<Semaphore>> =
-    LazyLock::new(|| Arc::new(Semaphore::new(LARGE_ANSWERS_MAX)));
-/// Maximum size of a message from a client. A transaction may contain a largest request and its
-/// headers.
-const MESSAGE_BYTES_MAX: usize = 2 * limits::REQUEST_BYTES_MAX;
-
-/// The other end of a connection.
-#[derive(Clone)]
-pub(in crate::api) struct Client {
-    pub(in crate::api) caller: Caller,
-    pub(in crate::api) subject: Arc<Subject>,
-    /// The address that it connected to.
-    pub(in crate::api) address: SocketAddr,
-    /// Has a permit for each request that is received now.
-    receiving: Arc<Semaphore>,
-}
-
-impl Client {
-    pub(in crate::api) fn new(caller: Caller, subject: Arc<Subject>, address: SocketAddr) -> Self {
-        Self { caller, subject, address, receiving: Arc::new(Semaphore::new(RECEIVED_MAX)) }
-    }
-
-    /// Receives the body of a request.
-    async fn receive(&self, body: Incoming) -> Result<Bytes, Fault> {
-        let _permit = self.receiving.acquire().await;
-        Ok(body::read(RequestBody::new(body), MESSAGE_BYTES_MAX, "the request").await?)
-    }
-}
-
-/// A request, and who sent it.
-#[derive(Clone)]
-pub(super) struct Call {
-    pub(super) context: Arc<Context>,
-    pub(super) client: Client,
-    /// Maximum duration of the request.
-    pub(super) timeout: Span,
-    /// True if a stream must end when there is no leader.
-    pub(super) requires_leader: bool,
-}
-
-impl Call {
-    /// Returns a permit if the access rules allow all of this to the caller.
-    pub(super) fn permit(&self, wanted: Vec<RequiredRight>) -> Result<AccessPermit, Fault> {
-        Ok(self.context.permit(&self.client.subject, wanted)?)
-    }
-
-    /// Waits until the local state is as new as a read requires.
-    pub(super) async fn barrier(&self, consistency: Consistency) -> Result<(), Fault> {
-        let fresh = self.context.node.barrier(consistency, self.timeout).await;
-        fresh.map_err(|error| Fault::from(error).of_read())
-    }
-
-    /// Submits an operation. Errors if the state machine refuses it.
-    pub(super) async fn submit(&self, operation: Operation) -> Result<Outcome, Fault> {
-        accepted(self.context.node.submit(operation, None, self.timeout).await?)
-    }
-
-    pub(super) fn requester(&self) -> Requester<'_> {
-        Requester { subject: &self.client.subject, idempotency: None, timeout: self.timeout }
-    }
-
-    /// Returns the header of an answer that reflects this revision.
-    pub(super) fn header(&self, revision: Revision) -> ResponseHeader {
-        let status = self.context.node.status();
-        ResponseHeader {
-            cluster_id: status.replica.cluster.get(),
-            member_id: status.replica.node.get(),
-            revision: signed(revision.get()),
-            raft_term: status.replica.term.get(),
-        }
-    }
-
-    /// Returns the header of an answer that reflects the present state.
-    pub(super) fn present(&self) -> ResponseHeader {
-        let revision = self.context.node.view().machine.revision();
-        self.header(revision)
-    }
-}
-
-/// Converts a number for a message. The store counts from one, and ids of leases have 63 bits, so
-/// nothing is lost.
-pub(super) fn signed(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
-}
-
-/// Converts a number of a message. Negative numbers mean zero, as in etcd.
-pub(super) fn unsigned(number: i64) -> u64 {
-    u64::try_from(number).unwrap_or(0)
-}
-
-/// An HTTP request with the protocol in which it is answered.
-struct Ask {
-    call: Call,
-    request: Request<Incoming>,
-    is_json: bool,
-}
 
 type Answer = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
@@ -158,28 +39,28 @@ type Answer = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 struct Method {
     name: &'static str,
     path: &'static str,
-    run: fn(Ask) -> Answer,
+    run: fn(Call, Request<Incoming>) -> Answer,
 }
 
 macro_rules! methods {
-    ($($package:ident {
+    ($($package:literal {
         $($name:literal $path:literal $kind:ident $method:path;)*
     })*) => {
         &[$($(Method {
-            name: concat!(stringify!($package), ".", $name),
+            name: concat!($package, ".", $name),
             path: $path,
-            run: |ask| Box::pin($kind(ask, $method)),
+            run: |call, request| Box::pin($kind(call, request, $method)),
         }),*),*]
     };
 }
 
 #[rustfmt::skip]
 const METHODS: &[Method] = methods! {
-    etcdserverpb {
-        "KV/Range"               "kv/range"                        unary  kv::range;
+    "etcdserverpb" {
+        "KV/Range"               "kv/range"                        unary  range::range;
         "KV/Put"                 "kv/put"                          unary  kv::put;
         "KV/DeleteRange"         "kv/deleterange"                  unary  kv::delete;
-        "KV/Txn"                 "kv/txn"                          unary  kv::txn;
+        "KV/Txn"                 "kv/txn"                          unary  txn::txn;
         "KV/Compact"             "kv/compaction"                   unary  kv::compact;
         "Watch/Watch"            "watch"                           stream watches::watch;
         "Lease/LeaseGrant"       "lease/grant"                     unary  lease::grant;
@@ -193,25 +74,29 @@ const METHODS: &[Method] = methods! {
         "Cluster/MemberUpdate"   "cluster/member/update"           unary  cluster::update;
         "Cluster/MemberPromote"  "cluster/member/promote"          unary  cluster::promote;
         "Maintenance/Status"     "maintenance/status"              unary  cluster::status;
-        "Maintenance/Alarm"      "maintenance/alarm"               unary  cluster::alarm;
+        "Maintenance/Alarm"      "maintenance/alarm"               unary  alarm::alarm;
         "Maintenance/Defragment" "maintenance/defragment"          unary  cluster::defragment;
         "Maintenance/Hash"       "maintenance/hash"                unary  cluster::hash;
         "Maintenance/HashKV"     "maintenance/hashkv"              unary  cluster::hash_kv;
-        "Maintenance/Snapshot"   "maintenance/snapshot"            stream cluster::snapshot;
+        "Maintenance/Snapshot"   "maintenance/snapshot"            stream snapshot::snapshot;
         "Maintenance/MoveLeader" "maintenance/transfer-leadership" unary  cluster::move_leader;
         "Maintenance/Downgrade"  "maintenance/downgrade"           unary  cluster::downgrade;
         "Auth/AuthStatus"        "auth/status"                     unary  cluster::auth_status;
     }
-    v3lockpb {
+    "v3lockpb" {
         "Lock/Lock"              "lock/lock"                       unary  lock::lock;
         "Lock/Unlock"            "lock/unlock"                     unary  lock::unlock;
     }
-    v3electionpb {
+    "v3electionpb" {
         "Election/Campaign"      "election/campaign"               unary  lock::campaign;
         "Election/Proclaim"      "election/proclaim"               unary  lock::proclaim;
         "Election/Leader"        "election/leader"                 unary  lock::leader;
         "Election/Observe"       "election/observe"                stream lock::observe;
         "Election/Resign"        "election/resign"                 unary  lock::resign;
+    }
+    "grpc.health.v1" {
+        "Health/Check"           "health/check"                    unary  health::check;
+        "Health/Watch"           "health/watch"                    stream health::watch;
     }
 };
 
@@ -220,9 +105,9 @@ static BY_NAME: LazyLock<BTreeMap<&'static str, &'static Method>> =
     LazyLock::new(|| METHODS.iter().flat_map(|it| [(it.name, it), (it.path, it)]).collect());
 
 /// Finds the method of a path: `/service/method`, or `/v3/…` for the JSON gateway.
-fn find(path: &str, is_json: bool) -> Option<&'static Method> {
+fn find(path: &str, protocol: Protocol) -> Option<&'static Method> {
     let path = path.strip_prefix('/')?;
-    if !is_json {
+    if protocol == Protocol::Grpc {
         return BY_NAME.get(path).copied();
     }
     let (version, rest) = path.split_once('/')?;
@@ -236,8 +121,7 @@ fn find(path: &str, is_json: bool) -> Option<&'static Method> {
     found.filter(|method| method.path == rest && ["v3", "v3beta", "v3alpha"].contains(&version))
 }
 
-/// Serves one connection until it is closed. Each request takes the newest limits. Closes the
-/// connection of a user who may do nothing at all.
+/// Serves one connection until it is closed. Each request takes the newest limits.
 pub(in crate::api) async fn serve_connection<S>(
     contexts: watch::Receiver<Arc<Context>>,
     io: S,
@@ -248,69 +132,83 @@ pub(in crate::api) async fn serve_connection<S>(
 {
     // Clients keep a connection open without using it, and their requests have their own timeouts.
     activity.enter(Phase::Unused);
-    let (context, subject) = (contexts.borrow().clone(), client.subject.clone());
-    // The database of users may be slow.
-    let known =
-        tokio::task::spawn_blocking(move || context.services.host.access().has_rule_for(&subject));
-    if !known.await.unwrap_or(false) {
-        let (uid, what) = (client.caller.uid, "use the port for etcd");
-        contexts
-            .borrow()
-            .services
-            .host
-            .log_refusal(&Denied { uid, what, name: None, rule: None }, None);
-        return;
-    }
+    let admitted = Arc::new(OnceCell::new());
     let service = service_fn(|request: Request<Incoming>| {
-        activity.enter(Phase::Request);
-        let (context, client) = (contexts.borrow().clone(), client.clone());
-        async move { Ok::<_, Infallible>(answer(context, client, request).await) }
+        let call = call_of(contexts.borrow().clone(), client.clone(), &request);
+        let (admitted, activity) = (admitted.clone(), activity.clone());
+        async move {
+            Ok::<_, Infallible>(match admitted.get_or_try_init(|| admit(&call, &activity)).await {
+                Ok(()) => answer(call, request).await,
+                Err(fault) => refuse(&call, request, fault),
+            })
+        }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_headers(limits::HEADERS_MAX).max_buf_size(limits::HEAD_BYTES_MAX);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
+    let io = TokioIo::new(AnyAuthority::new(TokioIo::new(io)));
     let connection = builder.serve_connection(io, service);
     activity.serve(connection).await;
 }
 
-async fn answer(
-    context: Arc<Context>,
-    client: Client,
-    request: Request<Incoming>,
-) -> Response<Body> {
+/// Refuses a user who may do nothing at all. Such a connection still counts as unused, so that it
+/// gives way to others when connections run short.
+async fn admit(call: &Call, activity: &Activity) -> Result<(), Fault> {
+    let (rules, subject) = (call.context.services.host.access(), call.client.subject.clone());
+    // The database of users may be slow.
+    let known = tokio::task::spawn_blocking(move || rules.has_rule_for(&subject));
+    if known.await.unwrap_or(false) {
+        activity.enter(Phase::Request);
+        return Ok(());
+    }
+    let (uid, what) = (call.client.caller.uid, "use the port for etcd");
+    call.context.services.host.log_refusal(&Denied { uid, what, name: None, rule: None }, None);
+    Err(PERMISSION_DENIED)
+}
+
+fn call_of(context: Arc<Context>, client: Client, request: &Request<Incoming>) -> Call {
     let headers = request.headers();
     let media_type = headers.get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
     // Browsers can send any media type, but only over HTTP/1.1.
-    let is_json =
-        !media_type.starts_with(b"application/grpc") || request.version() != Version::HTTP_2;
-    if is_json && !is_from_program(headers) {
-        return Fault {
-            code: tonic::Code::PermissionDenied,
-            text: "web pages may not use this port".into(),
-        }
-        .into_json();
+    let is_grpc =
+        media_type.starts_with(b"application/grpc") && request.version() == Version::HTTP_2;
+    let timeout = headers.get("grpc-timeout").and_then(read_timeout);
+    let has_leader = ["hasleader", "grpc-metadata-hasleader"];
+    Call {
+        context,
+        client,
+        protocol: if is_grpc { Protocol::Grpc } else { Protocol::Json },
+        timeout: timeout.unwrap_or(limits::TIMEOUT_DEFAULT),
+        requires_leader: has_leader.iter().any(|name| headers.contains_key(*name)),
+    }
+}
+
+fn refuse(call: &Call, request: Request<Incoming>, fault: Fault) -> Response<Body> {
+    // This discards the body, because a client that is still sending would not read the answer.
+    drop(RequestBody::new(request.into_body()));
+    match call.protocol {
+        Protocol::Grpc => Status::from(fault).into_http(),
+        Protocol::Json => fault.into_json(),
+    }
+}
+
+async fn answer(call: Call, request: Request<Incoming>) -> Response<Body> {
+    if call.protocol == Protocol::Json && !is_from_program(request.headers()) {
+        return refuse(&call, request, WEB_PAGE);
     }
     let path = request.uri().path();
     if *request.method() == HttpMethod::GET {
-        return information(&context, path);
+        return health::information(&call, path);
     }
-    let Some(method) = find(path, is_json) else {
+    let Some(method) = find(path, call.protocol) else {
         let fault = match path.contains("Auth/") || path.contains("/auth/") {
-            true => super::fault::AUTH_OFF,
+            true => AUTH_OFF,
             false => Fault::unsupported("quorumd does not have this method: see docs/etcd.md"),
         };
-        return if is_json { fault.into_json() } else { Status::from(fault).into_http() };
-    };
-    let timeout = headers.get("grpc-timeout").and_then(read_timeout);
-    let has_leader = ["hasleader", "grpc-metadata-hasleader"];
-    let call = Call {
-        context,
-        client,
-        timeout: timeout.unwrap_or(limits::TIMEOUT_DEFAULT),
-        requires_leader: has_leader.iter().any(|name| headers.contains_key(*name)),
+        return refuse(&call, request, fault);
     };
     let (metrics, start) = (Arc::clone(&call.context.metrics), Instant::now());
-    let response = (method.run)(Ask { call, request, is_json }).await;
+    let response = (method.run)(call, request).await;
     let status = match Status::from_header_map(response.headers()) {
         Some(status) => http_status(status.code()),
         None => response.status(),
@@ -343,237 +241,4 @@ fn read_timeout(value: &HeaderValue) -> Option<Span> {
         _ => return None,
     };
     Some(span.min(limits::TIMEOUT_MAX))
-}
-
-/// Answers the paths that clients and probes read with `GET`.
-fn information(context: &Context, path: &str) -> Response<Body> {
-    let is_ready = context.node.status().replica.leader.is_some();
-    let (status, text) = match path {
-        "/version" => (200, json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" }).to_string()),
-        "/health" | "/livez" | "/readyz" if is_ready => {
-            (200, json!({ "health": "true", "reason": "" }).to_string())
-        }
-        "/health" | "/readyz" => {
-            (503, json!({ "health": "false", "reason": "no leader" }).to_string())
-        }
-        "/livez" => (200, json!({ "health": "true", "reason": "" }).to_string()),
-        _ => (404, "quorumd does not have this path: see docs/etcd.md\n".to_owned()),
-    };
-    json_response(StatusCode::from_u16(status).expect("these are valid statuses"), text.into())
-}
-
-pub(super) fn json_response(status: StatusCode, text: Bytes) -> Response<Body> {
-    let mut response = Response::new(Body::new(Full::new(text)));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
-}
-
-/// Reads the body of a request to the JSON gateway. Clients send it with any media type.
-async fn read_json<Q: Json>(client: &Client, body: Incoming) -> Result<Q, Fault> {
-    let text = client.receive(body).await?;
-    let text = if text.is_empty() { Bytes::from_static(b"{}") } else { text };
-    let value = serde_json::from_slice(&text).map_err(|error| Fault::invalid(error.to_string()))?;
-    Q::read(&value).map_err(Fault::invalid)
-}
-
-fn grpc<A, Q>() -> Grpc<ProstCodec<A, Q>>
-where
-    A: Message + 'static,
-    Q: Message + Default + 'static,
-{
-    Grpc::new(ProstCodec::default())
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(usize::MAX)
-}
-
-/// Runs a method with one request and one answer.
-async fn unary<Q, A, F>(ask: Ask, method: fn(Call, Q) -> F) -> Response<Body>
-where
-    Q: Message + Json + 'static,
-    A: Message + Json + 'static,
-    F: Future<Output = Result<A, Fault>> + Send + 'static,
-{
-    let Ask { call, request, is_json } = ask;
-    if !is_json {
-        let (parts, body) = request.into_parts();
-        let body = match call.client.receive(body).await {
-            Ok(body) => Full::new(body),
-            Err(fault) => return Status::from(fault).into_http(),
-        };
-        let request = Request::from_parts(parts, body);
-        let mut response = grpc::<A, Q>().unary(Unary { call, method }, request).await;
-        let room = response.extensions_mut().remove::<AnswerRoom>();
-        // The closure keeps the room until the client has read the answer.
-        return response.map(|body| {
-            Body::new(body.map_frame(move |frame| {
-                let _ = &room;
-                frame
-            }))
-        });
-    }
-    let client = call.client.clone();
-    let answer = async { method(call, read_json(&client, request.into_body()).await?).await };
-    match answer.await {
-        Ok(answer) => json_response(StatusCode::OK, answer.write().to_string().into()),
-        Err(fault) => fault.into_json(),
-    }
-}
-
-struct Unary<Q, F> {
-    call: Call,
-    method: fn(Call, Q) -> F,
-}
-
-/// The room that a large answer occupies.
-type AnswerRoom = Arc<OwnedSemaphorePermit>;
-
-/// Reserves room for an answer, unless it is small.
-fn room_for(answer: &impl Message) -> Result<Option<AnswerRoom>, Fault> {
-    let units = answer.encoded_len() / SMALL_ANSWER_BYTES;
-    if units == 0 {
-        return Ok(None);
-    }
-    let units = u32::try_from(units).map_err(|_| TOO_MANY_REQUESTS)?;
-    let room = LARGE_ANSWERS.clone().try_acquire_many_owned(units);
-    room.map(|room| Some(Arc::new(room))).map_err(|_| TOO_MANY_REQUESTS)
-}
-
-impl<Q, A, F> UnaryService<Q> for Unary<Q, F>
-where
-    A: Message + 'static,
-    F: Future<Output = Result<A, Fault>> + Send + 'static,
-{
-    type Response = A;
-    type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<A>, Status>> + Send>>;
-
-    fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
-        let answer = (self.method)(self.call.clone(), request.into_inner());
-        Box::pin(async move {
-            let answer = answer.await?;
-            let room = room_for(&answer)?;
-            let mut response = tonic::Response::new(answer);
-            room.map(|room| response.extensions_mut().insert(room));
-            Ok(response)
-        })
-    }
-}
-
-/// The requests of a stream.
-pub(super) enum Requests<Q> {
-    Grpc(Box<Streaming<Q>>),
-    /// The JSON gateway accepts only one request.
-    Json(Option<Q>),
-}
-
-impl<Q> Requests<Q> {
-    /// Returns the next request, or `None` if the client sends no more.
-    pub(super) async fn next(&mut self) -> Result<Option<Q>, Fault> {
-        match self {
-            Self::Grpc(stream) => stream.message().await.map_err(|status| {
-                let text = status.message().to_owned();
-                Fault { code: status.code(), text: text.into() }
-            }),
-            Self::Json(request) => Ok(request.take()),
-        }
-    }
-}
-
-/// The work of a stream, which ends with an error or without one.
-type Run = Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>>;
-
-/// Sends the answers of a stream. Waits while the client does not read.
-pub(super) type Answers<A> = mpsc::Sender<A>;
-
-/// The answers of a stream, and the future that sends them. If the client disconnects, this is
-/// dropped, and with it everything that belongs to the stream.
-struct AnswerStream<A> {
-    run: Option<Run>,
-    answers: mpsc::Receiver<A>,
-    end: Option<Fault>,
-}
-
-impl<A> AnswerStream<A> {
-    fn new<F>(run: impl FnOnce(Answers<A>) -> F) -> Self
-    where
-        F: Future<Output = Result<(), Fault>> + Send + 'static,
-    {
-        let (sender, answers) = mpsc::channel(1);
-        Self { run: Some(Box::pin(run(sender))), answers, end: None }
-    }
-}
-
-impl<A> Stream for AnswerStream<A> {
-    type Item = Result<A, Fault>;
-
-    fn poll_next(
-        mut self: Pin<&mut Self>,
-        context: &mut TaskContext<'_>,
-    ) -> Poll<Option<Self::Item>> {
-        if let Some(run) = &mut self.run
-            && let Poll::Ready(end) = run.as_mut().poll(context)
-        {
-            self.run = None;
-            self.end = end.err();
-        }
-        match self.answers.poll_recv(context) {
-            Poll::Ready(Some(answer)) => Poll::Ready(Some(Ok(answer))),
-            Poll::Ready(None) => Poll::Ready(self.end.take().map(Err)),
-            Poll::Pending => Poll::Pending,
-        }
-    }
-}
-
-/// Runs a method with a stream of requests and a stream of answers.
-async fn stream<Q, A, F>(ask: Ask, method: fn(Call, Requests<Q>, Answers<A>) -> F) -> Response<Body>
-where
-    Q: Message + Json + 'static,
-    A: Message + Json + 'static,
-    F: Future<Output = Result<(), Fault>> + Send + 'static,
-{
-    let Ask { call, request, is_json } = ask;
-    if !is_json {
-        return grpc::<A, Q>().streaming(Streamed { call, method }, request).await;
-    }
-    let request = match read_json(&call.client, request.into_body()).await {
-        Ok(request) => Requests::Json(Some(request)),
-        Err(fault) => return fault.into_json(),
-    };
-    // Each message is a chunk of its own, because some clients read no further than to its end.
-    let line = |answer: Result<A, Fault>| {
-        let message = match answer {
-            Ok(answer) => json!({ "result": answer.write() }),
-            Err(fault) => fault.to_message(),
-        };
-        Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{message}\n"))))
-    };
-    let answers = AnswerStream::new(|answers| method(call, request, answers)).map(line);
-    let mut response = Response::new(Body::new(StreamBody::new(answers)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
-}
-
-struct Streamed<Q, A, F> {
-    call: Call,
-    method: fn(Call, Requests<Q>, Answers<A>) -> F,
-}
-
-type StatusStream<A> = Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>;
-
-impl<Q, A, F> StreamingService<Q> for Streamed<Q, A, F>
-where
-    A: Send + 'static,
-    F: Future<Output = Result<(), Fault>> + Send + 'static,
-{
-    type Response = A;
-    type ResponseStream = StatusStream<A>;
-    type Future = std::future::Ready<Result<tonic::Response<StatusStream<A>>, Status>>;
-
-    fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
-        let requests = Requests::Grpc(Box::new(request.into_inner()));
-        let (call, method) = (self.call.clone(), self.method);
-        let answers = AnswerStream::new(|answers| method(call, requests, answers));
-        let answers: StatusStream<A> = Box::pin(answers.map(|answer| answer.map_err(Status::from)));
-        std::future::ready(Ok(tonic::Response::new(answers)))
-    }
 }

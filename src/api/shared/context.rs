@@ -9,7 +9,7 @@ use http::{Response, StatusCode};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::base::{Span, limits};
+use crate::base::{Span, is_reserved, limits};
 use crate::node::{Node, NodeStatus};
 use crate::replica::View;
 use crate::state::{Outcome, QueueKind};
@@ -211,7 +211,8 @@ impl Context {
     /// Refuses keys that are empty, too long or reserved for the daemon.
     pub fn check_written_key(&self, key: &[u8]) -> Result<(), ApiError> {
         self.check_key(key)?;
-        if key.starts_with(b"_") { Err(ApiError::reserved()) } else { Ok(()) }
+        let is_too_early = key.starts_with(b"_") && self.node.status().replica.format < 2;
+        if is_reserved(key) || is_too_early { Err(ApiError::reserved()) } else { Ok(()) }
     }
 
     /// Refuses values that are too long.

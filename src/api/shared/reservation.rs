@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::base::{KeyRange, NamePattern, Token, limits};
+use crate::base::{KeyRange, NamePattern, Token, is_reserved_prefix, limits};
 use crate::host::RequiredRight;
 use crate::messages::Reservation;
 use crate::os::without_byte_order_mark;
@@ -54,7 +54,7 @@ pub fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
         RequiredRight::Write(KeyRange::Key(key)) if check_key(context, key).is_ok() => {
             delete(Selection::Key(key.clone()))
         }
-        RequiredRight::Write(KeyRange::Prefix(prefix)) if !prefix.starts_with(b"_") => {
+        RequiredRight::Write(KeyRange::Prefix(prefix)) if !is_reserved_prefix(prefix) => {
             delete(Selection::Prefix(prefix.clone()))
         }
         RequiredRight::Write(_) => return false,

@@ -148,6 +148,7 @@ impl Histories {
                 self.refused(id, refusal, truth);
                 return;
             }
+            Outcome::TimeLeft(_) => unreachable!("no write has this outcome"),
             Outcome::Duplicate => panic!("invariant exactly_once: {id} is answered as a duplicate"),
         };
         let op = self.ops.get_mut(&id).expect("the operation has begun");

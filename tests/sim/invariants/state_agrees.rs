@@ -78,6 +78,7 @@ impl StateAgrees {
             kind,
             record: record.clone(),
             previous: before.get(&record.key).cloned(),
+            order: 0,
         };
         let events = changes.map(event).collect();
         self.events.insert(revision, Arc::new(RevisionEvents { revision, events }));

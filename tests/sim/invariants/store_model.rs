@@ -74,7 +74,7 @@ impl StoreModel {
                 applied.outcome
             );
         } else {
-            self.check_effects(entry, command, applied, events);
+            self.check_effects(entry, command, applied, events, machine.format());
             if self.staged.follow(&command.operation, &applied.outcome, &mut self.keys) {
                 self.restored += 1;
                 self.check_restored(machine);
@@ -130,6 +130,7 @@ impl StoreModel {
         command: &Command,
         applied: &Applied,
         events: &[Event],
+        format: u32,
     ) {
         let at = entry.index;
         let expected = match &command.operation {
@@ -153,7 +154,7 @@ impl StoreModel {
                             "{at} evaluates {:?} to {succeeded}, but it is {holds}",
                             txn.compares
                         );
-                        Some(self.run(if holds { &txn.then } else { &txn.or_else }))
+                        Some(self.run(if holds { &txn.then } else { &txn.or_else }, format))
                     }
                     _ => None,
                 }
@@ -226,7 +227,7 @@ impl StoreModel {
     }
 
     /// Returns the events of a list of operations that writes no key twice.
-    fn run(&self, operations: &[TxnOperation]) -> Vec<Event> {
+    fn run(&self, operations: &[TxnOperation], format: u32) -> Vec<Event> {
         let mut events = Vec::new();
         for operation in operations {
             match operation {
@@ -239,6 +240,9 @@ impl StoreModel {
                 TxnOperation::Delete(_) | TxnOperation::Get(_) => {}
                 TxnOperation::Txn(_) => unreachable!("the workload nests no transactions"),
             }
+        }
+        if format >= 2 {
+            events.iter_mut().zip(0..).for_each(|(event, order)| event.order = order);
         }
         events.sort_by(|a, b| a.record.key.cmp(&b.record.key));
         events
@@ -254,7 +258,7 @@ impl StoreModel {
             version: previous.map_or(1, |previous| previous.version + 1),
             lease,
         };
-        Event { kind: EventKind::Put, record, previous: previous.cloned() }
+        Event { kind: EventKind::Put, record, previous: previous.cloned(), order: 0 }
     }
 
     fn gone(&self, key: &Bytes) -> Event {
@@ -266,7 +270,7 @@ impl StoreModel {
             version: 0,
             lease: None,
         };
-        Event { kind: EventKind::Delete, record, previous: self.keys.get(key).cloned() }
+        Event { kind: EventKind::Delete, record, previous: self.keys.get(key).cloned(), order: 0 }
     }
 
     fn follow(&mut self, event: &Event) {

@@ -1,0 +1,226 @@
+//! Carries the requests of a method and its answers: over gRPC with tonic, and as the JSON gateway.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::{Arc, LazyLock};
+use std::task::{Context as TaskContext, Poll};
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
+use prost::Message;
+use serde_json::json;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_stream::{Stream, StreamExt};
+use tonic::body::Body;
+use tonic::server::{Grpc, StreamingService, UnaryService};
+use tonic::{Status, Streaming};
+use tonic_prost::ProstCodec;
+
+use super::call::{Answers, Call, Client, MESSAGE_BYTES_MAX, Protocol, Requests};
+use super::fault::{Fault, TOO_MANY_REQUESTS};
+use super::json::{Json, json_response};
+
+/// Answers of this size or less are not counted.
+const SMALL_ANSWER_BYTES: usize = 64 * 1024;
+/// Maximum size of all larger answers together that clients have not read yet, in units of one
+/// small answer.
+const LARGE_ANSWERS_MAX: usize = 256 * 1024 * 1024 / SMALL_ANSWER_BYTES;
+
+/// The room for large answers.
+static LARGE_ANSWERS: LazyLock<Arc<Semaphore>> =
+    LazyLock::new(|| Arc::new(Semaphore::new(LARGE_ANSWERS_MAX)));
+
+/// Reads the body of a request to the JSON gateway. Clients send it with any media type.
+async fn read_json<Q: Json>(client: &Client, body: Incoming) -> Result<Q, Fault> {
+    let text = client.receive(body).await?;
+    let text = if text.is_empty() { Bytes::from_static(b"{}") } else { text };
+    let value = serde_json::from_slice(&text).map_err(|error| Fault::invalid(error.to_string()))?;
+    Q::read(&value).map_err(Fault::invalid)
+}
+
+fn grpc<A, Q>() -> Grpc<ProstCodec<A, Q>>
+where
+    A: Message + 'static,
+    Q: Message + Default + 'static,
+{
+    Grpc::new(ProstCodec::default())
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(usize::MAX)
+}
+
+/// Runs a method with one request and one answer.
+pub(super) async fn unary<Q, A, F>(
+    call: Call,
+    request: Request<Incoming>,
+    method: fn(Call, Q) -> F,
+) -> Response<Body>
+where
+    Q: Message + Json + 'static,
+    A: Message + Json + 'static,
+    F: Future<Output = Result<A, Fault>> + Send + 'static,
+{
+    if call.protocol == Protocol::Grpc {
+        let (parts, body) = request.into_parts();
+        let body = match call.client.receive(body).await {
+            Ok(body) => Full::new(body),
+            Err(fault) => return Status::from(fault).into_http(),
+        };
+        let request = Request::from_parts(parts, body);
+        let mut response = grpc::<A, Q>().unary(Unary { call, method }, request).await;
+        let room = response.extensions_mut().remove::<AnswerRoom>();
+        // The closure keeps the room until the client has read the answer.
+        return response.map(|body| {
+            Body::new(body.map_frame(move |frame| {
+                let _ = &room;
+                frame
+            }))
+        });
+    }
+    let client = call.client.clone();
+    let answer = async { method(call, read_json(&client, request.into_body()).await?).await };
+    match answer.await {
+        Ok(answer) => json_response(StatusCode::OK, answer.write().to_string().into()),
+        Err(fault) => fault.into_json(),
+    }
+}
+
+struct Unary<Q, F> {
+    call: Call,
+    method: fn(Call, Q) -> F,
+}
+
+/// The room that a large answer occupies.
+type AnswerRoom = Arc<OwnedSemaphorePermit>;
+
+/// Reserves room for an answer, unless it is small.
+fn room_for(answer: &impl Message) -> Result<Option<AnswerRoom>, Fault> {
+    let units = answer.encoded_len() / SMALL_ANSWER_BYTES;
+    if units == 0 {
+        return Ok(None);
+    }
+    let units = u32::try_from(units).map_err(|_| TOO_MANY_REQUESTS)?;
+    let room = LARGE_ANSWERS.clone().try_acquire_many_owned(units);
+    room.map(|room| Some(Arc::new(room))).map_err(|_| TOO_MANY_REQUESTS)
+}
+
+impl<Q, A, F> UnaryService<Q> for Unary<Q, F>
+where
+    A: Message + 'static,
+    F: Future<Output = Result<A, Fault>> + Send + 'static,
+{
+    type Response = A;
+    type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<A>, Status>> + Send>>;
+
+    fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
+        let answer = (self.method)(self.call.clone(), request.into_inner());
+        Box::pin(async move {
+            let answer = answer.await?;
+            let room = room_for(&answer)?;
+            let mut response = tonic::Response::new(answer);
+            room.map(|room| response.extensions_mut().insert(room));
+            Ok(response)
+        })
+    }
+}
+
+/// The work of a stream, which ends with an error or without one.
+type Run = Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>>;
+
+/// The answers of a stream, and the future that sends them. If the client disconnects, this is
+/// dropped, and with it everything that belongs to the stream.
+struct AnswerStream<A> {
+    run: Option<Run>,
+    answers: mpsc::Receiver<A>,
+    end: Option<Fault>,
+}
+
+impl<A> AnswerStream<A> {
+    fn new<F>(run: impl FnOnce(Answers<A>) -> F) -> Self
+    where
+        F: Future<Output = Result<(), Fault>> + Send + 'static,
+    {
+        let (sender, answers) = mpsc::channel(1);
+        Self { run: Some(Box::pin(run(sender))), answers, end: None }
+    }
+}
+
+impl<A> Stream for AnswerStream<A> {
+    type Item = Result<A, Fault>;
+
+    fn poll_next(
+        mut self: Pin<&mut Self>,
+        context: &mut TaskContext<'_>,
+    ) -> Poll<Option<Self::Item>> {
+        if let Some(run) = &mut self.run
+            && let Poll::Ready(end) = run.as_mut().poll(context)
+        {
+            self.run = None;
+            self.end = end.err();
+        }
+        match self.answers.poll_recv(context) {
+            Poll::Ready(Some(answer)) => Poll::Ready(Some(Ok(answer))),
+            Poll::Ready(None) => Poll::Ready(self.end.take().map(Err)),
+            Poll::Pending => Poll::Pending,
+        }
+    }
+}
+
+/// Runs a method with a stream of requests and a stream of answers.
+pub(super) async fn stream<Q, A, F>(
+    call: Call,
+    request: Request<Incoming>,
+    method: fn(Call, Requests<Q>, Answers<A>) -> F,
+) -> Response<Body>
+where
+    Q: Message + Json + 'static,
+    A: Message + Json + 'static,
+    F: Future<Output = Result<(), Fault>> + Send + 'static,
+{
+    if call.protocol == Protocol::Grpc {
+        return grpc::<A, Q>().streaming(Streamed { call, method }, request).await;
+    }
+    let request = match read_json(&call.client, request.into_body()).await {
+        Ok(request) => Requests::Json(Some(request)),
+        Err(fault) => return fault.into_json(),
+    };
+    // Each message is a chunk of its own, because some clients read no further than to its end.
+    let line = |answer: Result<A, Fault>| {
+        let message = match answer {
+            Ok(answer) => json!({ "result": answer.write() }),
+            Err(fault) => fault.to_message(),
+        };
+        Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{message}\n"))))
+    };
+    let answers = AnswerStream::new(|answers| method(call, request, answers)).map(line);
+    let mut response = Response::new(Body::new(StreamBody::new(answers)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+struct Streamed<Q, A, F> {
+    call: Call,
+    method: fn(Call, Requests<Q>, Answers<A>) -> F,
+}
+
+type StatusStream<A> = Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>;
+
+impl<Q, A, F> StreamingService<Q> for Streamed<Q, A, F>
+where
+    A: Send + 'static,
+    F: Future<Output = Result<(), Fault>> + Send + 'static,
+{
+    type Response = A;
+    type ResponseStream = StatusStream<A>;
+    type Future = std::future::Ready<Result<tonic::Response<StatusStream<A>>, Status>>;
+
+    fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
+        let requests = Requests::Grpc(Box::new(request.into_inner()));
+        let (call, method) = (self.call.clone(), self.method);
+        let answers = AnswerStream::new(|answers| method(call, requests, answers));
+        let answers: StatusStream<A> = Box::pin(answers.map(|answer| answer.map_err(Status::from)));
+        std::future::ready(Ok(tonic::Response::new(answers)))
+    }
+}

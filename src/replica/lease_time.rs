@@ -1,0 +1,70 @@
+//! Asks the leader how long a lease still lives, because only it sees the keepalives of all hosts.
+//!
+//! No quorum confirms the answer, so it is for people and not a promise (`promises.rs`).
+
+use std::collections::BTreeMap;
+
+use crate::base::{Instant, LeaseId, NodeId, Span};
+use crate::replica::callers::Callers;
+use crate::replica::{Replica, Ticket};
+use crate::state::{Outcome, Refusal};
+use crate::wire::PeerMessage;
+
+/// The questions of this node's callers that have no answer yet.
+#[derive(Debug, Default)]
+pub(super) struct LeaseTimes {
+    /// By their contexts, which stay the same when they are sent again.
+    open: BTreeMap<u64, (Ticket, LeaseId)>,
+    unsent: Vec<u64>,
+}
+
+impl LeaseTimes {
+    /// Queues all questions again, and forgets the callers that have left.
+    pub(super) fn resend(&mut self, callers: &Callers) {
+        self.open.retain(|_, (ticket, _)| callers.contains(*ticket));
+        self.unsent = self.open.keys().copied().collect();
+    }
+}
+
+impl Replica {
+    pub(super) fn ask_lease_time(&mut self, ticket: Ticket, lease: LeaseId) {
+        let context = self.next_context().get();
+        self.lease_times.open.insert(context, (ticket, lease));
+        if self.format.present >= 2 {
+            self.lease_times.unsent.push(context);
+        } else {
+            // The leader may not understand the question.
+            let full = self.view().machine.lease(lease).map(|lease| lease.ttl);
+            self.receive_lease_time(context, full);
+        }
+    }
+
+    pub(super) fn route_lease_times(&mut self, now: Instant) {
+        let Some(leader) = self.leadership.leader else { return };
+        for context in std::mem::take(&mut self.lease_times.unsent) {
+            let Some(&(_, lease)) = self.lease_times.open.get(&context) else { continue };
+            match leader == self.node {
+                true => self.tell_lease_time(now, leader, context, lease),
+                false => self.send(leader, PeerMessage::LeaseTime { context, lease }),
+            }
+        }
+    }
+
+    /// Answers a question, if this node counts the time of leases.
+    pub(super) fn tell_lease_time(&mut self, now: Instant, to: NodeId, context: u64, id: LeaseId) {
+        let Some(expiry) = &self.expiry else { return };
+        let left = expiry.time_left(id, now);
+        match to == self.node {
+            true => self.receive_lease_time(context, left),
+            false => self.send(to, PeerMessage::LeaseTimeAnswer { context, left }),
+        }
+    }
+
+    pub(super) fn receive_lease_time(&mut self, context: u64, left: Option<Span>) {
+        let Some((ticket, lease)) = self.lease_times.open.remove(&context) else { return };
+        self.answer(
+            ticket,
+            Ok(left.map_or(Refusal::LeaseNotFound { lease }.into(), Outcome::TimeLeft)),
+        );
+    }
+}

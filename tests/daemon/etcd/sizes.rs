@@ -1,0 +1,76 @@
+//! Requests that are too large for `etcd_calls.txt`.
+
+use serde_json::{Value, json};
+
+use super::{Server, on_both};
+use crate::harness::{has, test_directory};
+use crate::started::{Dev, ask_until};
+
+/// Writes the keys `k/00000`, `k/00001` and so on, a hundred in each revision.
+pub fn fill(server: &mut Server, hundreds: usize, lease: &str) {
+    for hundred in 0..hundreds {
+        let key = |number| format!("k/{hundred:03}{number:02}");
+        let put =
+            |number| json!({"request_put": {"key": key(number), "value": "v", "lease": lease}});
+        server.ok("kv/txn", json!({"success": (0..100).map(put).collect::<Value>()}));
+    }
+}
+
+fn all_keys(mut request: Value) -> Value {
+    (request["key"], request["range_end"]) = ("k/".into(), "k0".into());
+    request
+}
+
+fn newest() -> Value {
+    all_keys(json!({"limit": 1, "sort_target": "MOD", "sort_order": "DESCEND", "keys_only": true}))
+}
+
+#[test]
+fn many_keys_and_large_values_work_as_in_etcd() {
+    on_both(|server| {
+        server.ok("lease/grant", json!({"TTL": 600}));
+        fill(server, 11, "$lease");
+        let revoked = server.ok("lease/revoke", json!({"ID": "$lease"}));
+        assert_eq!(revoked["header"]["revision"], "13", "all keys end in one revision");
+
+        fill(server, 101, "0");
+        server.ok("kv/put", json!({"key": "k/05000"}));
+        let read = json!({"request_range": newest()});
+        let delete = json!({"request_delete_range": {"key": "k/05000"}});
+        let operations = json!([read, {"request_put": {"key": "k/new"}}, read, delete, read]);
+        let answer = server.ok("kv/txn", json!({"success": operations}));
+        for (at, key, count) in
+            [(0, "k/05000", "10100"), (2, "k/new", "10101"), (4, "k/new", "10100")]
+        {
+            let range = &answer["responses"][at]["response_range"];
+            assert_eq!(json!([range["kvs"][0]["key"], range["count"]]), json!([key, count]));
+        }
+        let deleted = server.ok("kv/deleterange", all_keys(json!({"prev_kv": true})));
+        assert_eq!(deleted["prev_kvs"].as_array().unwrap().len(), 10_100);
+        assert_eq!(server.ok("kv/range", newest())["count"], Value::Null);
+
+        let value = "v".repeat(1_535 * 1_024);
+        server.ok("kv/put", json!({"key": "large", "value": value}));
+        assert!(server.ok("kv/range", json!({"key": "large"}))["kvs"][0]["value"] == value);
+        let larger = json!({"key": "large", "value": "v".repeat(1_537 * 1_024)});
+        assert!(server.call("kv/put", &larger.to_string()).contains("request is too large"));
+    });
+}
+
+#[test]
+fn only_the_answer_is_limited_and_not_the_range() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    for number in 0..65 {
+        ask_until(&dev.socket(0), "PUT", &format!("/v1/kv/k/{number}"), &"v".repeat(1 << 20));
+    }
+    let mut server = Server::new(dev.etcd(0));
+    let range = server.ok("kv/range", newest());
+    assert_eq!(json!([range["kvs"][0]["key"], range["count"]]), json!(["k/64", "65"]));
+    let txn = server.ok("kv/txn", json!({"success": [{"request_range": newest()}]}));
+    assert_eq!(txn["responses"][0]["response_range"], range);
+    assert!(server.call("kv/range", &all_keys(json!({})).to_string()).contains("use a limit"));
+}

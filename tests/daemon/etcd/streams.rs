@@ -1,0 +1,128 @@
+//! Watches and health checks over gRPC.
+
+use prost::Message;
+use serde_json::json;
+
+use super::grpc::Stream;
+use super::{Server, on_both};
+use crate::harness::test_directory;
+use crate::started::{Dev, ask_until};
+
+#[derive(Message)]
+struct Response {
+    #[prost(message, required, tag = 1)]
+    header: Header,
+    #[prost(int64, tag = 2)]
+    watch_id: i64,
+    #[prost(bool, tag = 3)]
+    created: bool,
+    #[prost(int64, tag = 5)]
+    compact_revision: i64,
+    #[prost(message, repeated, tag = 11)]
+    events: Vec<Event>,
+}
+
+#[derive(Message)]
+struct Header {
+    #[prost(int64, tag = 3)]
+    revision: i64,
+}
+
+#[derive(Message)]
+struct Event {
+    #[prost(message, required, tag = 2)]
+    kv: KeyValue,
+}
+
+#[derive(Message)]
+struct KeyValue {
+    #[prost(string, tag = 1)]
+    key: String,
+}
+
+struct Watches(Stream);
+
+impl Watches {
+    fn open(url: &str) -> Self {
+        Self(Stream::open(url, "/etcdserverpb.Watch/Watch", "identity"))
+    }
+
+    /// Watches the keys from `a` to `z`, from a revision below 128.
+    fn create(&mut self, from: u8) {
+        self.0.send(&[0x0a, 8, 0x0a, 1, b'a', 0x12, 1, b'z', 0x18, from]);
+        assert!(self.next().created);
+    }
+
+    fn request_progress(&mut self) {
+        self.0.send(&[0x1a, 0]);
+    }
+
+    fn next(&mut self) -> Response {
+        Response::decode(&self.0.receive()[..]).unwrap()
+    }
+}
+
+#[test]
+fn health_and_watches_are_those_of_etcd() {
+    on_both(|server| {
+        for path in ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"] {
+            assert_eq!(Stream::open(&server.url, path, "identity").ask(&[]), [0x08, 1], "serving");
+        }
+        server.ok("kv/put", json!({"key": "b"}));
+        let mut live = Watches::open(&server.url);
+        live.create(0);
+        write_out_of_order(server);
+        assert_eq!(keys(&live.next()), "dbca");
+
+        server.ok("kv/put", json!({"key": "e"}));
+        server.ok("kv/compaction", json!({"revision": 4, "physical": true}));
+        let mut late = Watches::open(&server.url);
+        late.create(3);
+        assert_eq!(late.next().compact_revision, 4);
+        late.create(4);
+        assert_eq!(keys(&late.next()), "e");
+    });
+}
+
+fn write_out_of_order(server: &mut Server) {
+    let put = |key| json!({"request_put": {"key": key}});
+    let nested = json!({"success": [{"request_delete_range": {"key": "b"}}, put("c")]});
+    server.ok("kv/txn", json!({"success": [put("d"), {"request_txn": nested}, put("a")]}));
+}
+
+fn keys(response: &Response) -> String {
+    response.events.iter().map(|event| event.kv.key.as_str()).collect()
+}
+
+/// Kubernetes serves reads from its cache as soon as the progress has reached their revision.
+#[test]
+fn progress_lies_exactly_between_the_events_of_all_watchers() {
+    const LAST: i64 = 100;
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    let mut watches = Watches::open(&dev.etcd(0));
+    watches.request_progress();
+    assert_eq!(watches.next().header.revision, 1, "a stream without watchers is answered too");
+    for from in [0, 0, 0, 127] {
+        watches.create(from);
+    }
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            (1..LAST).for_each(|_| drop(ask_until(&dev.socket(0), "PUT", "/v1/kv/k", "")))
+        });
+        let (mut seen, mut progress) = ([1; 3], 0);
+        while progress < LAST {
+            let response = watches.next();
+            match response.watch_id {
+                -1 => {
+                    progress = response.header.revision;
+                    assert_eq!(seen, [progress; 3]);
+                }
+                id => seen[id as usize] = response.header.revision,
+            }
+            if response.watch_id == 0 {
+                watches.request_progress();
+            }
+        }
+    });
+}
