@@ -75,6 +75,8 @@ mod machine;
 #[cfg(test)]
 mod model_commands_test;
 #[cfg(test)]
+mod model_lease_test;
+#[cfg(test)]
 mod model_test;
 mod outcome;
 mod place_key;

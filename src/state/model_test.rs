@@ -13,9 +13,10 @@ use crate::base::{
     Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Term, Token,
     WallMillis, limits,
 };
+use crate::state::model_lease_test::ModelLease;
 use crate::state::{
     Acquire, Applied, Bind, Command, Compare, CompareField, CompareOp, Condition, Event, EventKind,
-    Holder, IdempotencyKey, Lease, LeaseChange, Mode, NewLease, Operation, Outcome, QueryError,
+    Holder, IdempotencyKey, LeaseChange, Mode, NewLease, Operation, Outcome, QueryError,
     QueueEntry, QueueKind, QueueName, RangeContent, RangeQuery, Record, Refusal, RevisionEvents,
     Row, RowKey, Selection, StateMachine, Txn, TxnOperation, TxnResult, WaitPolicy, check,
     parse_queue_key, queue_key,
@@ -35,7 +36,7 @@ pub(super) struct Model {
     /// The map at each revision. Element 0 is the map before revision 1.
     maps: Vec<Map>,
     pub(super) compacted: u64,
-    pub(super) leases: BTreeMap<LeaseId, Lease>,
+    pub(super) leases: BTreeMap<LeaseId, ModelLease>,
     pub(super) leases_created: u64,
     slots: BTreeMap<QueueName, u32>,
     boots: BTreeMap<NodeId, (Boot, Sequence)>,
@@ -147,16 +148,16 @@ impl Model {
             Operation::ExpireLeases { term, leases } => {
                 let is_due = |(lease, generation): &&(LeaseId, u64)| {
                     let found = self.leases.get(lease);
-                    *term == self.term && found.is_some_and(|it| it.generation == *generation)
+                    *term == self.term && found.is_some_and(|it| it.generation() == *generation)
                 };
                 let due: BTreeSet<LeaseId> = leases.iter().filter(is_due).map(|it| it.0).collect();
                 // A lease that is not due keeps its host lease.
-                let keeps = |it: &Lease| !due.contains(&it.id);
+                let keeps = |it: &ModelLease| !due.contains(&it.id);
                 let kept: BTreeSet<LeaseId> = self
                     .leases
                     .values()
                     .filter(|it| keeps(it))
-                    .filter_map(|it| it.parent)
+                    .filter_map(|it| self.parent(it))
                     .collect();
                 let begun = due.intersection(&kept).copied().map(LeaseChange::Began);
                 self.changes.extend(begun);
@@ -172,11 +173,12 @@ impl Model {
             Operation::NodeBooted => self.node_booted(request),
             Operation::AdoptLeases { leases } => self.adopt(request, leases),
             Operation::BindLease { lease, process } => {
-                let is_of_node =
-                    |it: &&mut Lease| it.bind == Bind::Process && it.node == request.node;
+                let is_of_node = |it: &&mut ModelLease| {
+                    it.asked.bind == Bind::Process && it.owner().node == request.node
+                };
                 let found = self.leases.get_mut(lease).filter(is_of_node);
                 let found = found.ok_or(Refusal::LeaseNotFound { lease: *lease })?;
-                found.process = Some(process.clone());
+                found.asked.process = Some(process.clone());
                 Outcome::Done { revision: self.revision() }
             }
             Operation::StartEpoch { .. } => Outcome::Done { revision: self.revision() },
@@ -218,8 +220,7 @@ impl Model {
 
     fn node_booted(&mut self, request: RequestId) -> Outcome {
         let former = self.leases.values().filter(|lease| {
-            let bound = lease.parent.is_some() && lease.process.is_none();
-            bound && lease.node == request.node && lease.boot < request.boot
+            lease.is_of_boot_before(request) && lease.needs_host() && !lease.has_process()
         });
         for lease in former.map(|lease| lease.id).collect::<Vec<_>>() {
             self.end(lease);
@@ -230,10 +231,11 @@ impl Model {
 
     /// Ends the host leases of the node's earlier boots that have no children.
     fn end_empty_hosts(&mut self, request: RequestId) {
-        let hosts = self.leases.values().filter(|lease| {
-            lease.bind == Bind::Node && lease.node == request.node && lease.boot < request.boot
-        });
-        let is_parent = |id| self.leases.values().any(|lease| lease.parent == Some(id));
+        let hosts = self
+            .leases
+            .values()
+            .filter(|lease| lease.asked.bind == Bind::Node && lease.is_of_boot_before(request));
+        let is_parent = |id| self.leases.values().any(|lease| self.parent(lease) == Some(id));
         let empty = hosts.map(|lease| lease.id).filter(|id| !is_parent(*id));
         for lease in empty.collect::<Vec<_>>() {
             self.end(lease);
@@ -243,27 +245,26 @@ impl Model {
     fn adopt(&mut self, request: RequestId, leases: &[LeaseId]) -> Outcome {
         for id in leases.iter().copied().collect::<BTreeSet<_>>() {
             let Some(lease) = self.leases.get(&id) else { continue };
-            if lease.process.is_none() || lease.node != request.node || lease.boot > request.boot {
+            let owner = lease.owner();
+            if !lease.has_process() || owner.node != request.node || owner.boot > request.boot {
                 continue;
             }
-            let parent = Some(self.host(request));
-            let lease = self.leases.get_mut(&id).unwrap();
-            (lease.parent, lease.boot) = (parent, request.boot);
-            lease.generation += 1;
+            self.ensure_host(request);
+            self.leases.get_mut(&id).unwrap().requests.push(request);
             self.changes.push(LeaseChange::Began(id));
         }
         self.end_empty_hosts(request);
         Outcome::Done { revision: self.after() }
     }
 
-    fn host(&mut self, request: RequestId) -> LeaseId {
-        let host = self.leases.values().find(|lease| {
-            lease.bind == Bind::Node && (lease.node, lease.boot) == (request.node, request.boot)
-        });
-        match host.map(|host| host.id) {
-            Some(host) => host,
-            None => self.insert(request, &host_lease(), None, false),
+    fn ensure_host(&mut self, request: RequestId) {
+        if !self.leases.values().any(|lease| lease.is_host_of(request)) {
+            self.insert(request, &host_lease(), false);
         }
+    }
+
+    fn parent(&self, lease: &ModelLease) -> Option<LeaseId> {
+        self.leases.values().find(|host| host.is_parent_of(lease)).map(|host| host.id)
     }
 
     fn condition(&self, key: &Bytes, condition: Condition) -> Result<(), Refusal> {
@@ -314,41 +315,23 @@ impl Model {
         if new.bind == Bind::Node {
             return Err(Refusal::LeaseNotFound { lease: LeaseId(0) });
         }
-        let parent = (new.bind != Bind::None).then(|| self.host(request));
-        Ok(self.insert(request, new, parent, owned_by_place))
+        if new.bind != Bind::None {
+            self.ensure_host(request);
+        }
+        Ok(self.insert(request, new, owned_by_place))
     }
 
-    fn insert(
-        &mut self,
-        request: RequestId,
-        new: &NewLease,
-        parent: Option<LeaseId>,
-        owned_by_place: bool,
-    ) -> LeaseId {
+    fn insert(&mut self, request: RequestId, new: &NewLease, owned_by_place: bool) -> LeaseId {
         self.leases_created += 1;
         let id = numbered_lease(self.leases_created);
-        let lease = Lease {
-            id,
-            ttl: new.ttl,
-            bind: new.bind,
-            parent,
-            node: request.node,
-            boot: request.boot,
-            pid: new.pid,
-            uid: new.uid,
-            info: new.info.clone(),
-            generation: 1,
-            owned_by_place,
-            process: new.process.clone().filter(|_| new.bind == Bind::Process),
-            keys: BTreeSet::new(),
-        };
+        let lease = ModelLease { id, asked: new.clone(), requests: vec![request], owned_by_place };
         self.leases.insert(id, lease);
         self.changes.push(LeaseChange::Began(id));
         id
     }
 
     fn end(&mut self, lease: LeaseId) {
-        let children = self.leases.values().filter(|child| child.parent == Some(lease));
+        let children = self.leases.values().filter(|child| self.parent(child) == Some(lease));
         for child in children.map(|child| child.id).collect::<Vec<_>>() {
             self.end(child);
         }
@@ -480,8 +463,7 @@ impl Model {
             return Err(Refusal::LeaseNotFound { lease: LeaseId(0) });
         }
         if let Holder::New(new) = &acquire.holder {
-            let own = |it: &Lease| (it.node, it.boot) == (request.node, request.boot);
-            let has_host = self.leases.values().any(|it| it.bind == Bind::Node && own(it));
+            let has_host = self.leases.values().any(|it| it.is_host_of(request));
             let made = if new.bind == Bind::None || has_host { 1 } else { 2 };
             let lease = numbered_lease(self.leases_created + made);
             // A random put may have written the key of this place before the lease exists.
@@ -830,13 +812,14 @@ impl Run {
 
     fn check_leases_and_queues(&self) {
         let (model, machine) = (&self.model, &self.machine);
-        let with_keys = |lease: &Lease| {
-            let keys = model.map.values().filter(|record| record.lease == Some(lease.id));
-            let keys = keys.map(|record| record.key.clone()).collect();
-            Lease { keys, ..lease.clone() }
-        };
-        let expected: Vec<Lease> = model.leases.values().map(with_keys).collect();
-        assert_eq!(machine.leases().cloned().collect::<Vec<_>>(), expected, "the leases");
+        let ids: Vec<_> = machine.leases().map(|lease| &lease.id).collect();
+        assert_eq!(ids, model.leases.keys().collect::<Vec<_>>(), "the leases");
+        for (stored, lease) in machine.leases().zip(model.leases.values()) {
+            lease.check(stored);
+            assert_eq!(stored.parent, model.parent(lease), "{stored:?}");
+            let attached = model.map.values().filter(|record| record.lease == Some(lease.id));
+            assert!(attached.map(|record| &record.key).eq(&stored.keys), "{stored:?}");
+        }
         for kind in [QueueKind::Barrier, QueueKind::Election, QueueKind::Lock] {
             let expected = model.slots.keys().filter(|name| name.kind == kind).cloned();
             let names: Vec<QueueName> = machine.queues(kind).collect();
