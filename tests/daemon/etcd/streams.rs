@@ -84,6 +84,17 @@ fn health_and_watches_are_those_of_etcd() {
     });
 }
 
+#[test]
+fn a_request_may_be_compressed() {
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    // A put of the key `k` with 30 times `v`.
+    let put = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x02\x03\xe3\x62\xcc\x16\x92\
+        \x2b\xc3\x0b\x00\xa9\x2f\x4e\xdb\x23\x00\x00\x00";
+    Stream::open(&dev.etcd(0), "/etcdserverpb.KV/Put", "gzip").ask(put);
+    assert_eq!(ask_until(&dev.socket(0), "GET", "/v1/kv/k", "").body, "v".repeat(30));
+}
+
 fn write_out_of_order(server: &mut Server) {
     let put = |key| json!({"request_put": {"key": key}});
     let nested = json!({"success": [{"request_delete_range": {"key": "b"}}, put("c")]});
