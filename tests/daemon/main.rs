@@ -48,6 +48,7 @@ mod pause;
 mod peer_port;
 mod process_bound;
 mod publish;
+mod python;
 mod readme;
 mod reboot;
 mod recover;

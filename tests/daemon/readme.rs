@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::harness::{has, program, repository};
+use crate::python;
 use crate::started::{Dev, Started, ask, ask_until, until};
 
 /// Returns the fenced blocks of README.md that are marked `sh tour`, in order.
@@ -72,8 +73,8 @@ fn readme_tour_and_examples_work() {
         run_tour(directory.path());
     }
     rust_examples(&dev, directory.path());
-    if has(&["python3"]) {
-        let mut python = Command::new("python3");
+    if python::is_installed() {
+        let mut python = python::interpreter();
         python.arg(repository("examples/watch_config.py")).arg("config/");
         watch_example(python, &dev, &directory.path().join("python.out"));
     }

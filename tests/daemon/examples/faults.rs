@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use super::example;
 use crate::harness::{Cluster, Process, has, wait_for, wait_until};
 use crate::http::ask;
-use crate::readme;
+use crate::{python, readme};
 
 /// The examples that print the times of their work.
 const WORKERS: [&str; 5] = [
@@ -62,7 +62,11 @@ impl Running {
         };
         let mut command = match file.split_once('.') {
             None => readme::example(file),
-            Some((_, "py")) => interpreted(&["python3"]),
+            Some((_, "py")) => {
+                let mut command = python::interpreter();
+                command.arg(example(file));
+                command
+            }
             Some((_, "mjs")) => interpreted(&["node"]),
             Some(("lock_with_curl", _)) => {
                 interpreted(&["sh", "-c", r#"while :; do bash "$0" "$@"; sleep 1; done"#])
@@ -291,7 +295,7 @@ fn check(fault: Fault) {
 /// One test, because each fault has some forty processes, and two at once starve a small machine.
 #[test]
 fn one_copy_works_while_a_daemon_or_another_copy_fails() {
-    if has(&["python3", "node", "bash", "curl", "jq", "setpriv"]) {
+    if python::is_installed() && has(&["node", "bash", "curl", "jq", "setpriv"]) {
         check(Fault::DaemonRestarts);
         check(Fault::DaemonIsStopped);
         check(Fault::DaemonIsKilled);
