@@ -1122,6 +1122,85 @@ paths:
               schema: {$ref: "#/components/schemas/ReloadAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
+  /v1/log/{key}:
+    parameters:
+      - {$ref: "#/components/parameters/key"}
+    get:
+      operationId: getKeyLog
+      tags: [keys]
+      summary: Show who changed a key
+      description: The changes in the history, and up to five from before the last compaction.
+      x-access: rules
+      parameters:
+        - name: limit
+          in: query
+          description: Maximum number of changes. The answer also ends after 4 MiB of values.
+          schema: {type: integer, minimum: 1, maximum: 10000, default: 1000}
+        - name: revision
+          in: query
+          description: Leave out the changes after this revision.
+          schema: {$ref: "#/components/schemas/Number"}
+        - {$ref: "#/components/parameters/consistency"}
+        - {$ref: "#/components/parameters/min_revision"}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The changes that are remembered.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/LogAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+    delete:
+      operationId: forgetKey
+      tags: [keys]
+      summary: Forget the former values of a key
+      description: Also compacts the history of all keys up to the last change of this one.
+      x-access: administrator
+      parameters:
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The former values are forgotten.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/CompactAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
+  /v1/log:
+    delete:
+      operationId: forgetPrefix
+      tags: [keys]
+      summary: Forget the former values of all keys with a prefix
+      description: Also compacts the whole history.
+      x-access: administrator
+      parameters:
+        - name: prefix
+          in: query
+          required: true
+          description: The beginning of the keys.
+          schema: {type: string}
+        - name: all
+          in: query
+          description: Confirms that an empty prefix means all keys.
+          schema: {type: boolean}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The former values are forgotten.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/CompactAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
   /v1/compact:
     post:
       operationId: compactHistory
@@ -2110,6 +2189,31 @@ components:
         valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which nobody else can acquire what the lease protects.","type":"integer"}
       required: ["lease","ttl_ms","valid_for_ms"]
       type: "object"
+    KeyChange:
+      description: "One change of a key."
+      properties:
+        lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The lease that the key was attached to by this change. Null if none."}
+        node: {"description":"The name of the node that received the request. Null if there was no request, or if that node is no longer a member.","type":["string","null"]}
+        revision: {"description":"The revision of the change.","type":"integer"}
+        time_ms: {"description":"The time on the leader's clock, in milliseconds since 1970. Null if the change was made in format 1, which stores neither time, node nor user.","type":["integer","null"]}
+        type: {"$ref":"#/components/schemas/KeyChangeKind","description":"What happened to the key."}
+        uid: {"description":"The id of the user on that node. Null if no user asked for the change.","type":["integer","null"]}
+        value: {"description":"The new value. Absent if the key was deleted.","type":"string"}
+        value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+      required: ["revision","type","lease","time_ms","node","uid"]
+      type: "object"
+    KeyChangeKind:
+      description: |-
+        What happened to a key.
+
+        - `create`: It was set, and did not exist before.
+        - `delete`: It was deleted.
+        - `lease_ended`: It was deleted because its lease was revoked, or ended with its process or connection.
+        - `lease_expired`: It was deleted because nobody renewed its lease.
+        - `put`: It was set.
+        - `restore`: It was restored from a backup.
+      enum: ["create","delete","lease_ended","lease_expired","put","restore"]
+      type: "string"
     KeyName:
       description: "The name of a key in a list: `{\"key\": …}`, or `{\"key_base64\": …}` if it is not valid UTF-8."
       properties:
@@ -2242,6 +2346,14 @@ components:
         more: {"description":"True if more locks follow after the last one of this page.","type":"boolean"}
         revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
       required: ["locks","more","revision"]
+      type: "object"
+    LogAnswer:
+      description: "The answer to `GET /v1/log/{key}`."
+      properties:
+        changes: {"description":"The changes, the newest first, without a gap. Empty if none is remembered.","items":{"$ref":"#/components/schemas/KeyChange"},"type":"array"}
+        more: {"description":"True if older changes are remembered too.","type":"boolean"}
+        revision: {"description":"The store's newest revision.","type":"integer"}
+      required: ["changes","more","revision"]
       type: "object"
     MemberAddress:
       additionalProperties: false

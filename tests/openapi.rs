@@ -44,7 +44,7 @@ const ANSWERS: &[Root] = roots! {
     ElectionView ElectionsAnswer HeldAnswer KeepaliveAnswer LeaderAnswer LeaseAnswer LeaseMessage
     LeaseView LeasesAnswer ListAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
-    TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage
+    TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
 };
 
 #[test]

@@ -142,7 +142,12 @@ pub(super) async fn restore(
 ) -> Result<Response<Body>, ApiError> {
     let timeout = ask.params(&[])?.timeout()?;
     let idempotency = ask.idempotency()?;
-    let upload = Upload { context: context.clone(), body: ask.body, reader: Default::default() };
+    let upload = Upload {
+        context: context.clone(),
+        uid: ask.caller.uid,
+        body: ask.body,
+        reader: Default::default(),
+    };
     // A task of its own gives up the restore in the log, even if the caller disconnects.
     let restored = tokio::spawn(upload.restore(idempotency, timeout)).await;
     let (keys, revision) = restored.map_err(|_| ApiError::shutting_down())??;
@@ -154,6 +159,7 @@ pub(super) async fn restore(
 /// A backup that a client sends.
 struct Upload {
     context: Arc<Context>,
+    uid: u32,
     body: RequestBody,
     reader: BackupReader,
 }
@@ -235,7 +241,7 @@ impl Upload {
     }
 
     async fn submit(&self, operation: Operation, timeout: Span) -> Result<(), ApiError> {
-        let outcome = self.context.node.submit(operation, None, timeout).await;
+        let outcome = self.context.node.submit_as(Some(self.uid), operation, None, timeout).await;
         let outcome = outcome.map_err(|error| match error {
             // It does not matter if this entry was applied, because the last one is missing.
             RequestError::OutcomeUnknown | RequestError::Timeout => {

@@ -173,7 +173,8 @@ pub(super) async fn put(context: &Context, ask: ApiRequest) -> Result<Response<B
     let value = body::read(ask.body, context.options.value_bytes_max, "the value").await?;
     let value = if is_reservation { reservation::canonical(context, &value)? } else { value };
     let operation = Operation::Put { key: key.clone(), value, lease, condition };
-    let outcome = context.node.submit(operation, idempotency, timeout).await?;
+    let outcome =
+        context.node.submit_as(Some(ask.caller.uid), operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Put { revision, create_revision, version } => {
             let created = version == 1;
@@ -236,7 +237,8 @@ async fn remove(
 ) -> Result<Response<Body>, ApiError> {
     let idempotency = ask.idempotency()?;
     let operation = Operation::Delete { selection, condition };
-    let outcome = context.node.submit(operation, idempotency, timeout).await?;
+    let outcome =
+        context.node.submit_as(Some(ask.caller.uid), operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Deleted { deleted, revision } => {
             let answer = DeleteAnswer { deleted, revision: revision.get() };

@@ -31,6 +31,7 @@ mod help;
 #[cfg(test)]
 mod hostile_test;
 mod http;
+mod key_log;
 mod kv;
 mod lease;
 #[cfg(test)]

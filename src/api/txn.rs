@@ -37,7 +37,7 @@ pub(super) async fn txn(context: &Context, ask: ApiRequest) -> Result<Response<B
     context.check_lease_owners(&requester, leases).await?;
     // Only a request with an idempotency key can receive a stored answer.
     let reads = idempotency.is_some().then(|| reads_of(&txn));
-    let outcome = run_txn(context, txn, idempotency, timeout).await?;
+    let outcome = run_txn(context, ask.caller.uid, txn, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Txn { results, .. }
             if reads.as_ref().is_some_and(|it| !has_read_only(&results, it)) =>
@@ -80,12 +80,13 @@ fn has_read_only(results: &[TxnResult], reads: &[Selection]) -> bool {
 /// key. If it is repeated, it reads again.
 pub(super) async fn run_txn(
     context: &Context,
+    uid: u32,
     txn: Txn,
     idempotency: Option<IdempotencyKey>,
     timeout: Span,
 ) -> Result<Outcome, RequestError> {
     if txn.writes() {
-        return context.node.submit(Operation::Txn(txn), idempotency, timeout).await;
+        return context.node.submit_as(Some(uid), Operation::Txn(txn), idempotency, timeout).await;
     }
     context.node.barrier(Consistency::Linearizable, timeout).await?;
     Ok(context.node.view().machine.read_txn(&txn))

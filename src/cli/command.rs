@@ -20,6 +20,7 @@ use super::diagnosis::doctor::Doctor;
 use super::elect::Elect;
 use super::exit::{FAILED, Failure, SUCCESS, USAGE};
 use super::files::Files;
+use super::key_log::{Forget, Log, Undo};
 use super::kv::{Compact, Delete, Get, List, Put, Txn};
 use super::lease::LeaseCommand;
 use super::live::top::top;
@@ -35,6 +36,7 @@ use super::session::{Session, VERSION};
 use super::token::TokenCommand;
 use super::under_hold::{ExecArgs, GuardArgs, OwnProgram, UnitStop};
 use super::watch::command::Watch;
+use super::{habits, yaml};
 use crate::client::Client;
 
 const EXIT_STATUS: &str = "\
@@ -72,6 +74,7 @@ pub(super) const SECTIONS: &[(&str, &[&str])] = &[
         &["lock", "elect", "once", "address", "pause", "resume", "reboot", "barrier"],
     ),
     ("Store and watch configuration", &["get", "put", "delete", "list", "watch", "txn", "files"]),
+    ("See and undo changes", &["log", "undo", "forget"]),
     (
         "Look after the cluster",
         &[
@@ -120,6 +123,8 @@ pub(super) enum Command {
     Exec(ExecArgs),
     /// Render files from keys, and copy the files of directories into keys
     Files(Files),
+    /// Remove the former values of a key, such as an old password
+    Forget(Forget),
     /// Print the value of a key
     Get(Get),
     #[command(name = "__guard", hide = true)]
@@ -131,6 +136,8 @@ pub(super) enum Command {
     List(List),
     /// Run a command while holding a lock, or show who holds it
     Lock(Lock),
+    /// Show who changed a key, when, and to what
+    Log(Log),
     /// List and change the members of the cluster
     #[command(subcommand_precedence_over_arg = true)]
     Members(Members),
@@ -164,6 +171,8 @@ pub(super) enum Command {
     Txn(Txn),
     /// Show members, locks, keys and changes on a web page, always up to date
     Ui(Ui),
+    /// Bring the former value of a key back
+    Undo(Undo),
     /// Stop the systemd unit that ran under a hold, then release the hold
     #[command(hide = true)]
     UnitStop(UnitStop),
@@ -194,7 +203,10 @@ pub(super) fn definition() -> clap::Command {
 
 /// Runs a command line, whose first argument is the name of the program. Returns the exit status.
 pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8 {
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let arguments = match in_own_words(arguments.into_iter().collect()) {
+        Ok(arguments) => arguments,
+        Err(advice) => return tell(Output::Text, &Failure::new(USAGE, advice)),
+    };
     let mut line = match CommandLine::try_parse_from(&arguments) {
         Ok(line) => line,
         Err(error) => {
@@ -226,6 +238,14 @@ pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8
     }
 }
 
+/// Returns a valid line as it is, and translates any other from the words of other tools.
+pub(super) fn in_own_words(arguments: Vec<OsString>) -> Result<Vec<OsString>, String> {
+    match CommandLine::try_parse_from(&arguments) {
+        Err(error) if error.use_stderr() => habits::translate(CommandLine::command(), &arguments),
+        _ => Ok(arguments),
+    }
+}
+
 /// Returns the argument after `put KEY` if it is a whole option by itself, as `put KEY "$value"`
 /// can produce one. An option in two arguments, such as `--lease ID`, was meant as an option.
 fn in_place_of_value(arguments: &[OsString]) -> Option<&OsString> {
@@ -247,6 +267,9 @@ fn tell(output: Output, failure: &Failure) -> u8 {
             let _ = writeln!(std::io::stderr(), "{line}");
         }
         Output::Text => print_note(&failure.message),
+        Output::Yaml => {
+            let _ = writeln!(std::io::stderr(), "{}", yaml::document(failure).unwrap_or_default());
+        }
     }
     failure.status
 }
@@ -273,11 +296,13 @@ impl CommandLine {
             Command::Elect(elect) => elect.run(session).await,
             Command::Exec(exec_args) => Err(exec_args.exec()),
             Command::Files(files) => files.run(session).await,
+            Command::Forget(forget) => forget.run(session).await,
             Command::Get(get) => get.run(session).await.map_err(Failure::into_read_failure),
             Command::Guard(guard_args) => guard_args.guard(&session.own).await,
             Command::Lease(lease) => lease.run(session).await,
             Command::List(list) => list.run(session).await.map_err(Failure::into_read_failure),
             Command::Lock(lock) => lock.run(session).await,
+            Command::Log(log) => log.run(session).await.map_err(Failure::into_read_failure),
             Command::Manual { directory } => {
                 clap_mangen::generate_to(CommandLine::command(), directory)?;
                 Ok(SUCCESS)
@@ -298,6 +323,7 @@ impl CommandLine {
             Command::Top => top(session).await,
             Command::Txn(txn) => txn.run(session).await,
             Command::Ui(ui) => ui.run(session).await,
+            Command::Undo(undo) => undo.run(session).await,
             Command::UnitStop(stop) => stop.run(session).await,
             Command::Watch(watch) => watch.run(session).await.map_err(Failure::into_read_failure),
         }

@@ -104,7 +104,7 @@ fn contradictory_options_are_rejected() {
         ("quorumctl watch k --state /f", "required"),
         ("quorumctl watch k --state /f --from 3 --exec true", "cannot be used with"),
         ("quorumctl lock", "required"),
-        ("quorumctl lock l --wait 5", "is not a duration"),
+        ("quorumctl lock l --wait 5x", "is not a duration"),
         ("quorumctl lock l --list -- true", "cannot be used with"),
         ("quorumctl lock --release 3", "required"),
         ("quorumctl lock --history", "required"),

@@ -321,7 +321,7 @@ async fn follow(
 ) -> Result<ChangeDone, Failure> {
     let mut last_line = String::new();
     while let Some(message) = change.next().await? {
-        if output == Output::Json {
+        if output != Output::Text {
             output.print(&message, "")?;
         }
         let line = match message {

@@ -17,9 +17,11 @@ mod diagnosis;
 mod elect;
 mod exit;
 mod files;
+mod habits;
 mod history;
 mod http_server;
 mod json_key;
+mod key_log;
 mod kv;
 mod lease;
 mod live;
@@ -37,9 +39,12 @@ mod signals;
 mod token;
 mod under_hold;
 mod watch;
+mod yaml;
 
 #[cfg(test)]
 mod command_test;
+#[cfg(test)]
+mod habits_test;
 
 pub use command::run;
 pub use session::VERSION;

@@ -1,4 +1,4 @@
-//! Formats the output: text for people, or one JSON document per line for programs.
+//! Formats the output: text for people, or JSON or YAML for programs.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;
@@ -12,6 +12,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use super::yaml;
 use crate::client::{Mode, Place, Record};
 use crate::os::is_invisible;
 
@@ -22,19 +23,23 @@ pub(super) enum Output {
     Json,
     /// Text for people
     #[default]
+    #[value(aliases = ["simple", "table", "wide"])]
     Text,
+    /// YAML documents with the fields of the JSON
+    Yaml,
 }
 
 impl Output {
-    /// Prints `answer` as JSON, or `text`. Flushes the output, because somebody may wait for it.
+    /// Prints `answer`, or `text`. Flushes the output, because somebody may wait for it.
     pub(super) fn print(self, answer: &impl Serialize, text: impl AsRef<str>) -> io::Result<()> {
         match self {
             Self::Json => print_line(&visible_json(&serde_json::to_string(answer)?)),
             Self::Text => print_line(text.as_ref()),
+            Self::Yaml => print_line(&yaml::document(answer)?),
         }
     }
 
-    /// Prints `answer` as JSON, or the pages one below the other. Prints no text without pages.
+    /// Prints `answer`, or the pages one below the other. Prints no text without pages.
     pub(super) fn print_pages(
         self,
         answer: &impl Serialize,

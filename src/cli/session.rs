@@ -45,8 +45,12 @@ impl WriteArgs {
     }
 }
 
-/// Parses a duration as in the API, such as `1m30s`.
+/// Parses a duration as in the API, such as `1m30s`, or a number of seconds, such as `30` or `0.5`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let digits = [whole, fraction].concat();
+    let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    let text = if is_number { &format!("{whole}{fraction:0<3.3}ms") } else { text };
     text.parse::<DurationText>().map(|duration| duration.0).map_err(|error| error.to_string())
 }
 

@@ -27,6 +27,7 @@ mod clock;
 mod connection;
 mod error;
 mod hold;
+mod key_log;
 mod kv;
 mod lease;
 mod node;
@@ -59,6 +60,7 @@ pub use crate::messages::{CaAnswer, CaMemberView, CaPhase};
 pub use crate::messages::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView,
 };
+pub use crate::messages::{KeyChange, KeyChangeKind, LogAnswer};
 pub use crate::messages::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
 pub use acquire::{AcquireOptions, Acquiring, CampaignOptions, Turn};
 pub use backup::Backup;
@@ -67,6 +69,7 @@ pub use call::{Client, Consistency, IdempotencyKey, ReadOptions, WriteOptions};
 pub use clock::BootInstant;
 pub use error::Error;
 pub use hold::{Condition, Hold, HoldNote, HoldState, Loss};
+pub use key_log::{LogOptions, UndoOptions, Undone};
 pub use kv::{DeleteOptions, GetOptions, ListOptions, PutCondition, PutOptions};
 pub use lease::{ElectionWatch, LeaseEvents, WithValidity};
 pub use node::MembersChange;

@@ -14,6 +14,7 @@ mod access;
 mod barrier;
 mod ca;
 mod history;
+mod key_log;
 mod kv;
 mod line;
 mod members;
@@ -39,6 +40,7 @@ pub use barrier::{
 };
 pub use ca::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 pub use history::{EndReason, PastHolder, Revoker};
+pub use key_log::{KeyChange, KeyChangeKind, LogAnswer};
 pub use kv::{
     CompactAnswer, CompactRequest, Compare, CompareOp, DeleteAnswer, Field, ListAnswer, Operand,
     PutAnswer, Record, RestoreAnswer, Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,

@@ -9,6 +9,7 @@
 pub(super) mod answer;
 pub(super) mod body;
 pub(super) mod connection;
+mod foreign;
 pub(super) mod loopback;
 pub(super) mod params;
 #[cfg(test)]

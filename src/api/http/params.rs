@@ -15,6 +15,7 @@ use crate::messages::{DurationText, HexId};
 use crate::node::Consistency;
 use crate::state::{Condition, IdempotencyKey};
 
+use super::foreign;
 use super::problem::ApiError;
 
 /// The parameters of a query. Each is known to the handler and occurs once.
@@ -31,9 +32,10 @@ impl<'a> Params<'a> {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             if name != "timeout" && !allowed.contains(&name) {
                 let known = allowed.join(", ");
-                return Err(ApiError::invalid(format!(
+                let detail = format!(
                     "unknown query parameter {name:?}; this request accepts: timeout, {known}"
-                )));
+                );
+                return Err(ApiError::invalid(detail).with_advice(foreign::for_parameter(name)));
             }
             if pairs.iter().any(|(known, _)| *known == name) {
                 return Err(ApiError::invalid(format!("query parameter {name:?} occurs twice")));

@@ -101,6 +101,15 @@ impl ApiError {
         Self::new(Code::NoSuchRoute, "this path does not exist; docs/api.md lists all paths")
     }
 
+    /// Adds what to send instead, if that is known.
+    pub fn with_advice(mut self, advice: Option<&str>) -> Self {
+        if let Some(advice) = advice {
+            let detail = self.0.problem.detail.trim_end_matches([',', ' ']);
+            self.0.problem.detail = format!("{detail}. In quorumd, {advice}");
+        }
+        self
+    }
+
     /// 405: the path exists, but not with this method. `allow` lists its methods.
     pub fn method_not_allowed(allow: &str) -> Self {
         let detail = format!("this path accepts only {allow}");

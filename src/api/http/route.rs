@@ -10,13 +10,14 @@ use tokio::time::Instant;
 use crate::host::RequiredRight;
 
 use super::answer::StoreVersion;
+use super::foreign;
 use super::problem::ApiError;
 use super::request::ApiRequest;
 use super::stream::Body;
 use crate::api::shared::context::Context;
 use crate::api::{
-    access, backup, barrier, ca, cluster, election, health, help, kv, lease, lock, members,
-    metrics, status, tokens, txn, watch,
+    access, backup, barrier, ca, cluster, election, health, help, key_log, kv, lease, lock,
+    members, metrics, status, tokens, txn, watch,
 };
 
 /// Who may send a request.
@@ -62,6 +63,9 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/kv/{*rest}"                Rules         kv::delete;
     GET    "/v1/kv"                        Rules         kv::list;
     DELETE "/v1/kv"                        Rules         kv::delete_prefix;
+    GET    "/v1/log/{*rest}"               Rules         key_log::get;
+    DELETE "/v1/log/{*rest}"               Administrator key_log::forget_key;
+    DELETE "/v1/log"                       Administrator key_log::forget_prefix;
     POST   "/v1/txn"                       Rules         txn::txn;
     GET    "/v1/watch"                     Rules         watch::watch;
     GET    "/v1/leases"                    Rules         lease::list;
@@ -122,7 +126,9 @@ static ROUTER: LazyLock<Router<Vec<&'static Route>>> = LazyLock::new(|| {
 
 /// Finds the route of a request, and the part of the path that the pattern calls `rest`.
 fn find<'p>(method: &Method, path: &'p str) -> Result<(&'static Route, &'p str), ApiError> {
-    let found = ROUTER.at(path).map_err(|_| ApiError::no_such_route())?;
+    let found = ROUTER
+        .at(path)
+        .map_err(|_| ApiError::no_such_route().with_advice(foreign::for_path(path).as_deref()))?;
     let method = if method == Method::HEAD { &Method::GET } else { method };
     match found.value.iter().find(|route| route.method == method) {
         Some(route) => Ok((route, found.params.get("rest").unwrap_or_default())),

@@ -16,7 +16,7 @@ const ROWS_MAX: usize = 12;
 pub(crate) async fn top(session: &Session) -> Result<u8, Failure> {
     let (mut reader, overview) = OverviewReader::start(&session.client).await?;
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
-    if session.output == Output::Json || !has_terminal {
+    if session.output != Output::Text || !has_terminal {
         let text: Vec<String> =
             lines(&overview, usize::MAX).into_iter().map(|line| line.text).collect();
         session.output.print(&overview, text.join("\n"))?;

@@ -81,7 +81,7 @@ impl Watch {
 }
 
 fn show(output: Output, message: &WatchMessage) -> io::Result<()> {
-    if output == Output::Json {
+    if output != Output::Text {
         return output.print(message, "");
     }
     if let Some(note) = note(message) {

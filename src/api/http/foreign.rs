@@ -1,0 +1,62 @@
+//! Names the equivalent of a request in the form of Consul or etcd, for the error that refuses it.
+
+const KEYS: &str = "GET, PUT or DELETE /v1/kv/KEY, or GET /v1/kv?prefix=PREFIX";
+const WATCH: &str = "GET /v1/watch?prefix=PREFIX";
+
+/// Beginnings of paths with their equivalents. The first one that matches counts.
+const PATHS: &[(&[&str], &str)] = &[
+    (&["/v3/kv/put"], "PUT /v1/kv/KEY with the value as the body"),
+    (&["/v3/kv/deleterange"], "DELETE /v1/kv/KEY or DELETE /v1/kv?prefix=PREFIX"),
+    (&["/v3/kv/txn"], "POST /v1/txn"),
+    (&["/v3/kv/compaction"], "POST /v1/compact"),
+    (&["/v3/lease/keepalive", "/v1/session/renew"], "POST /v1/leases/ID/keepalive"),
+    (&["/v3/lease/revoke", "/v3/kv/lease/revoke", "/v1/session/destroy"], "DELETE /v1/leases/ID"),
+    (&["/v3/lease/grant", "/v1/session/create"], "POST /v1/leases"),
+    (&["/v3/lease/", "/v3/kv/lease/", "/v1/session/"], "GET /v1/leases or GET /v1/leases/ID"),
+    (&["/v3/kv/", "/v2/keys", "/v1/kv/"], KEYS),
+    (&["/v3/watch", "/v1/event/"], WATCH),
+    (&["/v3/lock/"], "POST or DELETE /v1/locks/NAME"),
+    (&["/v3/election/"], "GET, POST, PUT or DELETE /v1/elections/NAME"),
+    (&["/v3/cluster/", "/v2/members", "/v1/operator/raft/"], "GET or PUT /v1/members"),
+    (&["/v1/agent/members", "/v1/catalog/nodes", "/v1/status/peers"], "GET /v1/members"),
+    (&["/v3/maintenance/snapshot", "/v1/snapshot"], "GET or PUT /v1/backup"),
+    (&["/v3/maintenance/", "/v2/stats/", "/version"], "GET /v1/status"),
+    (&["/v1/agent/self", "/v1/status/leader"], "GET /v1/status"),
+    (&["/v3/auth/", "/v1/acl/"], "the access rules that GET /v1/access shows"),
+    (&["/v1/agent/service/"], "PUT /v1/kv/services/NAME/HOST?lease=ID"),
+    (&["/v1/catalog/service", "/v1/health/service/"], "GET /v1/kv?prefix=services/NAME/"),
+    (&["/health"], "GET /readyz"),
+    (&["/livez"], "GET /healthz"),
+];
+
+/// Returns advice for a path that does not exist here.
+pub(super) fn for_path(path: &str) -> Option<String> {
+    let path = path.replacen("/v3beta/", "/v3/", 1).replacen("/v3alpha/", "/v3/", 1);
+    let (_, ours) =
+        PATHS.iter().find(|(starts, _)| starts.iter().any(|it| path.starts_with(it)))?;
+    Some(match path.starts_with("/v3/") {
+        true => format!("use {ours}, or send this request to the etcd port (docs/etcd.md)"),
+        false => format!("use {ours}"),
+    })
+}
+
+/// Returns advice for a query parameter that does not exist here.
+pub(super) fn for_parameter(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "recurse" | "recursive" => "use /v1/kv?prefix=PREFIX",
+        "keys" | "separator" => "use GET /v1/kv?prefix=PREFIX&keys_only=true",
+        "raw" => "GET /v1/kv/KEY returns the raw value without it",
+        "cas" | "prevIndex" | "prevExist" => {
+            "send the header If-Match: \"REVISION\", or If-None-Match: * for a new key"
+        }
+        "prevValue" => "compare the value in POST /v1/txn",
+        "index" | "waitIndex" => "use GET /v1/kv/KEY?wait_after=REVISION&timeout=60s",
+        "wait" => "a key is awaited with wait_after=REVISION, a lock with \"wait\" in the body",
+        "acquire" => "use POST /v1/locks/NAME",
+        "release" => "use DELETE /v1/locks/NAME?token=TOKEN",
+        "ttl" => "send \"ttl\" in the body of POST /v1/leases, and attach keys with lease=ID",
+        "stale" | "serializable" => "use consistency=local",
+        "consistent" | "quorum" => "reads are linearizable without it",
+        _ => return None,
+    })
+}

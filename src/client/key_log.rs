@@ -1,0 +1,115 @@
+//! Requests that show, undo and forget the changes of a key.
+
+use hyper::Method;
+use serde::Serialize;
+
+use super::call::{Call, Client, ReadOptions, WriteOptions};
+use super::error::Error;
+use super::kv::{DeleteOptions, PutCondition, PutOptions};
+use crate::messages::{CompactAnswer, KeyChange, KeyChangeKind, LogAnswer, Target};
+
+/// The options for reading the log of a key.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LogOptions {
+    /// Maximum number of changes. `None`: 1000.
+    pub limit: Option<u64>,
+    /// Leave out the changes after this revision.
+    pub revision: Option<u64>,
+    /// The options of the read.
+    pub read: ReadOptions,
+}
+
+/// The options for bringing a former value back.
+#[derive(Clone, Debug, Default)]
+pub struct UndoOptions {
+    /// Make the key what it was at this revision. `None`: before its last change.
+    pub to: Option<u64>,
+    /// Do not attach the key to the lease that it had then.
+    pub no_lease: bool,
+    /// The options of the write.
+    pub write: WriteOptions,
+}
+
+/// The result of [`Client::undo`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Undone {
+    /// The store's revision afterwards.
+    pub revision: u64,
+    /// The revision whose value the key has again. `None` if the key did not exist then, and is
+    /// deleted now.
+    pub value_of: Option<u64>,
+}
+
+impl Client {
+    /// Returns the last changes of a key with their user, node and time, the newest first.
+    pub async fn log(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: &LogOptions,
+    ) -> Result<LogAnswer, Error> {
+        let call = Call::new(Method::GET, "/v1/log/")
+            .name(key.as_ref())
+            .read(&options.read)
+            .query_some("limit", options.limit)
+            .query_some("revision", options.revision);
+        self.json(&call).await
+    }
+
+    /// Makes a key what it was before, by a new change. Returns `None` and changes nothing if that
+    /// is not remembered. Fails with `precondition_failed` if somebody changes the key meanwhile,
+    /// and with `lease_not_found` if its former lease has ended.
+    pub async fn undo(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: &UndoOptions,
+    ) -> Result<Option<Undone>, Error> {
+        let key = key.as_ref();
+        let Some(last) = self.change_at(key, None).await? else { return Ok(None) };
+        let former = if options.to.is_none() && last.kind == KeyChangeKind::Create {
+            None
+        } else {
+            let to = options.to.unwrap_or(last.revision.saturating_sub(1));
+            let Some(former) = self.change_at(key, Some(to)).await? else { return Ok(None) };
+            Some(former)
+        };
+        let present = if last.value.is_some() { last.revision } else { 0 };
+        let write = options.write.clone();
+        Ok(Some(match former {
+            Some(KeyChange { value: Some(value), lease, revision, .. }) => {
+                let lease = lease.filter(|_| !options.no_lease);
+                let put = PutOptions { condition: PutCondition::Revision(present), lease, write };
+                let answer = self.put_with(key, value, &put).await?;
+                Undone { revision: answer.revision, value_of: Some(revision) }
+            }
+            _ => {
+                let delete = DeleteOptions { if_revision: Some(present), write };
+                Undone { revision: self.delete_with(key, &delete).await?.revision, value_of: None }
+            }
+        }))
+    }
+
+    async fn change_at(
+        &self,
+        key: &[u8],
+        revision: Option<u64>,
+    ) -> Result<Option<KeyChange>, Error> {
+        let options = LogOptions { limit: Some(1), revision, ..LogOptions::default() };
+        Ok(self.log(key, &options).await?.changes.pop())
+    }
+
+    /// Removes the former values of keys from the store; an empty prefix means all keys. This
+    /// compacts the history of other keys too, and is only for administrators.
+    pub async fn forget(
+        &self,
+        keys: &Target,
+        options: &WriteOptions,
+    ) -> Result<CompactAnswer, Error> {
+        let call = match keys {
+            Target::Key(key) => Call::new(Method::DELETE, "/v1/log/").name(key),
+            Target::Prefix(prefix) => Call::new(Method::DELETE, "/v1/log")
+                .query("prefix", prefix)
+                .query_if("all", prefix.is_empty()),
+        };
+        self.json(&call.write(options)).await
+    }
+}
