@@ -22,6 +22,8 @@ class Admin(Case):
             self.assertEqual(len(self.client.first_elections(1).elections), 1)
             self.assertTrue(self.client.first_leases(1).more)
             self.assertIn(self.name, [view.name for view in self.client.elections().elections])
+            for prefix, below in ("", [self.name]), (self.name[:-1], [self.name]), ("a", []):
+                self.assertEqual([at.name for at in self.client.elections_below(prefix)], below)
 
     def test_members_and_their_leader(self) -> None:
         for voters, learners in (["n1", "n2"], ["n3"]), (["n1", "n2", "n3"], []):

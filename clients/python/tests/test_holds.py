@@ -79,6 +79,16 @@ class Holds(Case):
             with waiter.held() as hold:
                 self.assertGreater(hold.token, bound.token)
 
+    def test_a_planned_restart_prolongs_short_leases(self) -> None:
+        with (
+            self.client.lock(self.name, ttl=5) as bound,
+            self.client.lead(self.name, ttl=5, outlives_process=True) as renewed,
+        ):
+            with self.node.down(signal.SIGTERM):
+                bound.check(bound.ttl)
+                renewed.check(renewed.ttl)
+            self.assertTrue(self.client.txn([bound.fence(), renewed.fence()]))
+
     def test_a_waiter_whose_lease_ends_queues_again_unless_it_is_sent_away(self) -> None:
         with self.other.lock(self.name) as first, self.client.acquire(self.name) as sent_away:
             self.other.release_lock(self.name, self.other.lock_view(self.name).waiters[0].token)

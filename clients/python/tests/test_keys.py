@@ -1,5 +1,6 @@
 """Keys, transactions and leases, and what a failed request reports."""
 
+import os
 import pickle
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -53,6 +54,23 @@ class Keys(Case):
         self.assertEqual([record.key for record in self.client.list_all(self.name)], keys)
         self.assertEqual(self.client.list(self.name, count_only=True).count, 1100)
         self.assertEqual(self.client.delete_prefix(self.name).deleted, 1100)
+
+    def test_changes_are_listed_undone_and_forgotten(self) -> None:
+        self.assertIsNone(self.client.undo(self.name))
+        first = self.other.put(self.name, "").revision
+        self.assertIsNone(some(self.client.undo(self.name)).value_of)
+        self.assertEqual(some(self.client.undo(self.name)).value_of, first)
+        self.client.put(self.name, b"\xff")
+        log = self.client.log(self.name).changes
+        self.assertEqual([change.value for change in log], [b"\xff", b"", None, b""])
+        self.assertEqual((log[-1].kind, log[-1].node, log[-1].uid), ("create", "n1", os.getuid()))
+        self.client.undo(self.name, to=first)
+        self.assertEqual(self.value(self.name), b"")
+        self.client.forget(self.name)
+        self.assertIsNone(self.client.undo(self.name))
+        self.client.put(self.name, "new")
+        self.client.forget(prefix=self.name)
+        self.assertEqual(len(self.client.log(self.name).changes), 1)
 
     def test_threads_share_a_client(self) -> None:
         keys = [f"{self.name}/{number}" for number in range(100)]

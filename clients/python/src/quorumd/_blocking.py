@@ -170,6 +170,9 @@ class Client:
     list = _blocking(AsyncClient.list)
     list_all = _blocking(AsyncClient.list_all)
     txn = _blocking(AsyncClient.txn)
+    log = _blocking(AsyncClient.log)
+    undo = _blocking(AsyncClient.undo)
+    forget = _blocking(AsyncClient.forget)
     watch = _wrapped(AsyncClient.watch, Watch[WatchMessage])
     mirror = _wrapped(AsyncClient.mirror, Stream[Mirror])
 
@@ -185,6 +188,7 @@ class Client:
     election = _blocking(AsyncClient.election)
     elections = _blocking(AsyncClient.elections)
     first_elections = _blocking(AsyncClient.first_elections)
+    elections_below = _blocking(AsyncClient.elections_below)
     watch_election = _wrapped(AsyncClient.watch_election, Watch[ElectionMessage])
     resign = _blocking(AsyncClient.resign)
     wait_at_barrier = _blocking(AsyncClient.wait_at_barrier)

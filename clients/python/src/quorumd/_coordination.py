@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from ._acquire import AsyncAcquiring, HoldOptions
 from ._call import Call, Daemon, ReadOptions, WriteOptions
-from ._codec import Data, Duration, data_field, duration_text
+from ._codec import Data, Duration, data_field, duration_text, to_bytes
 from ._follower import Follower, Standing
 from ._hold import AsyncHold, HoldNote
 from ._own_lease import OwnLease
@@ -128,6 +128,19 @@ class CoordinationRequests:
     async def first_elections(self, limit: int) -> ElectionsAnswer:
         """Returns the first elections, as this node has applied them. Needs no leader."""
         return await self._first("elections", limit).answer(ElectionsAnswer)
+
+    async def elections_below(self, prefix: Data) -> list[ElectionView]:
+        """Returns the elections whose names continue `prefix`, as this node has applied them."""
+        found: list[ElectionView] = []
+        start = to_bytes(prefix)
+        while True:
+            after = found[-1].name if found else prefix
+            call = self._daemon.call("GET", "/v1/elections", start_after=after).read("local")
+            page = await call.answer(ElectionsAnswer)
+            below = [view for view in page.elections if to_bytes(view.name).startswith(start)]
+            found += below
+            if not (page.more and below and below[-1] is page.elections[-1]):
+                return found
 
     @opening
     async def watch_election(self, name: Data) -> AsyncWatch[ElectionMessage]:

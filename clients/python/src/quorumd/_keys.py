@@ -12,7 +12,19 @@ from ._errors import Invalid, Problem
 from ._stream import AsyncStream, opening
 from ._txn import Compare, TxnOperation
 from ._watch import AsyncWatch, KeyWatch, Mirroring
-from .messages import DeleteAnswer, ListAnswer, Mirror, PutAnswer, Record, TxnAnswer, WatchMessage
+from .messages import (
+    CompactAnswer,
+    DeleteAnswer,
+    KeyChange,
+    ListAnswer,
+    LogAnswer,
+    Mirror,
+    PutAnswer,
+    Record,
+    TxnAnswer,
+    Undone,
+    WatchMessage,
+)
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -133,6 +145,70 @@ class KeyRequests:
         }
         call = self._daemon.call("POST", "/v1/txn").json(**request)
         return await call.write(**options).answer(TxnAnswer)
+
+    async def log(
+        self,
+        key: Data,
+        *,
+        limit: int | None = None,
+        revision: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> LogAnswer:
+        """Returns the last changes of a key, up to `revision`, with their user, node and time."""
+        call = self._daemon.call("GET", "/v1/log/", key, limit=limit, revision=revision)
+        return await call.read(**options).answer(LogAnswer)
+
+    async def undo(
+        self,
+        key: Data,
+        *,
+        to: int | None = None,
+        no_lease: bool = False,
+        **options: Unpack[WriteOptions],
+    ) -> Undone | None:
+        """Makes a key what it was before its last change, or at revision `to`, by a new change.
+
+        Returns None if that is not remembered. Raises `PreconditionFailed` if the key changes
+        meanwhile, and `LeaseNotFound` if its former lease has ended, unless `no_lease` is set.
+        """
+        limits = ReadOptions(timeout=options.get("timeout"), retry_for=options.get("retry_for"))
+
+        async def change_at(revision: int | None) -> KeyChange | None:
+            log = await self.log(key, limit=1, revision=revision, **limits)
+            return log.changes[0] if log.changes else None
+
+        if not (last := await change_at(None)):
+            return None
+        former = None
+        if to is not None or last.kind != "create":
+            former = await change_at(last.revision - 1 if to is None else to)
+            if not former:
+                return None
+        present = 0 if last.value is None else last.revision
+        if not former or former.value is None:
+            deleted = await self.delete(key, if_revision=present, **options)
+            return Undone(revision=deleted.revision, value_of=None)
+        lease = None if no_lease else former.lease
+        put = await self.put(key, former.value, lease=lease, if_revision=present, **options)
+        return Undone(revision=put.revision, value_of=former.revision)
+
+    async def forget(
+        self,
+        key: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> CompactAnswer:
+        """Removes the former values of a key or a prefix; an empty prefix means all keys.
+
+        This compacts the history of other keys too, and is only for administrators.
+        """
+        kind, name = target(key, prefix)
+        if kind == "key":
+            call = self._daemon.call("DELETE", "/v1/log/", name)
+        else:
+            call = self._daemon.call("DELETE", "/v1/log", prefix=name, all=not name)
+        return await call.write(**options).answer(CompactAnswer)
 
     @opening
     async def watch(

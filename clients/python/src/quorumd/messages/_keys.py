@@ -53,6 +53,40 @@ class DeleteAnswer:
 
 
 @dataclass(frozen=True, kw_only=True)
+class KeyChange:
+    """Who changed a key, when, and to what. `value` is None if the change deleted the key."""
+
+    revision: int
+    kind: str
+    value: bytes | None = None
+    lease: str | None = None
+    time_ms: int | None = None
+    node: str | None = None
+    uid: int | None = None
+
+    @staticmethod
+    def _reshape(document: dict[str, Any]) -> dict[str, Any]:
+        return {**document, "kind": document["type"]}
+
+
+@dataclass(frozen=True, kw_only=True)
+class LogAnswer:
+    """The changes of a key, the newest first. If `more` is set, older ones are remembered too."""
+
+    changes: list[KeyChange]
+    more: bool
+    revision: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class Undone:
+    """The key has the value of revision `value_of` again, or is deleted if that is None."""
+
+    revision: int
+    value_of: int | None
+
+
+@dataclass(frozen=True, kw_only=True)
 class TxnResult:
     """The result of one operation. The fields of the other kinds are 0 or empty."""
 
