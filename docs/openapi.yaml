@@ -138,7 +138,8 @@ paths:
       description: |-
         The body is the new value, up to 1 MiB.
 
-        Keys that begin with `_` belong to the daemon. The only exception is `_access/{name}`, whose
+        Keys that begin with `_` belong to the daemon. The only exceptions are `_paused/{name}`, by
+        which administrators pause a service, and `_access/{name}`, whose
         value is a `Reservation`. Only administrators may write it.
       x-access: rules
       parameters:
