@@ -34,3 +34,11 @@ fn an_overlap_that_only_the_repair_ends_is_marked() {
     let rounds = read("0 has a, 1 fault a, 4 has b, 11 repair, 12 lacks a, 15 settled");
     assert_eq!(rounds[0].overlap, Span { seconds: 8.0, until_repair: true });
 }
+
+#[test]
+fn a_short_gap_at_the_repair_only_adds_its_length() {
+    let rounds = read(
+        "1 fault a, 1 silent, 3 answers b, 10.875 silent, 11 repair, 11.125 answers b, 15 settled",
+    );
+    assert_eq!(rounds[0].outage, Span { seconds: 2.25, until_repair: false });
+}

@@ -16,7 +16,8 @@ use anyhow::{Context, Result, bail};
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Span {
     pub seconds: f64,
-    /// It was still wrong at the repair, so `seconds` depends on the length of the fault.
+    /// It was wrong during the last second of the fault, so `seconds` depends on the fault's
+    /// length. A short stall of the whole machine at that moment is not enough.
     pub until_repair: bool,
 }
 
@@ -39,12 +40,18 @@ pub fn read(text: &str) -> Result<Vec<Round>> {
     let (mut rounds, mut round) = (Vec::new(), Round::default());
     let (mut holders, mut halted) = (BTreeSet::new(), BTreeSet::new());
     let (mut silent, mut before) = (false, 0.0);
+    let (mut last_answered, mut last_single) = (0.0, 0.0);
     for (time, kind, argument) in events {
         let doubled = holders.difference(&halted).count() > 1;
-        for (wrong, span) in [(silent, &mut round.outage), (doubled, &mut round.overlap)] {
+        for (wrong, span, last_right) in [
+            (silent, &mut round.outage, &mut last_answered),
+            (doubled, &mut round.overlap, &mut last_single),
+        ] {
             if wrong {
                 span.seconds += time - before;
-                span.until_repair |= kind == "repair";
+                span.until_repair |= kind == "repair" && time - *last_right >= 1.0;
+            } else {
+                *last_right = time;
             }
         }
         before = time;

@@ -1,7 +1,8 @@
 # quorumd from its package, with all defaults. The host that fails is a follower in the cluster.
 
-# A fault outlasts the watchdog of the daemon.
+# A fault outlasts the watchdog of the daemon, which notices a hung disk only after a write.
 FAULT_SECONDS=20 CYCLE_SECONDS=1 UNITS="quorumd quorumd-address@service"
+[ "$fault" != stopped_host ] || FAULT_SECONDS=12
 
 set_up() {
     cp "$here/../../target/quorumd.deb" "$RUN/shared"
