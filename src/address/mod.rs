@@ -12,6 +12,6 @@ mod netlink;
 
 pub(crate) use announce::Announcer;
 pub(crate) use file::{AddressOptions, Followed, load};
-pub(crate) use interface::{Interface, interface_name, interface_with};
+pub(crate) use interface::{Interface, interface_name, interface_with, removal_warning};
 pub(crate) use lifetime::{Renewal, SUCCESSOR_WAITS};
 pub(crate) use netlink::{Assignment, LinkChanges};

@@ -10,7 +10,7 @@ use super::exit::{Failure, SUCCESS, USAGE};
 use super::output::{escaped, print_note, table};
 use super::session::Session;
 use super::under_hold::serve_address;
-use crate::address::{AddressOptions, Followed, Interface, load};
+use crate::address::{AddressOptions, Followed, Interface, load, removal_warning};
 use crate::client::{Client, DurationText, Error, Place};
 
 /// The election of an address has its name after this prefix.
@@ -54,6 +54,9 @@ impl Address {
         let path = self.config.unwrap_or_else(|| Path::new(DIRECTORY).join(format!("{name}.yaml")));
         let (options, warnings) = load(&path).map_err(|it| Failure::new(USAGE, it.to_string()))?;
         warnings.iter().for_each(|warning| print_note(&format!("{warning} (warning)")));
+        if let Some(warning) = removal_warning(options.address, &options.interface) {
+            print_note(&format!("{warning} (warning)"));
+        }
         if !self.check {
             let election = format!("{ELECTION_PREFIX}{name}");
             return serve_address(&session.client, &election, &options).await;
@@ -122,5 +125,30 @@ pub(super) fn locations_table(all: &[Location]) -> Option<String> {
         let node = it.node.as_deref().unwrap_or("no host").to_owned();
         vec![it.name.clone(), node, it.address.clone().unwrap_or_default(), it.next.join(", ")]
     }));
-    (!all.is_empty()).then(|| table(&rows))
+    let mut text = table(&rows);
+    let mut names = BTreeMap::new();
+    for Location { name, address, .. } in all {
+        if let Some((ip, _)) = address.as_deref().and_then(|it| it.split_once('/'))
+            && let Some(first) = names.insert(ip, name)
+        {
+            text += &format!("\nwarning: {ip} is both {first} and {name}: use one name everywhere");
+        }
+    }
+    (!all.is_empty()).then_some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Location, locations_table};
+
+    #[test]
+    fn one_address_under_two_names_is_reported() {
+        let all = [("Web", "::1/64 dev a"), ("db", "::2/64 dev a"), ("web", "::1/128 dev b")];
+        let all = all.map(|(name, address)| {
+            let (name, address) = (name.to_owned(), Some(address.to_owned()));
+            Location { name, address, ..Location::default() }
+        });
+        assert!(locations_table(&all).unwrap().contains("::1 is both Web and web"));
+        assert!(!locations_table(&all[1..]).unwrap().contains("warning"));
+    }
 }

@@ -31,6 +31,9 @@ pub(super) async fn status(session: &Session) -> Result<u8, Failure> {
     let status = Status { node, addresses: addresses.ok(), paused: paused.ok() };
     let mut parts = vec![status_page(&status.node)];
     parts.extend(status.addresses.as_deref().and_then(locations_table));
+    if parts.len() > 1 && status.node.leader.is_none() {
+        parts.push("This node has no leader, so the addresses may have moved since.".to_owned());
+    }
     parts.extend(status.paused.iter().flatten().map(Paused::line));
     session.output.print(&status, parts.join("\n\n"))?;
     Ok(SUCCESS)

@@ -10,6 +10,7 @@ use clap::Args;
 use serde::Serialize;
 use tokio::time::timeout;
 
+use super::address::ELECTION_PREFIX;
 use super::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use super::output::{bytes_of, escaped, place_line, print_note, time_text};
 use super::session::{Session, duration};
@@ -46,6 +47,11 @@ impl Pause {
         let (client, name) = (&session.client, bytes_of(&self.name));
         let queues = [Queue::Election(name.clone()), Queue::Lock(name.clone())];
         let was_held = holder(client, &queues).await?.is_some();
+        let address = Bytes::from([ELECTION_PREFIX.as_bytes(), &name].concat());
+        if !was_held && let Ok(Some(_)) = holder(client, &[Queue::Election(address.clone())]).await
+        {
+            print_note(&format!("the address \"{}\" needs a pause of its own", escaped(&address)));
+        }
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let reason = self.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
         let note = format!("since {}{reason}", time_text(now));
@@ -54,7 +60,7 @@ impl Pause {
         if !was_held {
             print_note(&format!("nobody held \"{name}\": `quorumctl top` shows the names in use"));
         }
-        if self.wait.is_zero() {
+        if self.wait.is_zero() || !was_held {
             session.output.print(&answer, format!("\"{name}\" is paused"))?;
             return Ok(SUCCESS);
         }

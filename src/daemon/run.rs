@@ -235,7 +235,7 @@ async fn serve_until_stopped(
     let config = reloader.config();
     tracing::info!(signal, "stopping; a second signal stops at once");
     notify::stopping();
-    let grace = Duration::from_micros(config.shutdown_grace.as_micros());
+    let grace = config.shutdown_grace.as_duration();
     let election = config.election_timeout.times(2);
     let orderly_stop = async {
         node.announce_restart(election).await;

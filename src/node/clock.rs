@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::base::{Instant, Span, WallMillis};
+use crate::base::{Instant, WallMillis};
 use crate::os::millis_since_1970;
 use crate::replica::Now;
 
@@ -29,9 +29,4 @@ impl Clock {
         let wall = WallMillis(millis_since_1970(SystemTime::now()));
         Now { instant: self.instant(), wall }
     }
-}
-
-/// Converts a span to the standard library's type.
-pub(super) fn duration(span: Span) -> std::time::Duration {
-    std::time::Duration::from_micros(span.as_micros())
 }

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::{oneshot, watch};
 
 use crate::base::{Index, Instant, LeaseId, Revision, Span, Token, limits};
-use crate::node::clock::duration;
 use crate::node::error::Ended;
 use crate::node::introduce::Introducer;
 use crate::node::mailbox::{Answer, Mail, Mailbox};
@@ -303,7 +302,7 @@ impl Node {
             }
         };
         // Without a transfer in time, the caller continues anyway.
-        let _ = tokio::time::timeout(duration(within), gone).await;
+        let _ = tokio::time::timeout(within.as_duration(), gone).await;
     }
 
     /// Checks that the replica thread and the writer thread respond. Resolves with true once both

@@ -27,6 +27,9 @@ use crate::replica::{Action, Event, Replica, ReplicaStatus, Ticket, View};
 /// Maximum number of events between two polls of the replica. Large enough that many requests share
 /// one disk write, and small enough that callers do not wait long for each other.
 const BATCH_EVENTS_MAX: usize = 4_096;
+/// Longest time that a stop waits for the last requests. They release the places of the callers
+/// that have just left, which would otherwise block their queues until their leases expire.
+const LAST_REQUESTS_WAIT: Span = Span::from_millis(700);
 /// Maximum age of the published status while anything happens.
 const STATUS_AGE_MAX: Span = Span::from_millis(100);
 
@@ -81,8 +84,9 @@ impl Runner {
         self.refresh_status();
         // One timer for all rounds: tokio would wake this thread once more for each new one.
         let mut timer = std::pin::pin!(tokio::time::sleep(std::time::Duration::ZERO));
+        let mut stop_by = None;
         loop {
-            let deadline = self.replica.next_deadline();
+            let deadline = self.replica.next_deadline().into_iter().chain(stop_by).min();
             if let Some(deadline) = deadline {
                 let wait = deadline.since(Clock.instant()).as_duration();
                 timer.as_mut().reset(tokio::time::Instant::now() + wait);
@@ -122,7 +126,8 @@ impl Runner {
                 self.refresh_status();
             }
             self.pauses.add(start, Clock.instant());
-            if stop {
+            stop_by = stop_by.or(stop.then(|| start + LAST_REQUESTS_WAIT));
+            if stop_by.is_some_and(|end| start >= end || self.replica.status().pending == 0) {
                 let last = Box::new(self.replica.last_write());
                 // Closed only if the writer has failed, which itself ends the process.
                 let _ = self.writes.send(Write::Batch(PersistToken::default(), last));

@@ -106,3 +106,17 @@ fn short_lease_outlasts_a_planned_restart() {
     assert!(holder.0.try_wait().unwrap().is_none(), "the command was stopped");
     assert_eq!(place(), before);
 }
+
+#[test]
+fn stopped_leader_leaves_no_waiter_in_the_way() {
+    let mut cluster = Cluster::start();
+    let node = cluster.leader();
+    let other = cluster.socket(cluster.others(node)[0]).to_owned();
+    let holder = Stream::open(&other, "POST /v1/locks/x", &[], br#"{"ttl": "1h"}"#);
+    holder.until("state", "held");
+    let waiter = Stream::open(cluster.socket(node), "POST /v1/locks/x", &[], br#"{"ttl": "1h"}"#);
+    waiter.until("state", "waiting");
+    assert_eq!(cluster.nodes[node].stop().code(), Some(0));
+    drop(holder);
+    Stream::open(&other, "POST /v1/locks/x", &[], b"{}").until("state", "held");
+}

@@ -32,7 +32,7 @@ impl Need {
     pub(super) async fn obstacle(&self, client: &Client) -> Result<Option<String>, Error> {
         Ok(match self {
             Self::AddressAbsent(ip) => match interface_with(*ip) {
-                Ok(found) => found.map(|name| format!("something else has put {ip} on {name}")),
+                Ok(found) => found.map(|name| format!("{ip} is on {name} already")),
                 Err(error) => Some(format!("cannot list the addresses of this host: {error}")),
             },
             Self::Carrier(name) => Interface::working(name).err(),
