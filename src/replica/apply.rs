@@ -36,7 +36,8 @@ impl Replica {
                     // Leases that the following entries grant must not count as inherited.
                     if self.leadership.leads && entry.term == self.raft.term() {
                         let last_led = self.raft.last_led();
-                        self.expiry = Some(ExpiryTable::open(&view.machine, last_led, now));
+                        let table = ExpiryTable::open(&view.machine, last_led, now);
+                        self.restarts.count_in(self.expiry.insert(table), &view.machine);
                         began_to_lead = true;
                     }
                 }
@@ -109,6 +110,9 @@ impl Replica {
                     let Some(lease) = view.machine.lease(id) else { continue };
                     if let Some(expiry) = &mut self.expiry {
                         expiry.begin(lease, now);
+                    }
+                    if lease.bind == Bind::Restart {
+                        self.restarts.applied(id, &view.machine, now);
                     }
                     if lease.bind == Bind::Node
                         && (lease.node, lease.boot) == (self.node, self.boot)

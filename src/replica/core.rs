@@ -23,6 +23,7 @@ use crate::replica::output::Unwritten;
 use crate::replica::own_membership::OwnMembership;
 use crate::replica::reads::Reads;
 use crate::replica::requests::PendingRequests;
+use crate::replica::restart::Restarts;
 use crate::replica::retention::Retention;
 use crate::replica::snapshot_receiver::Receiver;
 use crate::replica::snapshot_sender::Sender;
@@ -66,6 +67,7 @@ pub struct Replica {
     pub(super) keepalives: Keepalives,
     pub(super) lease_times: LeaseTimes,
     pub(super) expiry: Option<ExpiryTable>,
+    pub(super) restarts: Restarts,
     pub(super) checkpoint: Checkpoint,
     pub(super) retention: Retention,
     pub(super) own_membership: OwnMembership,

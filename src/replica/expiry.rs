@@ -136,8 +136,7 @@ impl ExpiryTable {
                 break;
             }
             self.due.pop_first();
-            let ends = machine.restarts_before(id).chain([id]).map(|id| self.end_of(id));
-            let end = ends.max().unwrap_or(now);
+            let end = self.overdue_from(machine, id);
             if end > now {
                 self.schedule(id, end);
             } else {
@@ -149,13 +148,22 @@ impl ExpiryTable {
     }
 
     /// Returns the time until a lease is overdue, or `None` if it does not exist.
-    pub(super) fn time_left(&self, lease: LeaseId, now: Instant) -> Option<Span> {
-        self.entries.contains_key(&lease).then(|| self.end_of(lease).since(now))
+    pub(super) fn time_left(
+        &self,
+        machine: &StateMachine,
+        lease: LeaseId,
+        now: Instant,
+    ) -> Option<Span> {
+        self.entries.contains_key(&lease).then(|| self.overdue_from(machine, lease).since(now))
     }
 
     /// Returns the next time at which a lease may be overdue.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.due.first().map(|&(at, _)| at)
+    }
+
+    fn overdue_from(&self, machine: &StateMachine, id: LeaseId) -> Instant {
+        machine.restarts_before(id).map(|it| self.end_of(it)).fold(self.end_of(id), Instant::max)
     }
 
     /// Returns when a lease was last renewed, by a keepalive of its own or of its host lease.

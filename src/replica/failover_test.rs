@@ -125,6 +125,19 @@ fn announced_restart_prolongs_only_the_short_leases_of_its_node() {
 }
 
 #[test]
+fn next_leader_does_not_prolong_an_announced_restart() {
+    let (mut cluster, leader) = elected(2);
+    let lease = grant(&mut cluster, leader, TTL);
+    let notice = cluster.replicas[&leader].view().restart_notice(leader, cluster.now).unwrap();
+    cluster.submit(leader, notice.operation, TTL);
+    cluster.advance(TTL);
+    cluster.submit(leader, put("k", "v"), TTL);
+    cluster.settle();
+    cluster.event(leader, Event::TransferLeadership);
+    assert_ends_after(&mut cluster, lease, limits::RESTART_TTL.less(TTL));
+}
+
+#[test]
 fn expiry_that_was_decided_before_the_announcement_is_void() {
     let (mut cluster, leader) = elected(2);
     let lease = grant(&mut cluster, leader, TTL);

@@ -53,7 +53,7 @@ impl Replica {
     /// Answers a question, if this node counts the time of leases.
     pub(super) fn tell_lease_time(&mut self, now: Instant, to: NodeId, context: u64, id: LeaseId) {
         let Some(expiry) = &self.expiry else { return };
-        let left = expiry.time_left(id, now);
+        let left = expiry.time_left(&self.view().machine, id, now);
         match to == self.node {
             true => self.receive_lease_time(context, left),
             false => self.send(to, PeerMessage::LeaseTimeAnswer { context, left }),

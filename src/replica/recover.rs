@@ -110,6 +110,7 @@ impl Replica {
             admission: Admission::default(),
             keepalives: Keepalives::of_boot(boot),
             expiry: None,
+            restarts: Default::default(),
             members: Members::of_boot(boot),
             now,
             own_membership: OwnMembership::since(genesis.index),

@@ -60,6 +60,9 @@ impl Replica {
         if present == self.format.present {
             return true;
         }
+        if self.format.present != 0 {
+            tracing::info!(format = present, "all members write a newer format from now on");
+        }
         self.format.present = present;
         self.known_peers().set_format(present);
         self.published.status = true;

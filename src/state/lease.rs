@@ -185,8 +185,14 @@ impl StateMachine {
         let waits = self.leases.find(lease).filter(|lease| {
             lease.waits_for_restart() && !mutation::active(Mutation::RestartEndsLeases)
         });
-        let of_node = waits.map(|lease| (lease.node, LeaseId(0))..=(lease.node, LeaseId(u64::MAX)));
-        of_node.into_iter().flat_map(|all| self.leases.restarts.range(all)).map(|&(_, id)| id)
+        waits.into_iter().flat_map(move |lease| {
+            let of_node = (lease.node, LeaseId(0))..=(lease.node, LeaseId(u64::MAX));
+            // Nothing was promised for a lease of a later boot, unless that boot has adopted it.
+            let is_covered = move |restart: &LeaseId| {
+                lease.boot <= self.leases.map[restart].boot || lease.bind == Bind::Process
+            };
+            self.leases.restarts.range(of_node).map(|&(_, id)| id).filter(is_covered)
+        })
     }
 
     /// Applies `Operation::GrantLease`.

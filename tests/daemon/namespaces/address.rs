@@ -224,7 +224,7 @@ fn an_address_follows_a_key_or_a_service_and_leaves_a_foreign_one_alone() {
         site.serve(0, V6, "follows: {lock: a/b%}"),
         site.serve(1, V6, "follows: {lock: a/b%}"),
     ];
-    site.until("the foreign address is reported", |_| site.log(0).contains("something else"));
+    site.until("the foreign address is reported", |_| site.log(0).contains(" already"));
     ip("-n h0 addr del 10.78.0.100/24 dev s");
     site.until("the key names the first host", |owners| owners == [Some(0), None]);
     run("put /db/leader pg-2");
