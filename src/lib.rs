@@ -7,7 +7,7 @@
 //! | a lock is taken | `api/lock.rs`, `api/shared/place.rs`, `state/queue.rs` |
 //! | a lease expires | `replica/expiry.rs` |
 //! | a certificate is renewed | `enroll/renew.rs` asks, `enroll/issuer.rs` signs |
-//! | `quorumctl lock` kills its command | `cli/under_hold/`: `stopping.rs`, `guard.rs` |
+//! | `quorumctl lock` kills its command | `cli/under_hold/`: `keep.rs`, else `guard.rs` |
 //! | the daemon starts | `daemon/run.rs`, `daemon/services.rs` |
 //!
 //! The modules, lowest layer first. `tests/tidy/layers.rs` lists what each one may use. A module

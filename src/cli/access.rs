@@ -184,7 +184,7 @@ fn obstacle(request: &AccessCheckRequest) -> &'static str {
         Some(name)
             if request.right == AccessRight::Write && crate::base::is_reserved(name.as_bytes()) =>
         {
-            "keys that begin with \"_\" are reserved"
+            "keys that begin with \"_\" and a lowercase letter are reserved"
         }
         Some(_) => "the name is invalid or reserved for other hosts: see `quorumctl list _access/`",
     }

@@ -77,6 +77,10 @@ fn row(change: &KeyChange, own_node: &str) -> Vec<String> {
     vec![change.revision.to_string(), time, node, user, kind.to_owned(), value]
 }
 
+fn last_change() -> LogOptions {
+    LogOptions { limit: Some(1), ..LogOptions::default() }
+}
+
 fn shortened(value: &[u8]) -> String {
     let text = escaped(value);
     match text.char_indices().nth(VALUE_WIDTH) {
@@ -91,7 +95,8 @@ Examples:
   quorumctl undo app/limit
   quorumctl undo app/limit --to 42
 
-An undo is a change like any other, so a second one takes the first one back.")]
+An undo is a change like any other, so a second one takes the first one back. With the
+same --idempotency-key the second one fails instead; with --to it is safe to repeat.")]
 pub(super) struct Undo {
     /// Key to change back; it is deleted if it did not exist before
     key: OsString,
@@ -108,6 +113,11 @@ pub(super) struct Undo {
 impl Undo {
     pub(super) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let (key, write) = (bytes_of(&self.key), self.write_args.options());
+        if let Some(to) = self.to
+            && to > session.client.log(&key, &last_change()).await?.revision
+        {
+            return Err(Failure::new(USAGE, format!("revision {to} does not exist yet")));
+        }
         let options = UndoOptions { to: self.to, no_lease: self.no_lease, write };
         let undone = match session.client.undo(&key, &options).await {
             Err(error) if error.code() == Some(Code::LeaseNotFound) => {
@@ -162,6 +172,12 @@ impl Forget {
             }
             (None, prefix) => Target::Prefix(bytes_of(&prefix)),
         };
+        if let Target::Key(key) = &keys
+            && session.client.log(key, &last_change()).await?.changes.is_empty()
+        {
+            let message = format!("nothing of \"{}\" is remembered", escaped(key));
+            return Err(Failure::new(NOT_FOUND, message));
+        }
         let answer = session.client.forget(&keys, &self.write_args.options()).await?;
         let text = format!("former values are forgotten, revision {}", answer.revision);
         session.output.print(&answer, text)?;

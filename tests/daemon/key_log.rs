@@ -55,6 +55,8 @@ fn changes_outlive_compaction_and_restarts_until_they_are_forgotten() {
     assert_eq!(again.text(), "secret");
 
     expect_success(socket, &["put", "a b", "public"]);
+    expect_failure(socket, &["undo", "a b", "--to", "9000000000000000"], 2);
+    expect_failure(socket, &["forget", "a typo"], 3);
     expect_success(socket, &["forget", "a b"]);
     for socket in &sockets {
         assert_eq!(log(socket, "a%20b", &["value"]), json!([["public"]]));

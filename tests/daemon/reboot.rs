@@ -79,6 +79,14 @@ fn a_host_that_does_not_return_is_reported_and_keeps_the_other_voters_up() {
     assert!(!expect_success(socket, &["status"]).contains("reboot"));
 }
 
+#[test]
+fn a_voter_that_hangs_keeps_the_other_voters_up() {
+    let cluster = Cluster::start();
+    let leader = cluster.leader();
+    cluster.nodes[cluster.others(leader)[0]].signal(Signal::STOP);
+    assert!(expect_failure(cluster.socket(leader), &BEGIN_NOW, 4).contains("majority"));
+}
+
 struct FleetLock {
     base_url: String,
     _process: Process,

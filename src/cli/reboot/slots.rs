@@ -6,7 +6,7 @@ use std::{fs, io};
 use super::rules::{self, Answer, Voter};
 use crate::cli::exit::{Failure, UNAVAILABLE};
 use crate::cli::json_key::JsonKey;
-use crate::client::{Client, MemberRole, MemberView};
+use crate::client::{Client, Code, MemberRole, MemberView, StatusAnswer};
 use crate::messages::{Reboot, Reboots};
 use crate::os::millis_since_1970;
 
@@ -28,9 +28,11 @@ pub(super) async fn ask(
     if !status.ready {
         return Err(Failure::new(UNAVAILABLE, "this node is not ready: see `quorumctl status`"));
     }
+    let hanging = hanging_members(client, &status).await?;
     let voter = |member: &MemberView| Voter {
         name: member.name.clone(),
-        is_connected: status.links.iter().any(|link| link.name == member.name && link.connected),
+        is_connected: status.links.iter().any(|link| link.name == member.name && link.connected)
+            && !hanging.contains(&member.name),
     };
     let voters = status.members.iter().filter(|member| member.role != MemberRole::Learner);
     let voters: Vec<Voter> = voters.map(voter).collect();
@@ -43,6 +45,20 @@ pub(super) async fn ask(
         within_ms: within.as_millis().try_into().unwrap_or(u64::MAX),
     };
     key(client).update(|reboots| rules::ask(reboots, &host, &voters)).await
+}
+
+/// Returns the members that do not say that they are ready, because one that hangs keeps its
+/// connections. Only a voter needs to know them, and only an administrator may.
+async fn hanging_members(client: &Client, status: &StatusAnswer) -> Result<Vec<String>, Failure> {
+    if status.members.iter().any(|it| it.name == status.node && it.role == MemberRole::Learner) {
+        return Ok(Vec::new());
+    }
+    let mut members = match client.cluster().await {
+        Err(error) if error.code() == Some(Code::Forbidden) => Vec::new(),
+        cluster => cluster?.members,
+    };
+    members.retain(|member| !member.status.as_ref().is_some_and(|status| status.ready));
+    Ok(members.into_iter().map(|member| member.name).collect())
 }
 
 /// Returns the slot that this host has under an id as in [`ask`].

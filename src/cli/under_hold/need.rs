@@ -63,8 +63,14 @@ impl Need {
 
     /// Waits until the obstacle is another one than `known`, and returns it.
     pub(super) async fn changed(&self, client: &Client, known: Option<&str>) -> Option<String> {
-        let look =
-            async || Ok(Some(self.obstacle(client).await?).filter(|it| it.as_deref() != known));
+        let look = async || {
+            let obstacle = match self.obstacle(client).await {
+                // A host that may no longer read what it follows would never see it move.
+                Err(error) if error.code() == Some(Code::Forbidden) => Some(error.to_string()),
+                obstacle => obstacle?,
+            };
+            Ok(Some(obstacle).filter(|it| it.as_deref() != known))
+        };
         let keys = match self {
             // Once it was absent, the address is this process's own.
             Self::AddressAbsent(_) if known.is_none() => return std::future::pending().await,

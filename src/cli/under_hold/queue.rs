@@ -82,6 +82,9 @@ pub(super) async fn watch_until<T>(
             }
         };
         let is_refused = error.code() == Some(Code::Forbidden);
+        if is_refused && let Ok(Some(found)) = look().await {
+            return found;
+        }
         sleep(if is_refused { REFUSED_PAUSE } else { RETRY_PAUSE }).await;
     }
 }
