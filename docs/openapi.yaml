@@ -138,7 +138,8 @@ paths:
       description: |-
         The body is the new value, up to 1 MiB.
 
-        Keys that begin with `_` belong to the daemon. The only exceptions are `_paused/{name}`, by
+        Keys that begin with `_` and a lowercase letter belong to the daemon.
+        The only exceptions are `_paused/{name}`, by
         which administrators pause a service, and `_access/{name}`, whose
         value is a `Reservation`. Only administrators may write it.
       x-access: rules
@@ -213,7 +214,7 @@ paths:
           in: query
           required: true
           description: >-
-            The prefix of the keys. An empty prefix means all keys that do not begin with `_`.
+            The prefix of the keys. An empty prefix means all keys except those of the daemon.
           schema: {type: string, maxLength: 4096}
         - {$ref: "#/components/parameters/limit"}
         - name: start_after
@@ -325,8 +326,8 @@ paths:
         - name: prefix
           in: query
           description: >-
-            Watch all keys with this prefix. An empty prefix means all keys that do not begin with
-            `_`.
+            Watch all keys with this prefix. An empty prefix means all keys except those of the
+            daemon.
           schema: {type: string, maxLength: 4096}
         - name: from
           in: query
@@ -1234,8 +1235,8 @@ paths:
       tags: [keys]
       summary: Make a backup
       description: |
-        All keys at one revision, except keys that are attached to a lease and names that begin with
-        `_`. If the end is missing, the daemon has stopped meanwhile.
+        All keys at one revision, except keys that are attached to a lease and those of the
+        daemon. If the end is missing, the daemon has stopped meanwhile.
       x-access: administrator
       parameters:
         - {$ref: "#/components/parameters/consistency"}

@@ -127,9 +127,12 @@ fn next_block(
     records: &mut std::iter::Peekable<impl Iterator<Item = Record>>,
 ) -> Vec<BackupRecord> {
     let (mut block, mut bytes) = (Vec::new(), 0);
-    while block.len() < limits::BACKUP_BLOCK_KEYS_MAX && bytes < limits::BACKUP_BLOCK_BYTES {
-        let Some(Record { key, value, .. }) = records.next() else { break };
-        bytes += key.len() + value.len();
+    while block.len() < limits::BACKUP_BLOCK_KEYS_MAX {
+        let fits = |next: &Record| {
+            bytes += next.key.len() + next.value.len();
+            block.is_empty() || bytes <= limits::BACKUP_BLOCK_BYTES
+        };
+        let Some(Record { key, value, .. }) = records.next_if(fits) else { break };
         block.push(BackupRecord { key, value });
     }
     block

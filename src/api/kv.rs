@@ -5,7 +5,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use tokio::time::Instant;
 
-use crate::base::{Revision, Span, limits};
+use crate::base::{Revision, Span, is_reserved_prefix, limits};
 use crate::messages::{DeleteAnswer, ListAnswer, PutAnswer, Record as RecordView};
 use crate::state::{Condition, Operation, Outcome, RangeContent, RangeQuery, Record, Selection};
 use crate::watch::{Delivery, Filter, WatchRequest};
@@ -221,7 +221,7 @@ pub(super) async fn delete_prefix(
         return Err(ApiError::invalid(detail));
     }
     check_prefix(context, &prefix)?;
-    if prefix.starts_with(b"_") {
+    if is_reserved_prefix(&prefix) {
         return Err(ApiError::reserved());
     }
     context.permit(&ask.subject, vec![write_prefix(&prefix)])?;

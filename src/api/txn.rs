@@ -2,7 +2,7 @@
 
 use http::{Response, StatusCode};
 
-use crate::base::{LeaseId, Revision, Span};
+use crate::base::{LeaseId, Revision, Span, is_reserved_prefix};
 use crate::host::RequiredRight;
 use crate::messages::{
     CompactAnswer, CompactRequest, Compare as CompareView, CompareOp as CompareOpView, Field,
@@ -78,7 +78,7 @@ fn has_read_only(results: &[TxnResult], reads: &[Selection]) -> bool {
 
 /// Runs a transaction that was checked. One that only reads needs no log entry and no idempotency
 /// key. If it is repeated, it reads again.
-pub(super) async fn run_txn(
+async fn run_txn(
     context: &Context,
     uid: u32,
     txn: Txn,
@@ -191,7 +191,7 @@ fn read_operation(context: &Context, operation: OperationView) -> Result<TxnOper
         OperationView::Delete(target) => {
             match &target {
                 Target::Key(key) => context.check_written_key(key)?,
-                Target::Prefix(prefix) if prefix.starts_with(b"_") => {
+                Target::Prefix(prefix) if is_reserved_prefix(&prefix) => {
                     return Err(ApiError::reserved());
                 }
                 Target::Prefix(prefix) if prefix.is_empty() => {

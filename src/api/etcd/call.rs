@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hyper::body::Incoming;
 use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Duration, timeout};
 use tonic::Streaming;
 
 use crate::api::http::body::{self, RequestBody};
@@ -13,14 +14,21 @@ use crate::api::shared::context::Context;
 use crate::api::shared::permit::{AccessPermit, Requester};
 use crate::base::{LeaseId, Revision, Span, limits};
 use crate::host::{Caller, RequiredRight, Subject};
-use crate::node::Consistency;
+use crate::node::{Consistency, Topic};
 use crate::state::{Operation, Outcome};
 
-use super::fault::{Fault, accepted};
+use super::fault::{Fault, NO_LEADER, accepted};
 use super::messages::ResponseHeader;
 
 /// The version that clients see. Some decide by it what they may use.
 pub(super) const VERSION: &str = "3.5.13";
+/// Time for which a new request that requires a leader waits for one. etcd does not wait, but an
+/// election should fail no request.
+const ELECTION_TIME: Duration = Duration::from_secs(1);
+/// Maximum time without a leader for a running stream that requires a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum wait of a read, so that a client with a longer deadline can still try another node.
+const READ_TIMEOUT: Span = Span::from_secs(6);
 /// Number of requests that are received at the same time on one connection. Others wait, so that
 /// incomplete requests occupy little memory.
 const RECEIVED_MAX: usize = 16;
@@ -66,7 +74,7 @@ pub(super) struct Call {
     pub(super) protocol: Protocol,
     /// Maximum duration of the request.
     pub(super) timeout: Span,
-    /// True if a stream must end when there is no leader.
+    /// True if the request must fail when there is no leader.
     pub(super) requires_leader: bool,
 }
 
@@ -78,8 +86,38 @@ impl Call {
 
     /// Waits until the local state is as new as a read requires.
     pub(super) async fn barrier(&self, consistency: Consistency) -> Result<(), Fault> {
-        let fresh = self.context.node.barrier(consistency, self.timeout).await;
+        let fresh = self.context.node.barrier(consistency, self.timeout.min(READ_TIMEOUT)).await;
         fresh.map_err(|error| Fault::from(error).of_read())
+    }
+
+    pub(super) fn has_leader(&self) -> bool {
+        self.context.node.status().replica.leader.is_some()
+    }
+
+    /// Refuses a new request that requires a leader, unless there is one soon.
+    pub(super) async fn check_leader(&self) -> Result<(), Fault> {
+        if !self.requires_leader || self.has_leader() {
+            return Ok(());
+        }
+        timeout(ELECTION_TIME, self.until(Self::has_leader)).await.map_err(|_| NO_LEADER)
+    }
+
+    /// Resolves when a stream that requires a leader has had none for some time.
+    pub(super) async fn leader_lost(&self) {
+        loop {
+            self.until(|call| call.requires_leader && !call.has_leader()).await;
+            if timeout(LEADER_TIMEOUT, self.until(Self::has_leader)).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits for a condition on the status of the node.
+    async fn until(&self, condition: fn(&Self) -> bool) {
+        let mut changes = self.context.node.follow(Topic::Status);
+        while !condition(self) {
+            changes.changed().await;
+        }
     }
 
     /// Submits an operation. Errors if the state machine refuses it.

@@ -8,7 +8,7 @@ use crate::replica::MemberStatus;
 
 use super::alarm;
 use super::call::{Call, Protocol, VERSION, signed, unsigned};
-use super::fault::{FUTURE_REVISION, Fault, MEMBER_NOT_FOUND};
+use super::fault::{FUTURE_REVISION, Fault, MEMBER_NOT_FOUND, NOT_LEARNER};
 use super::messages::{
     AuthStatusResponse, EmptyRequest, EmptyResponse, HashKVRequest, HashKVResponse, HashResponse,
     Member, MemberListRequest, MemberRequest, MembersResponse, MoveLeaderRequest, StatusResponse,
@@ -74,7 +74,11 @@ pub(super) async fn promote(call: Call, request: MemberRequest) -> Result<Member
         wanted.voters.insert(node, member);
         true
     });
-    if is_found.await? { Ok(member_list(&call)) } else { Err(MEMBER_NOT_FOUND) }
+    match (is_found.await?, member_list(&call)) {
+        (true, list) => Ok(list),
+        (false, list) if list.members.iter().any(|it| it.ID == request.ID) => Err(NOT_LEARNER),
+        (false, _) => Err(MEMBER_NOT_FOUND),
+    }
 }
 
 pub(super) async fn status(call: Call, _: EmptyRequest) -> Result<StatusResponse, Fault> {

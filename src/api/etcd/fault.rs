@@ -41,6 +41,7 @@ pub(super) const FUTURE_REVISION: Fault =
     fault(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
 pub(super) const KEY_EMPTY: Fault = fault(Code::InvalidArgument, "etcdserver: key is not provided");
 pub(super) const KEY_NOT_FOUND: Fault = fault(Code::InvalidArgument, "etcdserver: key not found");
+pub(super) const LEADER_MISSING: Fault = fault(Code::Unknown, "\"leader\" field must be provided");
 pub(super) const LEASE_EXISTS: Fault =
     fault(Code::FailedPrecondition, "etcdserver: lease already exists");
 pub(super) const LEASE_GIVEN: Fault = fault(Code::InvalidArgument, "etcdserver: lease is provided");
@@ -49,6 +50,8 @@ pub(super) const LEASE_NOT_FOUND: Fault =
 pub(super) const LEASE_TOO_LONG: Fault = fault(Code::OutOfRange, "etcdserver: too large lease TTL");
 pub(super) const MEMBER_NOT_FOUND: Fault = fault(Code::NotFound, "etcdserver: member not found");
 pub(super) const NOT_ELECTED: Fault = fault(Code::Unknown, "election: not leader");
+pub(super) const NOT_LEARNER: Fault =
+    fault(Code::FailedPrecondition, "etcdserver: can only promote a learner member");
 pub(super) const NO_LEADER: Fault = fault(Code::Unavailable, "etcdserver: no leader");
 pub(super) const NOBODY_ELECTED: Fault = fault(Code::Unknown, "election: no leader");
 pub(super) const PERMISSION_DENIED: Fault =

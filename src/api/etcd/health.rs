@@ -19,7 +19,7 @@ const SERVICE_UNKNOWN: i32 = 3;
 
 /// Answers the paths that clients and probes read with `GET`.
 pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
-    let no_leader = (!has_leader(call)).then(|| "no leader".to_owned());
+    let no_leader = (!call.has_leader()).then(|| "no leader".to_owned());
     let alarm = || alarm::raised(call).first().map(|it| format!("ALARM {}", alarm::name(it)));
     let trouble = match path {
         "/health" => no_leader.or_else(alarm),
@@ -42,14 +42,10 @@ pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
     json_response(status, answer.to_string().into())
 }
 
-fn has_leader(call: &Call) -> bool {
-    call.context.node.status().replica.leader.is_some()
-}
-
 /// Only the server as a whole has a state, under the empty name, as in etcd.
 fn state(call: &Call, request: &HealthCheckRequest) -> i32 {
     match request.service.as_str() {
-        "" if has_leader(call) => SERVING,
+        "" if call.has_leader() => SERVING,
         "" => NOT_SERVING,
         _ => SERVICE_UNKNOWN,
     }

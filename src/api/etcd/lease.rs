@@ -15,7 +15,7 @@ use crate::state::{Bind, NewLease, Operation, Outcome, Refusal};
 use super::alarm;
 use super::call::{Answers, Call, Requests, lease_id, signed, unsigned};
 use super::fault::{
-    Fault, LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, PERMISSION_DENIED, unexpected,
+    Fault, LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, NO_LEADER, PERMISSION_DENIED, unexpected,
 };
 use super::messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -111,8 +111,8 @@ pub(super) async fn keep_alive(
     answers: Answers<LeaseKeepAliveResponse>,
 ) -> Result<(), Fault> {
     let permit = call.permit(vec![RequiredRight::Lease])?;
-    let must_end = call.context.must_end(&permit);
-    tokio::pin!(must_end);
+    let (must_end, leader_lost) = (call.context.must_end(&permit), call.leader_lost());
+    tokio::pin!(must_end, leader_lost);
     let mut renewals = JoinSet::new();
     // The number of requests for each lease that is being renewed.
     let mut asked: BTreeMap<i64, usize> = BTreeMap::new();
@@ -138,6 +138,7 @@ pub(super) async fn keep_alive(
                     }
                 }
             }
+            () = &mut leader_lost => return Err(NO_LEADER),
             () = &mut must_end => return Err(call.context.ending(&permit).0.into()),
         }
     }
@@ -203,12 +204,15 @@ pub(super) async fn leases(
     let node = &call.context.node;
     call.barrier(Consistency::Linearizable).await?;
     let all = call.context.may_use_all_leases(&call.client.subject);
-    let leases: Vec<LeaseStatus> = {
+    let mut leases: Vec<_> = {
         let view = node.view();
         let shown =
             view.machine.leases().filter(|lease| all || lease.uid == call.client.caller.uid);
         let shown = shown.filter(|lease| lease.bind == Bind::None);
-        shown.map(|lease| LeaseStatus { ID: lease.id.get().cast_signed() }).collect()
+        shown.map(|lease| (lease.ttl, lease.generation, lease.id)).collect()
     };
+    // etcd sorts by expiry, which only the leader knows. The order of the grants comes close.
+    leases.sort_unstable();
+    let leases = leases.iter().map(|(.., id)| LeaseStatus { ID: id.get().cast_signed() }).collect();
     Ok(LeaseLeasesResponse { header: Some(call.present()), leases })
 }

@@ -13,7 +13,8 @@ use crate::state::{
 
 use super::call::{Answers, Call, Requests, lease_id, signed, unsigned};
 use super::fault::{
-    Fault, KEY_EMPTY, NOBODY_ELECTED, NOT_ELECTED, PERMISSION_DENIED, TOO_LARGE, unexpected,
+    Fault, KEY_EMPTY, LEADER_MISSING, NOBODY_ELECTED, NOT_ELECTED, PERMISSION_DENIED, TOO_LARGE,
+    unexpected,
 };
 use super::keys::key_value;
 use super::lease::grant_lease;
@@ -119,7 +120,7 @@ pub(super) async fn proclaim(
     call: Call,
     request: ProclaimRequest,
 ) -> Result<ProclaimResponse, Fault> {
-    let leader = request.leader.ok_or_else(leader_missing)?;
+    let leader = request.leader.ok_or(LEADER_MISSING)?;
     let queue = queue_name(QueueKind::Election, leader.name)?;
     call.permit(vec![use_queue(&queue)])?;
     call.context.check_value(&request.value)?;
@@ -139,12 +140,8 @@ pub(super) async fn proclaim(
     }
 }
 
-fn leader_missing() -> Fault {
-    Fault::invalid("\"leader\" field must be provided")
-}
-
 pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<ResignResponse, Fault> {
-    let leader = request.leader.ok_or_else(leader_missing)?;
+    let leader = request.leader.ok_or(LEADER_MISSING)?;
     release(&call, QueueKind::Election, &leader.key).await?;
     Ok(ResignResponse { header: Some(call.present()) })
 }

@@ -208,7 +208,10 @@ async fn answer(call: Call, request: Request<Incoming>) -> Response<Body> {
         return refuse(&call, request, fault);
     };
     let (metrics, start) = (Arc::clone(&call.context.metrics), Instant::now());
-    let response = (method.run)(call, request).await;
+    let response = match call.check_leader().await {
+        Ok(()) => (method.run)(call, request).await,
+        Err(fault) => refuse(&call, request, fault),
+    };
     let status = match Status::from_header_map(response.headers()) {
         Some(status) => http_status(status.code()),
         None => response.status(),

@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
-use tokio::time::{Duration, sleep};
 
-use crate::node::{Consistency, Topic};
+use crate::node::Consistency;
 
 use super::call::{Answers, Call, Requests};
 use super::fault::{COMPACTED, Fault, NO_LEADER, STOPPED};
@@ -18,8 +17,6 @@ use super::watcher::{Halt, Watch, compacted};
 
 /// The id in answers that concern no single watcher.
 const NO_WATCHER: i64 = -1;
-/// Maximum time without a leader for a stream that requires a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn watch(
     call: Call,
@@ -34,7 +31,7 @@ pub(super) async fn watch(
         running: BTreeMap::new(),
         tasks: JoinSet::new(),
     };
-    let (leader_lost, stopped) = (leader_lost(&call), call.context.stopped());
+    let (leader_lost, stopped) = (call.leader_lost(), call.context.stopped());
     tokio::pin!(leader_lost, stopped);
     let mut has_requests = true;
     while has_requests || !watchers.running.is_empty() {
@@ -50,25 +47,6 @@ pub(super) async fn watch(
         }
     }
     Ok(())
-}
-
-/// Resolves when a stream that requires a leader has had none for some time.
-async fn leader_lost(call: &Call) {
-    if !call.requires_leader {
-        std::future::pending::<()>().await;
-    }
-    let node = &call.context.node;
-    let mut changes = node.follow(Topic::Status);
-    let has_leader = || node.status().replica.leader.is_some();
-    loop {
-        if !has_leader() {
-            sleep(LEADER_TIMEOUT).await;
-            if !has_leader() {
-                return;
-            }
-        }
-        changes.changed().await;
-    }
 }
 
 /// The watchers of one stream.

@@ -22,6 +22,8 @@ use super::messages::{Event, WatchCreateRequest, WatchResponse};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// Size of the parts in which the events of one revision are sent, if the client accepts parts.
 const FRAGMENT_BYTES: usize = 1024 * 1024;
+/// Size up to which the revisions that are ready share a message. Many clients accept only 4 MiB.
+const JOINED_BYTES_MAX: usize = 1024 * 1024;
 /// Only snapshots use this limit, and etcd's watches have none.
 const PART_BYTES: usize = 1;
 
@@ -43,6 +45,8 @@ pub(super) struct Watch {
     selection: Selection,
     from: Revision,
     watcher: Watcher,
+    /// A message that further revisions may join, and its size.
+    unsent: Option<(WatchResponse, usize)>,
     permit: AccessPermit,
     _slot: StreamSlot,
 }
@@ -66,6 +70,10 @@ impl Watch {
             0 => now.next(),
             start => Revision(unsigned(start)),
         };
+        // The cursor would take revision 1, which has no events, for revision 2.
+        if from < call.context.node.view().machine.compact_revision() {
+            return Err(COMPACTED);
+        }
         let wanted = WatchRequest {
             filter: match range {
                 KeyRange::Key(key) => Filter::Key(key),
@@ -81,7 +89,7 @@ impl Watch {
             Cursor::open_including_compacted(wanted, &view.history, &view.machine)
         });
         let watcher = watcher.map_err(|_| COMPACTED)?;
-        Ok(Self { call, answers, request, selection, from, watcher, permit, _slot })
+        Ok(Self { call, answers, request, selection, from, watcher, unsent: None, permit, _slot })
     }
 
     /// Sends events until the watcher ends, and then the reason.
@@ -111,6 +119,7 @@ impl Watch {
             let delivery = tokio::select! {
                 biased;
                 delivery = self.watcher.next(PART_BYTES) => Some(delivery),
+                () = std::future::ready(()), if self.unsent.is_some() => None,
                 () = tokio::task::yield_now(), if halt.is_some() => None,
                 Some(asked) = halts.recv() => {
                     *halt = Some(asked);
@@ -122,14 +131,18 @@ impl Watch {
             };
             let progress = self.watcher.cursor().progress();
             let (sent, mut answers) = match delivery {
-                Some(Delivery::Ended(_)) => return,
+                Some(Delivery::Ended(_)) => return self.flush().await,
                 Some(Delivery::Changes { events, selection }) => {
                     (events.revision.previous(), self.changes(&events, &selection))
                 }
-                _ => (progress.unwrap_or(self.from.previous()), Vec::new()),
+                _ => {
+                    self.flush().await;
+                    (progress.unwrap_or(self.from.previous()), Vec::new())
+                }
             };
             *halt = halt.take().or_else(|| halts.try_recv().ok());
             if let Some(Halt { reached, lifted, .. }) = halt.take_if(|halt| halt.at <= sent) {
+                self.flush().await;
                 drop(reached);
                 let _ = lifted.await;
             }
@@ -141,8 +154,30 @@ impl Watch {
                 progress_at = Instant::now() + PROGRESS_INTERVAL;
             }
             for answer in answers {
-                self.send(answer).await;
+                self.queue(answer).await;
             }
+        }
+    }
+
+    /// Adds a message to the unsent one if it fits, and otherwise sends that one first.
+    async fn queue(&mut self, next: WatchResponse) {
+        let size = next.encoded_len();
+        match &mut self.unsent {
+            Some((unsent, bytes)) if *bytes + size <= JOINED_BYTES_MAX => {
+                (unsent.header, unsent.fragment) = (next.header, next.fragment);
+                unsent.events.extend(next.events);
+                *bytes += size;
+            }
+            _ => {
+                self.flush().await;
+                self.unsent = Some((next, size));
+            }
+        }
+    }
+
+    async fn flush(&mut self) {
+        if let Some((unsent, _)) = self.unsent.take() {
+            self.send(unsent).await;
         }
     }
 

@@ -63,8 +63,8 @@ impl ApiError {
     /// 403: the key is reserved for the daemon.
     pub fn reserved() -> Self {
         Self::forbidden(
-            "keys that begin with \"_\" are reserved for the daemon; the only exception is PUT and \
-             DELETE of /v1/kv/_access/{name} and /v1/kv/_paused/{name}",
+            "keys that begin with \"_\" and a lowercase letter are reserved for the daemon; the \
+             only exception is PUT and DELETE of /v1/kv/_access/{name} and /v1/kv/_paused/{name}",
         )
     }
 
@@ -408,7 +408,11 @@ impl From<(Refusal, Vec<Place>)> for ApiError {
             Refusal::TooLarge(limit) => match limit {
                 Limit::LeaseKeys => {
                     let max = limits::LEASE_KEYS_MAX;
-                    Self::too_large("the number of keys attached to this lease", max, "keys")
+                    let what = format!(
+                        "the number of keys attached to this lease ({} before format 2)",
+                        limits::LEASE_KEYS_FORMAT_1_MAX
+                    );
+                    Self::too_large(&what, max, "keys")
                 }
                 Limit::RestoreLeasedKeys => {
                     let max = limits::RESTORE_LEASED_KEYS_MAX;

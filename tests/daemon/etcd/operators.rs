@@ -18,6 +18,17 @@ fn etcdctl(endpoint: &str, arguments: &[&str]) -> Result<String, String> {
 }
 
 #[test]
+fn leases_are_listed_by_their_ends() {
+    on_both(|server| {
+        for (id, ttl) in [("1", 900), ("3", 600), ("2", 600)] {
+            server.ok("lease/grant", json!({"ID": id.repeat(7), "TTL": ttl}));
+        }
+        let expected = json!([{"ID": "3333333"}, {"ID": "$lease"}, {"ID": "1111111"}]);
+        assert_eq!(server.ok("lease/leases", json!({}))["leases"], expected);
+    });
+}
+
+#[test]
 fn an_alarm_stops_growth_until_it_is_disarmed() {
     on_both(|server| {
         let alarms = json!([{"memberID": "7", "alarm": "NOSPACE"}]);
@@ -60,17 +71,19 @@ fn both_etcd_and_quorumd_restore_a_snapshot() {
             |number| json!({"request_put": {"key": key(number), "value": "v".repeat(33_000)}});
         ours.ok("kv/txn", json!({"success": (0..26).map(put).collect::<Value>()}));
     }
+    // Together these two would not fit in one entry of a restore.
+    ours.ok("kv/put", json!({"key": "__first", "value": "v".repeat(200 * 1_024)}));
     ours.ok("kv/put", json!({"key": "__large", "value": "v".repeat(1_535 * 1_024)}));
-    assert_eq!(saved(), json!([9, 406]));
+    assert_eq!(saved(), json!([10, 407]));
     let everything = ["get", "--prefix", ""];
     let before = run(&everything);
 
     run(&["snapshot", "restore", &file, "--data-dir", &path("etcd")]);
     if let Some((_process, mut etcd)) = start_etcd(directory.path()) {
         assert!(etcdctl(&etcd.url, &everything).unwrap() == before, "etcd has other keys");
-        assert_eq!(etcd.ok("kv/put", json!({"key": "next"}))["header"]["revision"], "10");
+        assert_eq!(etcd.ok("kv/put", json!({"key": "next"}))["header"]["revision"], "11");
     }
-    assert_eq!(run(&["del", "--prefix", ""]), "405\n");
+    assert_eq!(run(&["del", "--prefix", ""]), "406\n");
     run(&["put", "__later", "1"]);
     let mut restore = Command::new(program("quorumctl"));
     restore.arg("--socket").arg(dev.socket(0)).args(["backup", "restore", "--yes", &file]);
@@ -81,7 +94,7 @@ fn both_etcd_and_quorumd_restore_a_snapshot() {
 
 #[test]
 fn every_host_knows_the_time_of_a_lease_and_notices_a_dead_member() {
-    if !has(&["etcdctl"]) {
+    if !has(&["curl", "etcdctl"]) {
         return;
     }
     let directory = test_directory();
@@ -104,5 +117,18 @@ fn every_host_knows_the_time_of_a_lease_and_notices_a_dead_member() {
     let is_dead = |line: &&str| line.starts_with("https://") && line.contains("is unhealthy");
     until("one member is reported", || {
         health().is_err_and(|said| said.lines().filter(is_dead).count() == 1)
+    });
+
+    signal_process(dev.pid(1), Signal::KILL);
+    until("even a local read fails if it requires a leader", || {
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-H",
+            "Grpc-Metadata-hasleader: true",
+            "-d",
+            r#"{"key":"YQ==","serializable":true}"#,
+        ]);
+        let output = curl.arg(format!("{}/v3/kv/range", dev.etcd(0))).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("no leader")
     });
 }

@@ -75,6 +75,13 @@ fn health_and_watches_are_those_of_etcd() {
         assert_eq!(keys(&live.next()), "dbca");
 
         server.ok("kv/put", json!({"key": "e"}));
+        server.ok("kv/compaction", json!({"revision": 2, "physical": true}));
+        let mut replay = Watches::open(&server.url);
+        replay.create(1);
+        assert_eq!(replay.next().compact_revision, 2);
+        replay.create(2);
+        assert_eq!(keys(&replay.next()), "bdbcae", "past revisions share a message");
+
         server.ok("kv/compaction", json!({"revision": 4, "physical": true}));
         let mut late = Watches::open(&server.url);
         late.create(3);
