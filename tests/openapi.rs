@@ -1,6 +1,8 @@
 //! Writes the schemas of `docs/openapi.yaml` from the types of `src/messages/`, and fails if the
 //! file differs. With `UPDATE_GOLDENFILES=1` it replaces them.
 
+#![allow(clippy::disallowed_methods, reason = "this test can write the file that it compares")]
+
 use std::fmt::Write;
 use std::path::Path;
 

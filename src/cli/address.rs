@@ -8,13 +8,11 @@ use serde::Serialize;
 
 use super::exit::{Failure, SUCCESS, USAGE};
 use super::output::{escaped, print_note, table};
-use super::session::Session;
+use super::session::{ADDRESS_PREFIX, Session};
 use super::under_hold::serve_address;
 use crate::address::{AddressOptions, Followed, Interface, load, removal_warning};
 use crate::client::{Client, DurationText, Error, Place};
 
-/// The election of an address has its name after this prefix.
-pub(super) const ELECTION_PREFIX: &str = "address/";
 const DIRECTORY: &str = "/etc/quorumd/addresses";
 
 #[derive(Args, Debug)]
@@ -58,7 +56,7 @@ impl Address {
             print_note(&format!("{warning} (warning)"));
         }
         if !self.check {
-            let election = format!("{ELECTION_PREFIX}{name}");
+            let election = format!("{ADDRESS_PREFIX}{name}");
             return serve_address(&session.client, &election, &options).await;
         }
         if let Err(reason) = Interface::working(&options.interface) {
@@ -106,9 +104,9 @@ pub(super) async fn locations(client: &Client) -> Result<Vec<Location>, Error> {
         }
     }
     let node = |place: &Place| place.node.clone().unwrap_or_else(|| "?".to_owned());
-    for view in client.elections_below(ELECTION_PREFIX).await? {
+    for view in client.elections_below(ADDRESS_PREFIX).await? {
         let location = Location {
-            name: escaped(&view.name[ELECTION_PREFIX.len()..]),
+            name: escaped(&view.name[ADDRESS_PREFIX.len()..]),
             address: view.leader.as_ref().and_then(|place| place.value.as_deref()).map(escaped),
             node: view.leader.as_ref().map(node),
             next: view.candidates.iter().map(node).collect(),

@@ -10,10 +10,9 @@ use clap::Args;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::address::ELECTION_PREFIX;
 use super::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use super::output::{bytes_of, escaped, place_line, print_note, time_text};
-use super::session::{Session, duration};
+use super::session::{ADDRESS_PREFIX, Session, duration};
 use super::under_hold::Queue;
 use crate::client::{Client, Code, Error, ListOptions, Place, ReadOptions, Record};
 
@@ -47,7 +46,7 @@ impl Pause {
         let (client, name) = (&session.client, bytes_of(&self.name));
         let queues = [Queue::Election(name.clone()), Queue::Lock(name.clone())];
         let was_held = holder(client, &queues).await?.is_some();
-        let address = Bytes::from([ELECTION_PREFIX.as_bytes(), &name].concat());
+        let address = Bytes::from([ADDRESS_PREFIX.as_bytes(), &name].concat());
         if !was_held && let Ok(Some(_)) = holder(client, &[Queue::Election(address.clone())]).await
         {
             print_note(&format!("the address \"{}\" needs a pause of its own", escaped(&address)));

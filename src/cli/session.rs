@@ -14,6 +14,9 @@ pub const VERSION: &str = match option_env!("QUORUMD_VERSION") {
     None => env!("CARGO_PKG_VERSION"),
 };
 
+/// The election of an address has its name after this prefix.
+pub(super) const ADDRESS_PREFIX: &str = "address/";
+
 /// The client and the options that all commands use.
 pub(super) struct Session {
     pub(super) client: Client,

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::cli::address::ELECTION_PREFIX;
 use crate::cli::output::escaped;
+use crate::cli::session::ADDRESS_PREFIX;
 use crate::client::{
     ElectionsAnswer, Error, LeaseView, LeasesAnswer, LocksAnswer, MemberRole, MemberView, Mode,
     Place, StatusAnswer, WatchEvent, WatchEventKind,
@@ -171,7 +171,7 @@ impl Observations {
         }
         for election in elections.iter().flat_map(|answer| &answer.elections) {
             let leader = election.leader.as_slice();
-            let address = election.name.strip_prefix(ELECTION_PREFIX.as_bytes());
+            let address = election.name.strip_prefix(ADDRESS_PREFIX.as_bytes());
             let (kind, name) = address.map_or(("election", &*election.name), |it| ("address", it));
             let row = self.queue(kind, name, leader, &mut holders, clock);
             overview.queues.push(QueueRow { waiting: election.candidates.len(), ..row });
