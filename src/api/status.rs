@@ -15,6 +15,7 @@ use crate::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartS
 use crate::os::millis_since_1970;
 use crate::replica::{Role, SnapshotPhase, SnapshotStatus};
 
+use super::etcd::alarm_note;
 use super::http::answer::{StoreVersion, json};
 use super::http::problem::ApiError;
 use super::http::request::ApiRequest;
@@ -50,6 +51,7 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
     let differ = |detail| HealthNote { code: "members_differ".to_owned(), detail };
     view.notes.extend(enrolment.members_differ().map(differ));
     RebootReport::of(host.node()).add_to(&mut view);
+    view.health.extend(alarm_note(host.node()));
     view.bound_processes = host.bindings().processes() as u64;
     view.health.extend(
         host.access().empty_section().map(|warning| HealthNote {

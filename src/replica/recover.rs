@@ -89,12 +89,9 @@ impl Replica {
         let last = last_of(&log);
         let restored = restored(&mut log, &genesis, applied);
         let raft = Raft::new(node, options.raft.clone(), restored, rng, now)?;
-        let known_peers = KnownPeers::member(
-            claim(&log, &genesis, options.format, last),
-            genesis.clone(),
-            (Index(0), raft.membership().clone()),
-            log.marks,
-        );
+        let claim = claim(&log, &genesis, options.format, last);
+        let members = (Index(0), raft.membership().clone());
+        let known_peers = KnownPeers::member(claim, genesis.clone(), members, log.marks);
         let history = History::of(options.watch_history(), &machine);
         let view = View { machine, history, promises: Promises::default(), removed: None };
         let mut replica = Self {

@@ -4,6 +4,8 @@
 use bytes::Bytes;
 
 use crate::host::RequiredRight;
+use crate::messages::HealthNote;
+use crate::node::Node;
 use crate::state::{Condition, Operation, Outcome, Selection};
 
 use super::call::Call;
@@ -30,6 +32,9 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
         (GET, wanted) => {
             return answer(all(&call).filter(|it| [ANY, it.alarm].contains(&wanted)).collect());
         }
+        (ACTIVATE, _) if !call.is_upgraded() => {
+            return Err(Fault::unsupported("alarms can be raised once all members are upgraded"));
+        }
         (ACTIVATE, NO_SPACE | CORRUPTION) => {
             Operation::Put { key, value: Bytes::new(), lease: None, condition }
         }
@@ -55,6 +60,16 @@ pub(super) fn all(call: &Call) -> impl Iterator<Item = AlarmMember> {
 
 /// Returns the alarms that administrators have raised.
 pub(super) fn raised(call: &Call) -> Vec<AlarmMember> {
+    raised_on(&call.context.node)
+}
+
+/// Describes a raised alarm for the status of the node.
+pub(in crate::api) fn alarm_note(node: &Node) -> Option<HealthNote> {
+    let detail = format!("the alarm {} was raised", name(raised_on(node).first()?));
+    Some(HealthNote { code: "etcd_alarm".to_owned(), detail })
+}
+
+fn raised_on(node: &Node) -> Vec<AlarmMember> {
     let parse = |key: &[u8]| {
         let (alarm, member) = str::from_utf8(key).ok()?.strip_prefix(PREFIX)?.split_once('/')?;
         Some(AlarmMember {
@@ -62,7 +77,7 @@ pub(super) fn raised(call: &Call) -> Vec<AlarmMember> {
             alarm: alarm.parse().ok()?,
         })
     };
-    let (view, keys) = (call.context.node.view(), Selection::Prefix(PREFIX.into()));
+    let (view, keys) = (node.view(), Selection::Prefix(PREFIX.into()));
     let records = view.machine.records(&keys, None, view.machine.revision());
     records.into_iter().flatten().filter_map(|record| parse(&record.key)).collect()
 }

@@ -33,5 +33,6 @@ mod txn_answer;
 mod watch;
 mod watcher;
 
+pub(super) use alarm::alarm_note;
 pub(super) use call::Client;
 pub(super) use server::serve_connection;

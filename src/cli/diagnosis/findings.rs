@@ -119,6 +119,7 @@ const HEALTH: &[(&str, &str, Place, &str)] = &[
         Place::There, "journalctl --vacuum-size=500M"),
     ("draining", "programs on that host lose their access to the cluster",
         Place::There, "systemctl start quorumd"),
+    ("etcd_alarm", "programs for etcd cannot write", Place::Any, "etcdctl alarm disarm"),
     ("key_exposed", "other users of that host could take control of the node or the cluster",
         Place::There, "quorumd check"),
     ("leases_nearly_full", "at the limit, nobody can get a lock or a lease",
