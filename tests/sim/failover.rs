@@ -25,6 +25,10 @@ impl Cluster {
     /// Cuts off one host of a quiet cluster, and checks the leases of all.
     pub(crate) fn fail_over(&mut self) {
         let leases = self.lease_on_each_host();
+        // A host has no promise before its grant is answered, which can take until a heartbeat.
+        while !self.workload.pending.is_empty() {
+            self.run_until(self.now + STEP);
+        }
         let hosts = leases.len() as u64;
         let dead = match self.rng.chance(3, 4) {
             true => self.leader().expect("a quiet cluster has a leader"),
