@@ -191,7 +191,7 @@ fn read_operation(context: &Context, operation: OperationView) -> Result<TxnOper
         OperationView::Delete(target) => {
             match &target {
                 Target::Key(key) => context.check_written_key(key)?,
-                Target::Prefix(prefix) if is_reserved_prefix(&prefix) => {
+                Target::Prefix(prefix) if is_reserved_prefix(prefix) => {
                     return Err(ApiError::reserved());
                 }
                 Target::Prefix(prefix) if prefix.is_empty() => {

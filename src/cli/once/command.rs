@@ -51,7 +51,7 @@ pub(in crate::cli) struct Once {
     #[arg(long, value_name = "ZONE", value_parser = time_zone)]
     time_zone: Option<TimeZone>,
     /// If a host dies during a run, another one runs the job again: work may be done twice
-    /// [default]
+    /// (the default)
     #[arg(long)]
     at_least_once: bool,
     /// If a host dies during a run, nobody runs the job again: work may be left undone
