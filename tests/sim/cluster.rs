@@ -540,7 +540,8 @@ impl Cluster {
                 if published.status {
                     self.dial_contacts(node);
                 }
-                if !self.nodes[node].state.may_differ {
+                let state = &mut self.nodes[node].state;
+                if !std::mem::take(&mut state.may_have_wrong_events) && !state.may_differ {
                     self.oracle.published(self.now, id, &published);
                 }
             }

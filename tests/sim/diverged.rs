@@ -21,6 +21,9 @@ pub struct StateHealth {
     pub applies_wrongly: bool,
     /// True if the state may differ from that of the others.
     pub may_differ: bool,
+    /// True until the first poll of a process that may have started from a wrong saved state. The
+    /// entries that it applied at the start have wrong events, even if they led to the right state.
+    pub may_have_wrong_events: bool,
     /// True if the process has found that its state differs. It does not start again.
     pub has_stopped: bool,
 }
@@ -69,6 +72,7 @@ impl Cluster {
         let view = read(&self.nodes[node].process.as_ref().expect("it is running").view);
         let (index, digest) = (view.machine.applied_index(), view.machine.digest());
         drop(view);
+        self.nodes[node].state.may_have_wrong_events = true;
         self.state_replaced(node, index, digest);
     }
 
