@@ -144,6 +144,10 @@ impl Cluster {
                 self.hellos.remove(&(from, to));
                 self.dialling.remove(&(from, to));
                 self.link_made(from, to, link);
+                // The peer may have closed this connection while its answer was on the way.
+                if !self.network.is_up(to, from) {
+                    self.plan_loss(from, to, false);
+                }
             }
             (Err(HelloRefusal::Format), _) => {
                 self.upgrade(from);
