@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 
@@ -12,13 +13,54 @@ use crate::node::Consistency;
 
 use super::call::{Answers, Call, Requests};
 use super::fault::{COMPACTED, Fault, NO_LEADER, STOPPED};
-use super::messages::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use super::messages::{Event, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::watcher::{Halt, Watch, compacted};
 
 /// The id in answers that concern no single watcher.
 const NO_WATCHER: i64 = -1;
+/// Size of the parts in which an answer is sent, if the client accepts parts.
+const FRAGMENT_BYTES: usize = 1024 * 1024;
 
 pub(super) async fn watch(
+    call: Call,
+    requests: Requests<WatchRequest>,
+    answers: Answers<WatchResponse>,
+) -> Result<(), Fault> {
+    let (sender, whole) = mpsc::channel(1);
+    tokio::join!(serve(call, requests, sender), send_in_fragments(whole, answers)).0
+}
+
+/// Passes answers on, and divides those that have `fragment` set. The watchers cannot do that
+/// themselves, because Go's client drops whatever arrives between the fragments of an answer.
+async fn send_in_fragments(
+    mut whole: mpsc::Receiver<WatchResponse>,
+    answers: Answers<WatchResponse>,
+) {
+    while let Some(mut rest) = whole.recv().await {
+        while rest.fragment
+            && let Some(end) = end_of_fragment(&rest.events)
+        {
+            let (header, watch_id) = (rest.header.clone(), rest.watch_id);
+            let events = rest.events.drain(..end).collect();
+            let part =
+                WatchResponse { header, watch_id, events, fragment: true, ..Default::default() };
+            // If the client has disconnected, this stream is about to be dropped.
+            let _ = answers.send(part).await;
+        }
+        let _ = answers.send(WatchResponse { fragment: false, ..rest }).await;
+    }
+}
+
+/// Returns how many events the next fragment has, at least one, or `None` if it has all.
+fn end_of_fragment(events: &[Event]) -> Option<usize> {
+    let mut bytes = 0;
+    events.iter().enumerate().position(|(at, event)| {
+        bytes += event.encoded_len();
+        at > 0 && bytes > FRAGMENT_BYTES
+    })
+}
+
+async fn serve(
     call: Call,
     mut requests: Requests<WatchRequest>,
     answers: Answers<WatchResponse>,

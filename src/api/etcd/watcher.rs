@@ -20,10 +20,12 @@ use super::messages::{Event, WatchCreateRequest, WatchResponse};
 
 /// Interval at which a watcher without events receives its revision, if it asked for that.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
-/// Size of the parts in which the events of one revision are sent, if the client accepts parts.
-const FRAGMENT_BYTES: usize = 1024 * 1024;
 /// Size up to which the revisions that are ready share a message. Many clients accept only 4 MiB.
 const JOINED_BYTES_MAX: usize = 1024 * 1024;
+/// The same for a client that accepts fragments, as long as the events are few. Their values share
+/// the memory of the store, but each event takes some of its own.
+const FRAGMENTED_BYTES_MAX: usize = 16 * 1024 * 1024;
+const FRAGMENTED_EVENTS_MAX: usize = 1_000;
 /// Only snapshots use this limit, and etcd's watches have none.
 const PART_BYTES: usize = 1;
 
@@ -130,14 +132,14 @@ impl Watch {
                 }
             };
             let progress = self.watcher.cursor().progress();
-            let (sent, mut answers) = match delivery {
+            let (sent, mut answer) = match delivery {
                 Some(Delivery::Ended(_)) => return self.flush().await,
                 Some(Delivery::Changes { events, selection }) => {
                     (events.revision.previous(), self.changes(&events, &selection))
                 }
                 _ => {
                     self.flush().await;
-                    (progress.unwrap_or(self.from.previous()), Vec::new())
+                    (progress.unwrap_or(self.from.previous()), None)
                 }
             };
             *halt = halt.take().or_else(|| halts.try_recv().ok());
@@ -147,13 +149,13 @@ impl Watch {
                 let _ = lifted.await;
             }
             let is_due = self.request.progress_notify && Instant::now() >= progress_at;
-            if is_due && answers.is_empty() {
-                answers.extend(progress.map(|revision| self.answer(Vec::new(), revision)));
+            if is_due && answer.is_none() {
+                answer = progress.map(|revision| self.answer(Vec::new(), revision));
             }
-            if is_due || !answers.is_empty() {
+            if is_due || answer.is_some() {
                 progress_at = Instant::now() + PROGRESS_INTERVAL;
             }
-            for answer in answers {
+            if let Some(answer) = answer {
                 self.queue(answer).await;
             }
         }
@@ -162,9 +164,13 @@ impl Watch {
     /// Adds a message to the unsent one if it fits, and otherwise sends that one first.
     async fn queue(&mut self, next: WatchResponse) {
         let size = next.encoded_len();
+        let room = |unsent: &WatchResponse| match unsent.events.len() {
+            ..FRAGMENTED_EVENTS_MAX if unsent.fragment => FRAGMENTED_BYTES_MAX,
+            _ => JOINED_BYTES_MAX,
+        };
         match &mut self.unsent {
-            Some((unsent, bytes)) if *bytes + size <= JOINED_BYTES_MAX => {
-                (unsent.header, unsent.fragment) = (next.header, next.fragment);
+            Some((unsent, bytes)) if *bytes + size <= room(unsent) => {
+                unsent.header = next.header;
                 unsent.events.extend(next.events);
                 *bytes += size;
             }
@@ -188,33 +194,17 @@ impl Watch {
 
     fn answer(&self, events: Vec<Event>, revision: Revision) -> WatchResponse {
         let (header, watch_id) = (Some(self.call.header(revision)), self.request.watch_id);
-        WatchResponse { header, watch_id, events, ..WatchResponse::default() }
+        // `watch.rs` takes this as the permission to divide the answer.
+        let fragment = self.request.fragment;
+        WatchResponse { header, watch_id, events, fragment, ..WatchResponse::default() }
     }
 
-    /// Returns the events of one revision in one message, or in parts if the client accepts that.
-    fn changes(&self, changed: &RevisionEvents, selected: &Selected) -> Vec<WatchResponse> {
-        let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
+    /// Returns the wanted events of one revision.
+    fn changes(&self, changed: &RevisionEvents, selected: &Selected) -> Option<WatchResponse> {
         let mut events: Vec<_> = selected.events(changed).filter(|it| self.wants(it)).collect();
         events.sort_by_key(|event| event.order);
-        for event in events {
-            let event = self.event(event);
-            let size = event.encoded_len();
-            if self.request.fragment && bytes + size > FRAGMENT_BYTES && !part.is_empty() {
-                parts.push(std::mem::take(&mut part));
-                bytes = 0;
-            }
-            bytes += size;
-            part.push(event);
-        }
-        let mut answers: Vec<WatchResponse> = parts
-            .into_iter()
-            .map(|part| self.answer(part, changed.revision))
-            .map(|answer| WatchResponse { fragment: true, ..answer })
-            .collect();
-        if !part.is_empty() {
-            answers.push(self.answer(part, changed.revision));
-        }
-        answers
+        let events: Vec<_> = events.into_iter().map(|event| self.event(event)).collect();
+        (!events.is_empty()).then(|| self.answer(events, changed.revision))
     }
 
     fn wants(&self, event: &StoreEvent) -> bool {

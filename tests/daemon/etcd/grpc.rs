@@ -1,5 +1,5 @@
 //! A client of gRPC that writes its frames itself, because no library sends the `:authority` of
-//! Go's client 3.5.0. It has one stream, which carries at most 64 KiB.
+//! Go's client 3.5.0. It has one stream, which carries 64 KiB of requests and 1 GiB of answers.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,6 +10,7 @@ const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
+const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
@@ -28,7 +29,9 @@ impl Stream {
         socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
         let mut stream =
             Self { socket, received: Vec::new(), is_compressed: encoding != "identity" };
-        stream.write(SETTINGS, 0, &[]);
+        // The windows of the stream (setting 4) and of the connection.
+        stream.write(SETTINGS, 0, &[0, 4, 0x40, 0, 0, 0]);
+        stream.write(WINDOW_UPDATE, 0, &[0x40, 0, 0, 0]);
         // POST and http, then texts after the indexes of their names.
         let mut block = vec![0x83, 0x86];
         for (start, text) in [
@@ -45,7 +48,7 @@ impl Stream {
 
     fn write(&mut self, kind: u8, flags: u8, content: &[u8]) {
         let length = (content.len() as u32).to_be_bytes();
-        let rest = [kind, flags, 0, 0, 0, u8::from(kind != SETTINGS)];
+        let rest = [kind, flags, 0, 0, 0, u8::from(matches!(kind, DATA | HEADERS))];
         self.socket.write_all(&[&length[1..], &rest, content].concat()).unwrap();
     }
 

@@ -18,6 +18,8 @@ struct Response {
     created: bool,
     #[prost(int64, tag = 5)]
     compact_revision: i64,
+    #[prost(bool, tag = 7)]
+    fragment: bool,
     #[prost(message, repeated, tag = 11)]
     events: Vec<Event>,
 }
@@ -51,6 +53,24 @@ impl Watches {
     fn create(&mut self, from: u8) {
         self.0.send(&[0x0a, 8, 0x0a, 1, b'a', 0x12, 1, b'z', 0x18, from]);
         assert!(self.next().created);
+    }
+
+    /// The same with previous values, and in fragments.
+    fn create_fragmented(&mut self, from: u8) {
+        self.0.send(&[0x0a, 12, 0x0a, 1, b'a', 0x12, 1, b'z', 0x18, from, 0x30, 1, 0x40, 1]);
+        assert!(self.next().created);
+    }
+
+    /// Returns the keys in each fragment of the next answer.
+    fn next_fragments(&mut self) -> Vec<String> {
+        let mut part = self.next();
+        let (watch_id, mut all) = (part.watch_id, vec![keys(&part)]);
+        while part.fragment {
+            part = self.next();
+            assert_eq!(part.watch_id, watch_id, "another watcher has come in between");
+            all.push(keys(&part));
+        }
+        all
     }
 
     fn request_progress(&mut self) {
@@ -88,6 +108,27 @@ fn health_and_watches_are_those_of_etcd() {
         assert_eq!(late.next().compact_revision, 4);
         late.create(4);
         assert_eq!(keys(&late.next()), "e");
+    });
+}
+
+/// Go's client drops what arrives for other watchers while it collects the fragments of one.
+#[test]
+fn nothing_comes_between_the_fragments_of_an_answer() {
+    on_both(|server| {
+        let all = ["a", "b", "c", "d"];
+        for key in all {
+            server.ok("kv/put", json!({"key": key, "value": "v".repeat(1_100_000)}));
+        }
+        let mut replay = Watches::open(&server.url);
+        replay.create_fragmented(1);
+        let replayed = replay.next_fragments();
+        drop(replay);
+
+        let mut live = Watches::open(&server.url);
+        (0..3).for_each(|_| live.create_fragmented(0));
+        server.ok("kv/deleterange", json!({"key": "a", "range_end": "z"}));
+        (0..3).for_each(|_| assert_eq!(live.next_fragments(), all));
+        assert_eq!(replayed, all, "past revisions share an answer");
     });
 }
 
