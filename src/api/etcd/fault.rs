@@ -97,15 +97,15 @@ impl Fault {
 
     /// Returns the answer of the JSON gateway.
     pub(super) fn into_json(self) -> Response<Body> {
-        let code = self.code as i32;
-        let text = json!({ "error": self.text, "code": code, "message": self.text }).to_string();
+        let (code, message) = (self.code as i32, json!(self.text));
+        let text = format!(r#"{{"error":{message},"code":{code},"message":{message}}}"#);
         json_response(http_status(self.code), text.into())
     }
 
     /// Returns the last message of a stream of the JSON gateway.
-    pub(super) fn to_message(&self) -> serde_json::Value {
+    pub(super) fn to_message(&self) -> String {
         let code = self.code as i32;
-        json!({ "error": { "grpc_code": code, "code": code, "message": self.text } })
+        json!({ "error": { "grpc_code": code, "code": code, "message": self.text } }).to_string()
     }
 }
 

@@ -26,8 +26,8 @@ pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
         "/readyz" => no_leader,
         "/livez" => None,
         "/version" => {
-            let versions = json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" });
-            return json_response(StatusCode::OK, versions.to_string().into());
+            let versions = format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"3.5.0"}}"#);
+            return json_response(StatusCode::OK, versions.into());
         }
         _ => {
             let text = "quorumd does not have this path: see docs/etcd.md\n";

@@ -2,6 +2,8 @@
 //!
 //! Numbers of 64 bits are strings, bytes are base64, and fields with the value zero or empty are
 //! left out. A reader also accepts plain numbers, names in camel case, and unknown fields.
+//!
+//! Fields are written in etcd's order, on which scripts with `grep` rely. `Value` sorts them.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +11,7 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::Full;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use tonic::body::Body;
 
 /// A value that can stand in a field.
@@ -17,7 +19,13 @@ pub(in crate::api) trait Json: Default {
     /// Returns true if a field with this value is left out.
     fn is_absent(&self) -> bool;
 
-    fn write(&self) -> Value;
+    fn write(&self, text: &mut String);
+
+    fn to_text(&self) -> String {
+        let mut text = String::new();
+        self.write(&mut text);
+        text
+    }
 
     fn read(value: &Value) -> Result<Self, String>;
 }
@@ -29,11 +37,17 @@ pub(super) fn json_response(status: StatusCode, text: Bytes) -> Response<Body> {
     response
 }
 
-/// Adds a field, unless it is left out.
-pub(super) fn put<T: Json>(map: &mut Map<String, Value>, name: &str, field: &T) {
+/// Adds a field to the open object at the end of `text`, unless it is left out.
+pub(super) fn put<T: Json>(text: &mut String, name: &str, field: &T) {
     if !field.is_absent() {
-        map.insert(plain(name).to_owned(), field.write());
+        begin_field(text, name);
+        field.write(text);
     }
+}
+
+fn begin_field(text: &mut String, name: &str) {
+    let comma = if text.ends_with('{') { "" } else { "," };
+    text.extend([comma, "\"", plain(name), "\":"]);
 }
 
 /// A field with a number, or several, that each stand for a name.
@@ -45,13 +59,14 @@ pub(super) trait Named: Sized {
 
 /// Adds such a field, unless it is left out.
 pub(super) fn put_name<T: Named + Default + PartialEq>(
-    map: &mut Map<String, Value>,
+    text: &mut String,
     name: &str,
     field: &T,
     names: &[&str],
 ) {
     if *field != T::default() {
-        map.insert(plain(name).to_owned(), field.write_names(names));
+        begin_field(text, name);
+        text.push_str(&field.write_names(names).to_string());
     }
 }
 
@@ -101,8 +116,11 @@ impl<T: Json> Json for Option<T> {
         self.is_none()
     }
 
-    fn write(&self) -> Value {
-        self.as_ref().map_or(Value::Null, Json::write)
+    fn write(&self, text: &mut String) {
+        match self {
+            Some(value) => value.write(text),
+            None => text.push_str("null"),
+        }
     }
 
     fn read(value: &Value) -> Result<Self, String> {
@@ -115,8 +133,15 @@ impl<T: Json> Json for Vec<T> {
         self.is_empty()
     }
 
-    fn write(&self) -> Value {
-        self.iter().map(Json::write).collect()
+    fn write(&self, text: &mut String) {
+        text.push('[');
+        for (at, item) in self.iter().enumerate() {
+            if at > 0 {
+                text.push(',');
+            }
+            item.write(text);
+        }
+        text.push(']');
     }
 
     fn read(value: &Value) -> Result<Self, String> {
@@ -129,8 +154,10 @@ impl Json for Bytes {
         self.is_empty()
     }
 
-    fn write(&self) -> Value {
-        Value::from(STANDARD.encode(self))
+    fn write(&self, text: &mut String) {
+        text.push('"');
+        STANDARD.encode_string(self, text);
+        text.push('"');
     }
 
     fn read(value: &Value) -> Result<Self, String> {
@@ -144,8 +171,8 @@ impl Json for String {
         self.is_empty()
     }
 
-    fn write(&self) -> Value {
-        Value::from(self.as_str())
+    fn write(&self, text: &mut String) {
+        text.push_str(&Value::from(self.as_str()).to_string());
     }
 
     fn read(value: &Value) -> Result<Self, String> {
@@ -158,8 +185,8 @@ impl Json for bool {
         !self
     }
 
-    fn write(&self) -> Value {
-        Value::from(*self)
+    fn write(&self, text: &mut String) {
+        text.push_str(if *self { "true" } else { "false" });
     }
 
     fn read(value: &Value) -> Result<Self, String> {
@@ -168,15 +195,14 @@ impl Json for bool {
 }
 
 macro_rules! integers {
-    ($($type:ty: $write:expr;)*) => {$(
+    ($($type:ty: $quote:literal;)*) => {$(
         impl Json for $type {
             fn is_absent(&self) -> bool {
                 *self == 0
             }
 
-            fn write(&self) -> Value {
-                let write: fn($type) -> Value = $write;
-                write(*self)
+            fn write(&self, text: &mut String) {
+                text.extend([$quote, self.to_string().as_str(), $quote]);
             }
 
             fn read(value: &Value) -> Result<Self, String> {
@@ -188,7 +214,7 @@ macro_rules! integers {
 }
 
 integers! {
-    i64: |number| Value::from(number.to_string());
-    u32: Value::from;
-    u64: |number| Value::from(number.to_string());
+    i64: "\"";
+    u32: "";
+    u64: "\"";
 }

@@ -6,7 +6,7 @@
 #![allow(non_snake_case, reason = "the fields have the names of etcd's files")]
 
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::json::{self, Json};
 
@@ -28,10 +28,10 @@ macro_rules! message {
                 false
             }
 
-            fn write(&self) -> Value {
-                let mut _map = Map::new();
-                $(put_field!(_map, self.$field, stringify!($field) $(, $names)?);)*
-                Value::Object(_map)
+            fn write(&self, text: &mut String) {
+                text.push('{');
+                $(put_field!(text, self.$field, stringify!($field) $(, $names)?);)*
+                text.push('}');
             }
 
             fn read(value: &Value) -> Result<Self, String> {
@@ -127,11 +127,11 @@ macro_rules! message {
 }
 
 macro_rules! put_field {
-    ($map:ident, $field:expr, $name:expr) => {
-        json::put(&mut $map, $name, &$field)
+    ($text:ident, $field:expr, $name:expr) => {
+        json::put($text, $name, &$field)
     };
-    ($map:ident, $field:expr, $name:expr, $names:expr) => {
-        json::put_name(&mut $map, $name, &$field, $names)
+    ($text:ident, $field:expr, $name:expr, $names:expr) => {
+        json::put_name($text, $name, &$field, $names)
     };
 }
 

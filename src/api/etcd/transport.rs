@@ -11,7 +11,6 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use prost::Message;
-use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::{Stream, StreamExt};
 use tonic::body::Body;
@@ -84,7 +83,7 @@ where
     let client = call.client.clone();
     let answer = async { method(call, read_json(&client, request.into_body()).await?).await };
     match answer.await {
-        Ok(answer) => json_response(StatusCode::OK, answer.write().to_string().into()),
+        Ok(answer) => json_response(StatusCode::OK, answer.to_text().into()),
         Err(fault) => fault.into_json(),
     }
 }
@@ -191,7 +190,7 @@ where
     // Each message is a chunk of its own, because some clients read no further than to its end.
     let line = |answer: Result<A, Fault>| {
         let message = match answer {
-            Ok(answer) => json!({ "result": answer.write() }),
+            Ok(answer) => format!(r#"{{"result":{}}}"#, answer.to_text()),
             Err(fault) => fault.to_message(),
         };
         Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{message}\n"))))
