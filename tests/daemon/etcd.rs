@@ -12,6 +12,7 @@
 //! If `etcd` is installed, the test also checks that etcd still answers so.
 //! `UPDATE_GOLDENFILES=1 cargo test --test daemon etcd::` writes all answers again.
 
+mod gateway;
 mod grpc;
 mod operators;
 mod sizes;

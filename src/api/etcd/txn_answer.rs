@@ -13,8 +13,8 @@ use super::call::{Call, signed};
 use super::fault::{ANSWER_TOO_LARGE, COMPACTED, Fault};
 use super::keys::{key_value, selection};
 use super::messages::{
-    DeleteRangeResponse, KeyValue, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp,
-    TxnRequest, TxnResponse,
+    DeleteRangeResponse, KeyValue, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use super::range::{self, ANSWER_BYTES_MAX, Found, past_revision};
 
@@ -51,6 +51,25 @@ pub(super) async fn answer(
     let mut replay = Replay { call, reads, revision, events, written: Vec::new(), bytes: 0 };
     let answer = replay.list(request, succeeded, results).await;
     answer.map_err(|fault| if has_written { fault.after_write() } else { fault })
+}
+
+/// Leaves only the revision in the headers of the operations, as etcd does.
+pub(super) fn shorten_headers(answer: &mut TxnResponse) {
+    for operation in &mut answer.responses {
+        let header = match operation {
+            ResponseOp { response_range: Some(it), .. } => &mut it.header,
+            ResponseOp { response_put: Some(it), .. } => &mut it.header,
+            ResponseOp { response_delete_range: Some(it), .. } => &mut it.header,
+            ResponseOp { response_txn: Some(it), .. } => {
+                shorten_headers(it);
+                &mut it.header
+            }
+            _ => continue,
+        };
+        if let Some(header) = header {
+            *header = ResponseHeader { revision: header.revision, ..ResponseHeader::default() };
+        }
+    }
 }
 
 fn has_written(result: &TxnResult) -> bool {

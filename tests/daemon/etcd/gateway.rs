@@ -1,0 +1,52 @@
+//! What scripts do with `curl`.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::on_both;
+
+/// Scripts cut values out of the text with `grep` and `sed`.
+#[test]
+fn fields_come_in_the_order_of_etcd() {
+    on_both(|server| {
+        server.ok("kv/put", json!({"key": "a", "value": "v"}));
+        let names = |path: &str, body: &str| {
+            let url = format!("{}/v3/{path}", server.url);
+            let output = Command::new("curl").args(["-sS", "-d", body, &url]).output().unwrap();
+            let text = String::from_utf8(output.stdout).unwrap();
+            let name = |(end, _)| text[..end].rsplit('"').next().unwrap();
+            text.match_indices("\":").map(name).collect::<Vec<_>>().join(" ")
+        };
+        let header = "header cluster_id member_id revision raft_term";
+        assert_eq!(
+            names("kv/range", r#"{"key":"YQ=="}"#),
+            format!("{header} kvs key create_revision mod_revision version value count")
+        );
+        assert_eq!(names("lease/keepalive", r#"{"ID":7}"#), format!("result {header} ID"));
+        assert_eq!(
+            names("kv/txn", r#"{"success":[{"request_put":{"key":"YQ=="}}]}"#),
+            format!("{header} succeeded responses response_put header revision")
+        );
+        assert_eq!(names("kv/deleterange", r#"{"key":"YQ=="}"#), format!("{header} deleted"));
+        let error = names("election/resign", "{}");
+        let version = server.ok("maintenance/status", json!({}))["version"].take();
+        let is_older = version.as_str().unwrap().starts_with("3.4.");
+        assert_eq!(error, if is_older { "error message code" } else { "error code message" });
+    });
+}
+
+#[test]
+fn the_key_of_a_lock_guards_transactions_until_it_is_unlocked() {
+    on_both(|server| {
+        let key = server.ok("lock/lock", json!({"name": "YSBiL2M="}))["key"].take();
+        let guarded = json!({
+            "compare": [{"key": key, "target": "VERSION", "result": "GREATER", "version": 0}],
+            "success": [{"request_put": {"key": "a"}}],
+        });
+        assert_eq!(server.ok("kv/range", json!({"key": key}))["count"], "1");
+        assert_eq!(server.ok("kv/txn", guarded.clone())["succeeded"], true);
+        server.ok("lock/unlock", json!({"key": key}));
+        assert_eq!(server.ok("kv/txn", guarded)["succeeded"], Value::Null);
+    });
+}
