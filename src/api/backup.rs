@@ -70,7 +70,7 @@ pub(super) async fn save(
     Ok(response)
 }
 
-/// Returns all records that belong in a backup, at one revision, and the header for them.
+/// Returns all records at one revision, and the header for those that belong in a backup.
 pub(super) async fn collect(
     context: &Context,
 ) -> Result<(BackupHeader, Vec<Vec<Record>>, StoreVersion), ApiError> {
@@ -84,10 +84,9 @@ pub(super) async fn collect(
     };
     let mut pages = Vec::new();
     loop {
-        let (mut page, mut store_version) = read_page(context, &query).await?;
+        let (page, mut store_version) = read_page(context, &query).await?;
         query.start_after = page.records.last().map(|last| last.key.clone());
         query.at = Some(page.revision);
-        page.records.retain(|record| record.lease.is_none());
         pages.push(page.records);
         if !page.more {
             store_version.revision = page.revision;
@@ -96,11 +95,15 @@ pub(super) async fn collect(
                 revision: store_version.revision,
                 epoch: store_version.epoch,
                 wall: WallMillis(millis_since_1970(SystemTime::now())),
-                keys: pages.iter().map(|page| page.len() as u64).sum(),
+                keys: pages.iter().flatten().filter(|record| is_saved(record)).count() as u64,
             };
             return Ok((header, pages, store_version));
         }
     }
+}
+
+fn is_saved(record: &Record) -> bool {
+    record.lease.is_none()
 }
 
 /// Returns the blocks of a backup. Each is encoded when it is needed.
@@ -110,7 +113,7 @@ pub(super) fn blocks(
 ) -> impl Iterator<Item = Bytes> + Send {
     let mut writer = Some(BackupWriter::default());
     let mut header = Some(header);
-    let mut records = pages.into_iter().flatten().peekable();
+    let mut records = pages.into_iter().flatten().filter(is_saved).peekable();
     std::iter::from_fn(move || {
         if let Some(header) = header.take() {
             return writer.as_mut().map(|writer| writer.header(header));

@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! page  0, 1   2           3         4               5 ...
-//!       meta   free list   buckets   bucket "meta"   bucket "key": leaves, branches, root
+//!       meta   free list   buckets   bucket "meta"   buckets "key" and "lease"
 //! ```
 //!
 //! A node of a tree has a header, a table with one element for each item, and the items. It takes
-//! as many pages as it needs. The bucket "key" maps revisions to records.
+//! as many pages as it needs. The bucket "key" maps revisions to records, and "lease" ids to
+//! leases. Each of them has its leaves, then its branches, then its root.
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
@@ -16,10 +17,10 @@ use crate::state::Record;
 use crate::wire::{BOLT_MAGIC, BOLT_PAGE_BYTES};
 
 use super::keys::key_value;
+use super::messages::StoredLease;
 
 const HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
-const REVISION_BYTES: usize = 17;
 /// Size from which a leaf takes no further record.
 const LEAF_BYTES: usize = 8 * BOLT_PAGE_BYTES;
 const CHILDREN_MAX: usize = 100;
@@ -48,27 +49,18 @@ type Items = Vec<(Vec<u8>, Item)>;
 /// Returns the file in parts. Each leaf is encoded when it is needed.
 pub(super) fn database(
     mut records: Vec<Record>,
+    leases: Vec<StoredLease>,
     revision: Revision,
 ) -> impl Iterator<Item = Bytes> + Send {
     records.sort_by_key(|record| record.mod_revision);
-    let (mut leaves, mut level, mut next_page) = (Vec::new(), Items::new(), FIRST_LEAF_PAGE);
-    let mut end = 0;
-    while end < records.len() || leaves.is_empty() {
-        let (start, mut bytes) = (end, HEADER_BYTES);
-        while end < records.len() && bytes < LEAF_BYTES {
-            bytes += ELEMENT_BYTES + REVISION_BYTES + key_value(&records[end]).encoded_len();
-            end += 1;
-        }
-        let first = records.get(start).map_or(revision, |record| record.mod_revision);
-        level.push((revision_key(first, start), Item::Child(next_page)));
-        leaves.push((next_page, start..end));
-        next_page += bytes.div_ceil(BOLT_PAGE_BYTES) as u64;
-    }
-    let branches = branches(level, next_page);
-    let pages = next_page + branches.len() as u64;
-    let root = if branches.is_empty() { FIRST_LEAF_PAGE } else { pages - 1 };
-    let buckets =
-        [("key".into(), Item::Bucket(root)), ("meta".into(), Item::Bucket(META_BUCKET_PAGE))];
+    let (keys_root, next_page, keys) = tree(FIRST_LEAF_PAGE, records.len(), move |at| {
+        (revision_key(records[at].mod_revision, at), key_value(&records[at]))
+    });
+    let (leases_root, pages, leases) = tree(next_page, leases.len(), move |at| {
+        (leases[at].ID.to_be_bytes().to_vec(), leases[at].clone())
+    });
+    let buckets = [("key", keys_root), ("lease", leases_root), ("meta", META_BUCKET_PAGE)]
+        .map(|(name, root)| (name.into(), Item::Bucket(root)));
     let compacted = [("finishedCompactRev".into(), Item::Value(revision_key(revision, 0)))];
     let head = [
         meta(0, pages),
@@ -77,14 +69,39 @@ pub(super) fn database(
         node(BUCKETS_PAGE, LEAF, &buckets),
         node(META_BUCKET_PAGE, LEAF, &compacted),
     ];
+    head.into_iter().chain(keys).chain(leases)
+}
+
+/// Lays out a bucket with `count` entries in key order. Returns the page of its root, the first
+/// page behind it, and its nodes.
+fn tree<M: Message>(
+    first_page: u64,
+    count: usize,
+    entry: impl Fn(usize) -> (Vec<u8>, M) + Send,
+) -> (u64, u64, impl Iterator<Item = Bytes> + Send) {
+    let (mut leaves, mut level, mut next_page) = (Vec::new(), Items::new(), first_page);
+    let mut end = 0;
+    while end < count || leaves.is_empty() {
+        let (start, mut bytes) = (end, HEADER_BYTES);
+        while end < count && bytes < LEAF_BYTES {
+            let (key, value) = entry(end);
+            bytes += ELEMENT_BYTES + key.len() + value.encoded_len();
+            if end == start {
+                level.push((key, Item::Child(next_page)));
+            }
+            end += 1;
+        }
+        leaves.push((next_page, start..end));
+        next_page += bytes.div_ceil(BOLT_PAGE_BYTES) as u64;
+    }
+    let branches = branches(level, next_page);
+    let end_page = next_page + branches.len() as u64;
+    let root = if branches.is_empty() { first_page } else { end_page - 1 };
     let leaves = leaves.into_iter().map(move |(page, range)| {
-        let item = |at: usize| {
-            let value = key_value(&records[at]).encode_to_vec();
-            (revision_key(records[at].mod_revision, at), Item::Value(value))
-        };
-        node(page, LEAF, &range.map(item).collect::<Items>())
+        let items = range.map(&entry).map(|(key, value)| (key, Item::Value(value.encode_to_vec())));
+        node(page, LEAF, &items.collect::<Items>())
     });
-    head.into_iter().chain(leaves).chain(branches)
+    (root, end_page, leaves.chain(branches))
 }
 
 /// Returns the nodes above `level`, of one page each, with the root last.

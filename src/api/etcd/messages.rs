@@ -343,6 +343,8 @@ messages! {
     }
     MoveLeaderRequest { 1 targetID: uint64, }
     SnapshotResponse { 1 header: ResponseHeader, 2 remaining_bytes: uint64, 3 blob: bytes, }
+    // A lease in the database of a snapshot.
+    StoredLease { 1 ID: int64, 2 TTL: int64, }
     AuthStatusResponse { 1 header: ResponseHeader, 2 enabled: bool, 3 authRevision: uint64, }
 
     HealthCheckRequest { 1 service: string, }

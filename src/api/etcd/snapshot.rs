@@ -1,16 +1,20 @@
 //! Sends a snapshot, which has all keys twice: in a database that the tools of etcd open, and
 //! behind its last page as a backup that `quorumctl backup restore` reads (`wire/backup.rs`).
 
+use std::collections::BTreeSet;
+
 use bytes::{Bytes, BytesMut};
 use ring::digest::{Context as Digest, SHA256};
 
 use crate::api::backup::{blocks, collect};
 use crate::host::RequiredRight;
+use crate::node::Node;
+use crate::state::Record;
 
 use super::bolt;
-use super::call::{Answers, Call, Requests};
+use super::call::{Answers, Call, Requests, signed};
 use super::fault::{Fault, STOPPED};
-use super::messages::{EmptyRequest, SnapshotResponse};
+use super::messages::{EmptyRequest, SnapshotResponse, StoredLease};
 
 /// `etcdctl` accepts a snapshot only if its length is a multiple of this, and a checksum follows.
 const SNAPSHOT_UNIT: usize = 512;
@@ -24,9 +28,12 @@ pub(super) async fn snapshot(
     let _slot = call.context.stream_slot(call.client.caller.uid)?;
     let (header, pages, store_version) = collect(&call.context).await?;
     let header_of_answer = call.header(store_version.revision);
+    let node = call.context.node.clone();
     // Sorting a million keys would hold up other requests.
     let laid_out = tokio::task::spawn_blocking(move || {
-        bolt::database(pages.concat(), header.revision).chain(blocks(header, pages))
+        let records = pages.concat();
+        let leases = leases_of(&node, &records);
+        bolt::database(records, leases, header.revision).chain(blocks(header, pages))
     });
     let blocks = laid_out.await.map_err(|_| STOPPED)?;
     let send_all = async {
@@ -52,4 +59,15 @@ pub(super) async fn snapshot(
         () = send_all => Ok(()),
         () = call.context.must_end(&permit) => Err(call.context.ending(&permit).0.into()),
     }
+}
+
+/// Returns the leases of these records, in the order of their ids. One that has ended since the
+/// records were read gets no time, because etcd would keep the keys of a missing lease for ever.
+fn leases_of(node: &Node, records: &[Record]) -> Vec<StoredLease> {
+    let ids: BTreeSet<_> = records.iter().filter_map(|record| record.lease).collect();
+    let stored = |id| {
+        let ttl = node.view().machine.lease(id).map(|lease| lease.ttl.as_duration().as_secs());
+        StoredLease { ID: id.get().cast_signed(), TTL: ttl.map_or(0, signed) }
+    };
+    ids.into_iter().map(stored).collect()
 }

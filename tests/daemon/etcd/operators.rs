@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use super::sizes::fill;
 use super::{Server, on_both, start_etcd};
 use crate::harness::{has, program, test_directory};
-use crate::started::{Dev, signal_process, until};
+use crate::started::{Dev, ask_until, signal_process, until};
 
 /// Returns what `etcdctl` prints, or its complaints if it fails.
-fn etcdctl(endpoint: &str, arguments: &[&str]) -> Result<String, String> {
+pub fn etcdctl(endpoint: &str, arguments: &[&str]) -> Result<String, String> {
     let output = Command::new("etcdctl").args(["--endpoints", endpoint]).args(arguments).output();
     let (output, text) = (output.unwrap(), |bytes| String::from_utf8(bytes).unwrap());
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
@@ -44,6 +44,58 @@ fn an_alarm_stops_growth_until_it_is_disarmed() {
         assert_eq!(server.ok("maintenance/alarm", json!({}))["alarms"], Value::Null);
         server.ok("kv/put", json!({"key": "a"}));
     });
+}
+
+#[test]
+fn the_status_shows_an_alarm_until_it_is_disarmed() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    let status_after = |action| {
+        let order = json!({"action": action, "memberID": "7", "alarm": "CORRUPT"});
+        Server::new(dev.etcd(0)).ok("maintenance/alarm", order);
+        ask_until(&dev.socket(0), "GET", "/v1/status", "").body
+    };
+    let note = r#"{"code":"etcd_alarm","detail":"the alarm CORRUPT was raised"}"#;
+    let status = status_after("ACTIVATE");
+    assert!(status.contains(note), "{status}");
+    assert!(!status_after("DEACTIVATE").contains("etcd_alarm"));
+}
+
+#[test]
+fn only_etcd_restores_the_keys_of_leases() {
+    if !has(&["curl", "etcd", "etcdctl"]) {
+        return;
+    }
+    let directory = test_directory();
+    let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    let (mut ours, file) = (Server::new(dev.etcd(0)), path("snapshot"));
+    let run = |arguments: &[&str]| etcdctl(&dev.etcd(0), arguments).unwrap();
+    let leases = [("7777777", "a"), ("5555555", "b")];
+    for (id, key) in leases {
+        ours.ok("lease/grant", json!({"ID": id, "TTL": 600}));
+        ours.ok("kv/put", json!({"key": key, "lease": id}));
+    }
+    run(&["snapshot", "save", &file]);
+    run(&["snapshot", "status", &file]);
+    run(&["snapshot", "restore", &file, "--data-dir", &path("etcd")]);
+    let (_process, mut etcd) = start_etcd(directory.path()).unwrap();
+    for (id, key) in leases {
+        let lease = etcd.ok("lease/timetolive", json!({"ID": id, "keys": true}));
+        assert_eq!(json!([lease["grantedTTL"], lease["keys"]]), json!(["600", [key]]));
+        etcd.ok("lease/revoke", json!({"ID": id}));
+    }
+    let everything = ["get", "--prefix", ""];
+    assert_eq!(etcdctl(&etcd.url, &everything).unwrap(), "", "a key would stay for ever");
+
+    run(&["del", "--prefix", ""]);
+    let mut restore = Command::new(program("quorumctl"));
+    restore.arg("--socket").arg(dev.socket(0)).args(["backup", "restore", "--yes", &file]);
+    assert!(restore.output().unwrap().status.success());
+    assert_eq!(run(&everything), "");
 }
 
 #[test]
