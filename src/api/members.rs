@@ -299,7 +299,7 @@ fn find_member(membership: &Membership, name: &str) -> Result<(NodeId, Member), 
 }
 
 /// Connects to an address, and returns the node that answers.
-async fn identify_node(
+pub(super) async fn identify_node(
     context: &Context,
     status: &NodeStatus,
     at: &MemberAddress,

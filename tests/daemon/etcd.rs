@@ -14,6 +14,7 @@
 
 mod gateway;
 mod grpc;
+mod members;
 mod operators;
 mod sizes;
 mod streams;

@@ -1,26 +1,40 @@
 //! Members, status and maintenance.
 
-use crate::api::members::{edit_members, lead};
+use std::collections::BTreeSet;
+
+use http::Uri;
+
+use crate::api::members::{edit_members, identify_node, lead};
 use crate::base::{NodeId, Revision};
 use crate::host::RequiredRight;
+use crate::messages::MemberAddress;
 use crate::node::{Consistency, NodeStatus};
 use crate::replica::MemberStatus;
 
 use super::alarm;
 use super::call::{Call, Protocol, VERSION, signed, unsigned};
-use super::fault::{FUTURE_REVISION, Fault, MEMBER_NOT_FOUND, NOT_LEARNER};
+use super::fault::{
+    FUTURE_REVISION, Fault, MEMBER_NOT_FOUND, NOT_LEARNER, URL_EXISTS, URL_INVALID,
+};
+use super::hung::hung_members;
 use super::messages::{
     AuthStatusResponse, EmptyRequest, EmptyResponse, HashKVRequest, HashKVResponse, HashResponse,
-    Member, MemberListRequest, MemberRequest, MembersResponse, MoveLeaderRequest, StatusResponse,
+    Member, MemberAddRequest, MemberListRequest, MemberRequest, MemberUpdateRequest,
+    MembersResponse, MoveLeaderRequest, StatusResponse,
 };
 
 /// Returns the address for the clients of a member. It is that of this daemon, so that a client
-/// stays on its host. A member without a connection has its own address instead, which lets no
-/// client in: gRPC passes over it, and `etcdctl endpoint health --cluster` reports it. Clients of
-/// the gateway are spared that, because they would wait for it.
-fn client_url(call: &Call, status: &NodeStatus, member: &MemberStatus) -> String {
-    let is_down =
-        status.links.iter().any(|link| link.name == member.name && link.connected.is_none());
+/// stays on its host. A member that hangs or has no connection has its own address instead, which
+/// lets no client in: gRPC passes over it, and `etcdctl endpoint health --cluster` reports it.
+/// Clients of the gateway are spared that, because they would wait for it.
+fn client_url(
+    call: &Call,
+    status: &NodeStatus,
+    hung: &BTreeSet<NodeId>,
+    member: &MemberStatus,
+) -> String {
+    let is_down = hung.contains(&member.node)
+        || status.links.iter().any(|link| link.name == member.name && link.connected.is_none());
     match call.protocol {
         Protocol::Grpc if is_down => format!("https://{}", member.address),
         _ => format!("http://{}", call.client.address),
@@ -28,12 +42,16 @@ fn client_url(call: &Call, status: &NodeStatus, member: &MemberStatus) -> String
 }
 
 fn member_list(call: &Call) -> MembersResponse {
+    list_with_hung(call, &BTreeSet::new())
+}
+
+fn list_with_hung(call: &Call, hung: &BTreeSet<NodeId>) -> MembersResponse {
     let status = call.context.node.status();
     let members = status.replica.members.iter().map(|member| Member {
         ID: member.node.get(),
         name: member.name.clone(),
         peerURLs: vec![format!("https://{}", member.address)],
-        clientURLs: vec![client_url(call, &status, member)],
+        clientURLs: vec![client_url(call, &status, hung, member)],
         isLearner: !member.voter,
     });
     MembersResponse { header: Some(call.present()), members: members.collect() }
@@ -43,18 +61,62 @@ pub(super) async fn members(
     call: Call,
     request: MemberListRequest,
 ) -> Result<MembersResponse, Fault> {
+    let hung = match call.protocol {
+        Protocol::Grpc => hung_members(&call).await,
+        Protocol::Json => BTreeSet::new(),
+    };
     if request.linearizable {
         call.barrier(Consistency::Linearizable).await?;
     }
-    Ok(member_list(&call))
+    Ok(list_with_hung(&call, &hung))
 }
 
-pub(super) async fn add(_: Call, _: EmptyRequest) -> Result<MembersResponse, Fault> {
+/// Returns the `HOST:PORT` of the only URL, unless a member other than `owner` has it. Members use
+/// TLS whatever the scheme is.
+fn free_address(
+    status: &NodeStatus,
+    urls: &[String],
+    owner: Option<NodeId>,
+) -> Result<String, Fault> {
+    let [url] = urls else { return Err(URL_INVALID) };
+    let Some(("http" | "https", address)) = url.split_once("://") else { return Err(URL_INVALID) };
+    let parsed = url.parse::<Uri>().ok();
+    let plain = parsed.and_then(|url| Some(format!("{}:{}", url.host()?, url.port_u16()?)));
+    let address = plain.filter(|plain| plain == address).ok_or(URL_INVALID)?;
+    let mut others = status.replica.members.iter().filter(|member| Some(member.node) != owner);
+    if others.any(|member| member.address == address) { Err(URL_EXISTS) } else { Ok(address) }
+}
+
+/// Adds nobody, because etcd answers with the id of a host that has not started, and here the id
+/// comes with the data directory. Scripts rely on the error for a host that is a member already.
+pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<MembersResponse, Fault> {
+    free_address(&call.context.node.status(), &request.peerURLs, None)?;
     Err(Fault::unsupported("a host adds itself: run `quorumd join` there"))
 }
 
-pub(super) async fn update(_: Call, _: MemberRequest) -> Result<MembersResponse, Fault> {
-    Err(Fault::unsupported("use `quorumctl members` to change the address of a member"))
+/// Changes the address of a member. It must answer there, so that a typo cannot cut it off.
+pub(super) async fn update(
+    call: Call,
+    request: MemberUpdateRequest,
+) -> Result<MembersResponse, Fault> {
+    call.permit(vec![RequiredRight::Admin])?;
+    call.barrier(Consistency::Linearizable).await?;
+    let (status, node) = (call.context.node.status(), NodeId(request.ID));
+    let address = free_address(&status, &request.peerURLs, Some(node))?;
+    let name = status.replica.membership.members().get(&node).ok_or(MEMBER_NOT_FOUND)?.name.clone();
+    let (there, moved) =
+        identify_node(&call.context, &status, &MemberAddress { name, address }).await?;
+    if there != node {
+        return Err(Fault::invalid(format!(
+            "etcdserver: the daemon at {} has other data: run `quorumctl members replace {}`",
+            moved.address, moved.name
+        )));
+    }
+    let is_found = edit_members(&call.context, call.timeout, |wanted| {
+        let member = wanted.voters.get_mut(&node).or(wanted.learners.get_mut(&node));
+        member.map(|member| *member = moved).is_some()
+    });
+    if is_found.await? { Ok(member_list(&call)) } else { Err(MEMBER_NOT_FOUND) }
 }
 
 pub(super) async fn remove(call: Call, request: MemberRequest) -> Result<MembersResponse, Fault> {

@@ -66,6 +66,10 @@ pub(super) const TOO_MANY_REQUESTS: Fault =
     fault(Code::ResourceExhausted, "etcdserver: too many requests");
 pub(super) const STORE_FULL: Fault =
     fault(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+pub(super) const URL_EXISTS: Fault =
+    fault(Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
+pub(super) const URL_INVALID: Fault =
+    fault(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
 pub(super) const VALUE_GIVEN: Fault = fault(Code::InvalidArgument, "etcdserver: value is provided");
 pub(super) const WEB_PAGE: Fault = fault(Code::PermissionDenied, "web pages may not use this port");
 

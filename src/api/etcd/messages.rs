@@ -311,6 +311,8 @@ messages! {
     // Also the answer to changes of the members.
     MembersResponse { 1 header: ResponseHeader, 2 members: several Member, }
     MemberRequest { 1 ID: uint64, }
+    MemberAddRequest { 1 peerURLs: several string, }
+    MemberUpdateRequest { 1 ID: uint64, 2 peerURLs: several string, }
 
     EmptyRequest {}
     EmptyResponse { 1 header: ResponseHeader, }

@@ -8,7 +8,8 @@
 //!   `authority.rs` mends a header of old clients.
 //! - `range.rs`, `kv.rs`, `txn.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs`, `alarm.rs`,
 //!   `snapshot.rs` and `health.rs` contain the methods, which share `call.rs` and `keys.rs`.
-//! - `watcher.rs` sends the events of one watch, and `bolt.rs` writes etcd's database file.
+//! - `watcher.rs` sends the events of one watch, `bolt.rs` writes etcd's database file, and
+//!   `hung.rs` finds members that do not answer.
 //! - `messages.rs` has the messages, `json.rs` their JSON, and `fault.rs` the errors.
 
 mod alarm;
@@ -18,6 +19,7 @@ mod call;
 mod cluster;
 mod fault;
 mod health;
+mod hung;
 mod json;
 mod keys;
 mod kv;
