@@ -228,7 +228,7 @@ impl Raft {
         let now = self.now;
         let (before, index) = (self.membership().clone(), self.log.last_index().next());
         assert!(next.is_voter(self.node), "leader {} would remove its own vote", self.node);
-        self.append_own(Payload::Membership(next.clone()));
+        self.append_own(Payload::Membership(Box::new(next.clone())));
         self.configurations.append(index, next.clone());
         let progress: Vec<(NodeId, PeerProgress)> =
             next.members().keys().map(|node| (*node, self.new_progress(*node, index))).collect();

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Span, Term};
+use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Term};
 use crate::raft::configurations::Configurations;
 use crate::raft::log::Log;
 use crate::raft::quorum;
@@ -107,7 +107,7 @@ impl Raft {
         node: NodeId,
         options: Options,
         mut restored: Restored,
-        mut rng: Rng,
+        rng: Rng,
         now: Instant,
     ) -> Result<Raft, RestoreError> {
         restored::verify(&restored)?;
@@ -118,20 +118,16 @@ impl Raft {
         let mut configurations = Configurations::new(snapshot_index, membership);
         for entry in &restored.entries {
             if let Payload::Membership(membership) = &entry.payload {
-                configurations.append(entry.index, membership.clone());
+                configurations.append(entry.index, (**membership).clone());
             }
         }
-        let timeout = options.election_timeout.as_micros();
-        let wait = Span::from_micros(rng.between(timeout, timeout.saturating_add(timeout / 2)));
+        let timeout = options.election_timeout;
         let alone = {
             let membership = configurations.current();
             membership.is_voter(node) && quorum::is_quorum(membership, |voter| voter == node)
         };
-        // A single voter has no leader to wait for.
-        let deadline = if alone { now } else { now + wait };
         let commit = hard_state.commit.max(restored.applied).max(snapshot_index);
-        let follower = Follower::new(None, None, deadline);
-        Ok(Raft {
+        let mut raft = Raft {
             node,
             options,
             rng,
@@ -145,10 +141,16 @@ impl Raft {
             last_round: (Term(0), 0),
             log: Log::restored(snapshot_index, snapshot_term, restored.entries),
             configurations,
-            state: State::Follower(follower),
+            state: State::Follower(Follower::new(None, None, now)),
             writes: Writes::restored(hard_state, restored.applied),
             out: Ready::default(),
-        })
+        };
+        let deadline = raft.turn_between(timeout, timeout + timeout.divided_by(2));
+        // A single voter has no leader to wait for.
+        if !alone {
+            raft.state = State::Follower(Follower::new(None, None, deadline));
+        }
+        Ok(raft)
     }
 
     /// Processes a message from the network. Late messages, malformed ones and those for another

@@ -29,7 +29,7 @@ impl Raft {
     }
 
     /// Returns a random time in a range from now, or on a witness shortly after its end.
-    fn turn_between(&mut self, mut first: Span, mut last: Span) -> Instant {
+    pub(super) fn turn_between(&mut self, mut first: Span, mut last: Span) -> Instant {
         if self.options.is_witness {
             let jitter = self.options.campaign_jitter;
             (first, last) = (last + jitter, last + jitter.times(2));

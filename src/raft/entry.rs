@@ -24,8 +24,9 @@ pub enum Payload {
     /// No content. A leader starts its term with such an entry, so that earlier entries commit with
     /// it (section 5.4.2).
     Empty,
-    /// A configuration, in force as soon as this entry is in the log.
-    Membership(Membership),
+    /// A configuration, in force as soon as this entry is in the log. It is boxed because it would
+    /// make every entry several times as large.
+    Membership(Box<Membership>),
 }
 
 impl Entry {

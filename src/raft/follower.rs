@@ -129,7 +129,7 @@ impl Raft {
         self.last_led = self.now;
         for entry in news {
             if let Payload::Membership(membership) = &entry.payload {
-                self.configurations.append(entry.index, membership.clone());
+                self.configurations.append(entry.index, (**membership).clone());
             }
             self.log.append(entry);
         }

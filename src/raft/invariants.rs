@@ -51,7 +51,7 @@ fn check_log(raft: &Raft) -> Option<(Index, &Membership)> {
         term = entry.term;
         bytes += entry.size_bytes() as u64;
         if let Payload::Membership(membership) = &entry.payload {
-            newest = Some((entry.index, membership));
+            newest = Some((entry.index, &**membership));
         }
     }
     assert_eq!(bytes, log.bytes(), "bytes of the log are miscounted");

@@ -81,7 +81,7 @@ impl Disk {
             self.start = entry.index;
             self.start_term = entry.term;
             if let Payload::Membership(membership) = entry.payload {
-                self.base = membership;
+                self.base = *membership;
             }
         }
     }
@@ -326,7 +326,7 @@ impl World {
         let newest = raft.membership_index();
         for (_, index, after) in raft.configurations.steps().filter(|step| step.1 < newest) {
             let committed = self.committed.get(&index).map(|entry| &entry.payload);
-            let held = Payload::Membership(after.clone());
+            let held = Payload::Membership(Box::new(after.clone()));
             assert_eq!(
                 committed,
                 Some(&held),

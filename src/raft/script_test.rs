@@ -290,7 +290,7 @@ impl Script {
         for term in args.take_key("log").unwrap_or("").split('/').filter(|term| !term.is_empty()) {
             index = index.next();
             let payload = match args.take_key(&format!("config{index}")) {
-                Some(text) => Payload::Membership(configuration(text)?),
+                Some(text) => Payload::Membership(Box::new(configuration(text)?)),
                 None => Payload::Command(Bytes::from(format!("{term}.{index}"))),
             };
             disk.entries.push(Entry { term: Term(term.parse()?), index, payload });

@@ -146,7 +146,7 @@ impl LastMember {
             Payload::Command(stamp_command(self.all.wall, &encode_command(&command)))
         };
         let payloads = [
-            Payload::Membership(membership.clone()),
+            Payload::Membership(Box::new(membership.clone())),
             command(Sequence(1), Operation::RaiseFormat { term, format: FORMAT }),
             command(Sequence(2), Operation::StartEpoch { start: Some(start) }),
         ];

@@ -95,7 +95,7 @@ impl RecoveredLog {
     /// does not belong to a cluster yet.
     pub fn membership(&self) -> Option<&Membership> {
         let newest = self.entries.iter().rev().find_map(|entry| match &entry.payload {
-            Payload::Membership(membership) => Some(membership),
+            Payload::Membership(membership) => Some(&**membership),
             Payload::Command(_) | Payload::Empty => None,
         });
         newest.or_else(|| self.first_membership())
@@ -276,7 +276,8 @@ impl RaftStore {
         changed.extend(batch.marks.iter().map(|mark| (mark_key(mark.node), encode_mark(mark))));
         self.facts.extend(changed.clone());
 
-        let mut body = Vec::new();
+        let entry_bytes: usize = batch.entries.iter().flatten().map(Entry::size_bytes).sum();
+        let mut body = Vec::with_capacity(entry_bytes + 64);
         self.change_log(batch, &mut body);
         let has_all_facts = self.bytes_until_facts == 0;
         for (key, value) in if has_all_facts { &self.facts } else { &changed } {

@@ -163,26 +163,25 @@ impl Writer<'_> {
         self.field(number, T::TYPE, |out| value.write(out));
     }
 
+    #[inline]
     pub(super) fn bytes(&mut self, bytes: &[u8]) {
         match &mut self.buffer {
-            Some(buffer) => buffer.put_slice(bytes),
+            Some(buffer) => buffer.extend_from_slice(bytes),
             None => self.length += bytes.len(),
         }
     }
 
+    #[inline]
     pub(super) fn number(&mut self, wire_type: u32, mut number: u64) {
         if wire_type != VARINT {
             let length = if wire_type == FIXED32 { 4 } else { 8 };
             return self.bytes(&number.to_le_bytes()[..length]);
         }
-        let (mut bytes, mut last) = ([0; 10], 0);
         while number >= 0x80 {
-            bytes[last] = number as u8 | 0x80;
+            self.bytes(&[number as u8 | 0x80]);
             number >>= 7;
-            last += 1;
         }
-        bytes[last] = number as u8;
-        self.bytes(&bytes[..=last]);
+        self.bytes(&[number as u8]);
     }
 }
 

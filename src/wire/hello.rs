@@ -184,7 +184,7 @@ pub enum HelloRefusal {
     )]
     RolledBack,
     /// One of the two nodes has no cluster identity yet. The dialer retries.
-    #[error("one of the two nodes has not joined the cluster yet; the connection is retried")]
+    #[error("one of the two nodes is still starting or joining; the connection is retried")]
     NotReady,
 }
 

@@ -106,7 +106,7 @@ pub(crate) fn entries(rng: &mut Rng, first: u64, count: u64, mut term: u64) -> V
         term += u64::from(rng.chance(1, 10));
         let payload = match rng.below(10) {
             0 => Payload::Empty,
-            1 => Payload::Membership(membership(rng)),
+            1 => Payload::Membership(Box::new(membership(rng))),
             _ => Payload::Command(bytes(rng, 0, 400)),
         };
         entries.push(Entry { term: Term(term), index: Index(index), payload });

@@ -101,6 +101,6 @@ impl ConfigSafety {
         );
         self.changes += 1;
         self.joint += u64::from(next.is_joint());
-        self.all.insert(entry.index, next.clone());
+        self.all.insert(entry.index, (**next).clone());
     }
 }
