@@ -220,7 +220,11 @@ impl StateMachine {
 
     fn store_hold(&mut self, hold: Hold) {
         self.digest.add(hold_hash(&hold));
-        self.unsaved.set(RowKey::Hold(hold.token), Row::Hold(hold.clone()));
+        let (key, row) = (RowKey::Hold(hold.token), Row::Hold(hold.clone()));
+        match hold.end {
+            None => self.unsaved.create(key, row),
+            Some(_) => self.unsaved.set(key, row),
+        }
         self.holds.insert(hold);
     }
 }

@@ -115,6 +115,10 @@ impl History {
             version.revision,
             self.newest.revision
         );
+        if self.older.is_empty() {
+            // Most keys never have a second one, and a queue would make room for four.
+            self.older.reserve_exact(1);
+        }
         self.older.push_back(std::mem::replace(&mut self.newest, version));
     }
 
@@ -291,11 +295,12 @@ impl Keys {
         let Entry::Occupied(mut entry) = self.map.entry(key.clone()) else { return None };
         let history = entry.get_mut();
         let count = history.count_unreadable(revision);
-        let mut versions: Vec<Version> = history.older.drain(..count).collect();
+        let mut versions: Vec<Version> = match count == history.older.len() {
+            true => std::mem::take(&mut history.older).into(),
+            false => history.older.drain(..count).collect(),
+        };
         let next = history.older.front().unwrap_or(&history.newest).revision;
-        if history.older.is_empty() {
-            history.older = VecDeque::new();
-        } else if history.older.capacity() > 4 * history.older.len() + 8 {
+        if history.older.capacity() > 4 * history.older.len() + 8 {
             history.older.shrink_to_fit();
         }
         // A tombstone is needed only while a watch can ask for it.

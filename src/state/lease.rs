@@ -23,6 +23,7 @@ use crate::state::{
 
 use super::digest::lease_hash;
 use super::machine::Effects;
+use super::rows::lease_row;
 
 /// All leases.
 ///
@@ -259,7 +260,7 @@ impl StateMachine {
 
     fn begin_lease(&mut self, lease: Lease, effects: &mut Effects) {
         self.digest.add(lease_hash(&lease));
-        self.unsaved.set_lease(&lease);
+        self.unsaved.create(RowKey::Lease(lease.id), lease_row(&lease));
         effects.leases.push(LeaseChange::Began(lease.id));
         self.leases.insert(lease);
     }
@@ -423,7 +424,7 @@ impl StateMachine {
         assert!(before.parent.is_none() == after.parent.is_none(), "lease {id} left its host");
         self.digest.subtract(lease_hash(&before));
         self.digest.add(lease_hash(after));
-        self.unsaved.set_lease(after);
+        self.unsaved.set(RowKey::Lease(after.id), lease_row(after));
     }
 
     /// Ends existing leases with all their children and keys, until the entry has changed as much

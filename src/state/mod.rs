@@ -93,6 +93,7 @@ mod trail;
 #[cfg(test)]
 mod trail_test;
 mod txn;
+mod unsaved;
 
 pub use author::{Author, Cause};
 pub use backup::PendingRestore;
@@ -113,5 +114,6 @@ pub use query::{Page, PageReader, QueryError, RangeContent, RangeQuery};
 pub use queue::Place;
 pub use records::{Lease, QueueEntry, QueueView, Record};
 pub use restore::{RestoreError, Restorer};
-pub use rows::{Meta, Row, RowChange, RowKey, UnsavedRows};
+pub use rows::{Meta, Row, RowChange, RowKey};
 pub use trail::KeyChange;
+pub use unsaved::UnsavedRows;

@@ -833,6 +833,7 @@ impl Run {
             assert_eq!((&view.holders, &view.waiters), (&holders, &waiters), "{name:?}");
             for (rank, entry) in places.iter().enumerate() {
                 let place = machine.place(name, entry.token).expect("the model has this place");
+                assert_eq!(machine.is_waiting(name, entry.token), place.ahead > 0);
                 let first = places.iter().position(|other| other.token == entry.token);
                 if first == Some(rank) {
                     let ahead = Model::ahead_at(name.kind, *slots, &places, rank);

@@ -16,7 +16,7 @@ const SHARED: &str = ".shared";
 /// name, every byte but `A-Za-z0-9._~-` is written as `%XX`, so that the places of `a` and `a/b`
 /// never mix. The key of a shared place in a lock is `_locks/<name>/<lease>.shared`.
 pub fn queue_key(queue: &QueueName, lease: LeaseId, mode: Mode) -> Bytes {
-    let mut key = queue_prefix(queue).to_vec();
+    let mut key = prefix_with_room(queue);
     key.extend_from_slice(lease.to_string().as_bytes());
     if mode == Mode::Shared {
         key.extend_from_slice(SHARED.as_bytes());
@@ -26,7 +26,12 @@ pub fn queue_key(queue: &QueueName, lease: LeaseId, mode: Mode) -> Bytes {
 
 /// Returns the prefix of the keys of all places in a queue.
 pub fn queue_prefix(queue: &QueueName) -> Bytes {
-    let mut key = kind_prefix(queue.kind).to_vec();
+    prefix_with_room(queue).into()
+}
+
+fn prefix_with_room(queue: &QueueName) -> Vec<u8> {
+    let mut key = Vec::with_capacity(queue.name.len() + 48);
+    key.extend_from_slice(kind_prefix(queue.kind));
     for &byte in &queue.name {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'~' | b'-') {
             key.push(byte);
@@ -36,7 +41,7 @@ pub fn queue_prefix(queue: &QueueName) -> Bytes {
         }
     }
     key.push(b'/');
-    key.into()
+    key
 }
 
 /// Returns the queue, the lease and the mode that a key names. `None` if `queue_key` would write

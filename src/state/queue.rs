@@ -425,7 +425,7 @@ impl StateMachine {
             let name = &QueueName { name: Bytes::copy_from_slice(&name.name), ..*name };
             self.queues.insert(name.clone(), Queue::new(name.kind, slots));
             self.digest.add(queue_hash(name, slots));
-            self.unsaved.set(RowKey::Queue(name.clone()), Row::Queue { slots });
+            self.unsaved.create(RowKey::Queue(name.clone()), Row::Queue { slots });
         }
     }
 
@@ -441,7 +441,17 @@ impl StateMachine {
         queue.rank(token).map(|rank| &queue.places[rank])
     }
 
-    /// Returns the position of the place with this token, if there is one. Costs a binary search.
+    /// Returns true if there is a place with this token, and it neither holds nor was released.
+    /// Costs only a binary search, while [`place`](Self::place) walks over shared places.
+    pub fn is_waiting(&self, name: &QueueName, token: Token) -> bool {
+        let Some(queue) = self.queues.get(name) else { return false };
+        queue.rank(token).is_some_and(|rank| match queue.places[rank].mode {
+            Mode::Shared if queue.slots == 1 => rank >= queue.shared_at_head,
+            _ => queue.ahead(rank) > 0,
+        })
+    }
+
+    /// Returns the position of the place with this token, if there is one.
     pub fn place(&self, name: &QueueName, token: Token) -> Option<Place> {
         let queue = self.queues.get(name)?;
         let rank = queue.rank(token)?;

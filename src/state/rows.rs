@@ -3,8 +3,7 @@
 //!
 //! `restore.rs` builds a state from rows, `wire/` encodes them, and `storage/` stores them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
@@ -12,12 +11,12 @@ use crate::base::{
     Boot, Epoch, Index, LeaseId, NodeId, Revision, Sequence, Term, Token, WallMillis,
 };
 use crate::state::{
-    Author, Event, EventKind, Hold, IdempotencyKey, Lease, PendingRestore, QueueName, Remembered,
-    RevisionEvents, StateMachine,
+    Author, Hold, IdempotencyKey, Lease, PendingRestore, QueueName, Remembered, StateMachine,
+    UnsavedRows,
 };
 
 use super::dedupe::AppliedRequests;
-use super::keys::{Keys, Version};
+use super::keys::Version;
 
 /// The key of a row. Rows of one kind are in the order of what they store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,116 +122,6 @@ pub struct RowChange {
     pub row: Option<Row>,
 }
 
-/// The rows that changed since the last save. They are collected while entries are applied, and
-/// [`changes`](Self::changes) sorts them later, on another thread.
-#[derive(Clone, Debug, Default)]
-pub struct UnsavedRows {
-    /// The changes of keys, oldest first.
-    versions: Vec<VersionsChange>,
-    /// The versions that compactions have dropped. Some of them were never saved.
-    dropped: Vec<(Bytes, Revision)>,
-    /// All other rows, in the order of their changes.
-    others: Vec<RowChange>,
-}
-
-/// A change of the versions of keys.
-#[derive(Clone, Debug)]
-enum VersionsChange {
-    /// All these versions were removed. Here they are freed on the thread that saves the state,
-    /// which can take a second.
-    Discarded(Box<Discarded>),
-    /// A new revision. Its events contain the new versions.
-    Revision(Arc<RevisionEvents>, Option<Author>),
-    /// Versions that no event contains: those of a backup.
-    Set(Vec<(Bytes, Version)>),
-}
-
-/// What the restore of a backup has replaced.
-#[derive(Clone, Debug)]
-struct Discarded {
-    keys: Keys,
-    /// The retained revisions of these keys. Only their memory matters.
-    _events: VecDeque<Arc<RevisionEvents>>,
-}
-
-impl UnsavedRows {
-    pub(super) fn add_revision(&mut self, events: Arc<RevisionEvents>, author: Option<Author>) {
-        self.versions.push(VersionsChange::Revision(events, author));
-    }
-
-    pub(super) fn add_versions(&mut self, versions: Vec<(Bytes, Version)>) {
-        self.versions.push(VersionsChange::Set(versions));
-    }
-
-    /// Removes all versions of these keys.
-    pub(super) fn discard(&mut self, keys: Keys, events: VecDeque<Arc<RevisionEvents>>) {
-        let discarded = Discarded { keys, _events: events };
-        self.versions.push(VersionsChange::Discarded(Box::new(discarded)));
-    }
-
-    pub(super) fn drop_version(&mut self, key: &Bytes, revision: Revision) {
-        self.dropped.push((key.clone(), revision));
-    }
-
-    pub(super) fn set(&mut self, key: RowKey, row: Row) {
-        self.others.push(RowChange { key, row: Some(row) });
-    }
-
-    pub(super) fn set_lease(&mut self, lease: &Lease) {
-        self.set(RowKey::Lease(lease.id), lease_row(lease));
-    }
-
-    pub(super) fn remove(&mut self, key: RowKey) {
-        self.others.push(RowChange { key, row: None });
-    }
-
-    /// Returns the last change of each row, in key order. If the caller applies them in one atomic
-    /// step to the rows of all earlier saves, it has the state at the time of this save.
-    ///
-    /// After the restore of a backup, the removed versions come first. They are not sorted with the
-    /// others, because there may be millions of them.
-    pub fn changes(self) -> Vec<RowChange> {
-        let mut rows = BTreeMap::new();
-        let mut removed = Vec::new();
-        for change in self.versions {
-            match change {
-                VersionsChange::Discarded(discarded) => {
-                    removed.reserve_exact(discarded.keys.len());
-                    for (key, revision) in discarded.keys.into_versions() {
-                        let key = RowKey::Version(key, revision);
-                        rows.remove(&key);
-                        removed.push(RowChange { key, row: None });
-                    }
-                }
-                VersionsChange::Revision(revision, author) => {
-                    rows.extend(revision.events.iter().map(|event| {
-                        let record = &event.record;
-                        let key = RowKey::Version(record.key.clone(), record.mod_revision);
-                        (key, event_row(event, author))
-                    }));
-                }
-                VersionsChange::Set(versions) => {
-                    rows.extend(versions.into_iter().map(|(key, version)| {
-                        let row = version_row(&version);
-                        (RowKey::Version(key, version.revision), Some(row))
-                    }));
-                }
-            }
-        }
-        for (key, revision) in self.dropped {
-            let key = RowKey::Version(key, revision);
-            // A version that was never saved need not be removed. After a restore it is not known
-            // if a version was saved.
-            if rows.remove(&key).is_none() || !removed.is_empty() {
-                rows.insert(key, None);
-            }
-        }
-        rows.extend(self.others.into_iter().map(|change| (change.key, change.row)));
-        removed.extend(rows.into_iter().map(|(key, row)| RowChange { key, row }));
-        removed
-    }
-}
-
 impl StateMachine {
     /// Returns the rows that changed since the last call. The first call after `new` returns all
     /// rows; after a restore it returns what changed since. The number of changes does not matter
@@ -283,7 +172,7 @@ impl StateMachine {
     }
 }
 
-fn lease_row(lease: &Lease) -> Row {
+pub(super) fn lease_row(lease: &Lease) -> Row {
     Row::Lease(Lease {
         info: lease.info.clone(),
         keys: BTreeSet::new(),
@@ -309,7 +198,7 @@ fn requests_row(requests: &AppliedRequests) -> Row {
     }
 }
 
-fn version_row(version: &Version) -> Row {
+pub(super) fn version_row(version: &Version) -> Row {
     match &version.content {
         None => Row::Tombstone { author: version.author },
         Some(content) => Row::Version {
@@ -320,20 +209,4 @@ fn version_row(version: &Version) -> Row {
             author: version.author,
         },
     }
-}
-
-/// Returns the row of the version that an event has made.
-fn event_row(event: &Event, author: Option<Author>) -> Option<Row> {
-    let record = &event.record;
-    let author = author.map(|author| Author { order: event.order, ..author });
-    Some(match event.kind {
-        EventKind::Delete => Row::Tombstone { author },
-        EventKind::Put => Row::Version {
-            value: record.value.clone(),
-            create_revision: record.create_revision,
-            version: record.version,
-            lease: record.lease,
-            author,
-        },
-    })
 }

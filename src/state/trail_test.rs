@@ -233,3 +233,22 @@ fn a_value_ages_from_the_time_when_it_was_replaced() {
     }
     assert_eq!((store.log("other/0").len(), store.log("setting").len()), (1, 2));
 }
+
+#[test]
+fn a_version_that_comes_and_goes_between_two_saves_frees_its_memory_at_once() {
+    let mut store = Store::new(Some(Epoch(1)));
+    let (key, lease, condition) = (Bytes::from("a"), None, Condition::None);
+    let put = || Operation::Put { key: key.clone(), value: "1".into(), lease, condition };
+    store.apply(put());
+    let first = store.machine.get(&key, None).unwrap().unwrap().value;
+    for _ in 0..100 {
+        store.apply(put());
+        let leases = vec![store.grant()];
+        store.apply(Operation::RevokeLeases { leases, by: None });
+    }
+    store.apply(Operation::Compact { revision: store.machine.revision() });
+    assert!(first.is_unique());
+    let changes = store.machine.clone().take_unsaved().changes();
+    assert!(changes.iter().all(|change| change.row.is_some()), "nothing was saved before");
+    store.restart();
+}
