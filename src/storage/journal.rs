@@ -48,6 +48,8 @@ const SEGMENTS_MIN: usize = 2;
 /// The file grows by at most 1 MiB at once, unless one record needs more, because a write must wait
 /// for the growth.
 const GROWTH_SEGMENTS_MAX: usize = 32;
+/// A past need counts for at most 64 MiB, so that a file of twice that size shrinks at once.
+const KEPT_SEGMENTS_MAX: usize = 2048;
 
 /// First byte of the first sector of a record.
 const BEGINS: u8 = 1;
@@ -66,6 +68,9 @@ pub(super) struct Journal {
     node: NodeId,
     /// The number of the newest record in each segment; 0 if the segment has no needed record.
     segments: Vec<u64>,
+    /// The numbers of segments that were needed before the last two advances of `oldest`. One cut
+    /// can make two, because the facts are repeated later.
+    needed_before_cut: [usize; 2],
     /// The positions at which the last two records end, the older one first.
     ends: [u64; 2],
     /// The number of the newest record; 0 if there is none.
@@ -110,6 +115,7 @@ impl Journal {
             backend,
             node: NodeId(0),
             segments: Vec::new(),
+            needed_before_cut: [0; 2],
             ends: [0; 2],
             newest: 0,
             next: 1,
@@ -163,6 +169,10 @@ impl Journal {
             self.sync()?;
         }
         self.occupy(number, offset, bytes);
+        if oldest > self.oldest {
+            self.needed_before_cut =
+                [self.needed_before_cut[1], self.needed().min(KEPT_SEGMENTS_MAX)];
+        }
         (self.newest, self.next, self.oldest) = (number, number + 1, oldest);
         if !self.is_made {
             self.write(0, &encode_head(self.node))?;
@@ -207,12 +217,20 @@ impl Journal {
     /// Drops free segments at the end if less than a quarter of the file is in use. The next append
     /// truncates the file, because the record that contains the new length must be durable before
     /// that.
+    ///
+    /// Each cut frees nearly the whole file, which the same load then fills again. To spare it that
+    /// growth, the file keeps what it needed before the last cuts.
     fn drop_free_segments(&mut self, wanted: usize) {
-        let needed = self.segments.iter().filter(|newest| **newest >= self.oldest).count();
-        let useful = self.free_at_end().max(2 * (needed + wanted));
+        let useful = self.free_at_end().max(2 * (self.needed() + wanted));
+        let useful = self.needed_before_cut.into_iter().fold(useful, usize::max);
         if 2 * useful <= self.segments.len() {
             self.segments.truncate(useful);
         }
+    }
+
+    /// Returns the number of segments that are not free.
+    fn needed(&self) -> usize {
+        self.segments.iter().filter(|newest| **newest >= self.oldest).count()
     }
 
     /// Returns the first of the free segments at the end.
@@ -225,7 +243,12 @@ impl Journal {
     fn grow(&mut self, count: usize) -> Result<usize, StorageError> {
         let (first, length) = (self.free_at_end(), self.segments.len());
         let added = length.clamp(SEGMENTS_MIN, GROWTH_SEGMENTS_MAX).max(first + count - length);
-        self.write(self.end(), &vec![0; added * SEGMENT_BYTES as usize])?;
+        // One large write would make the kernel cache the file in large pieces, each of which it
+        // then walks through at every sync.
+        let zeros = vec![0; SEGMENT_BYTES as usize];
+        for segment in 0..added as u64 {
+            self.write(self.end() + segment * SEGMENT_BYTES, &zeros)?;
+        }
         // The new length must be durable before a record contains it.
         self.sync()?;
         self.segments.resize(length + added, 0);
@@ -326,7 +349,8 @@ impl Record {
     /// for records of a deleted journal whose blocks the file system has reused for this one.
     fn encode(&self, node: NodeId) -> Vec<u8> {
         let length = u32::try_from(self.body.len()).expect("a record is shorter than 4 GiB");
-        let mut content = vec![0; 4];
+        let mut content = Vec::with_capacity(RECORD_HEAD_BYTES + self.body.len());
+        content.extend_from_slice(&[0; 4]);
         content.extend_from_slice(&length.to_le_bytes());
         content.extend_from_slice(&self.segments.to_le_bytes());
         content.extend_from_slice(&self.number.to_le_bytes());

@@ -125,6 +125,20 @@ fn a_file_grows_with_its_log_and_shrinks_after_it() {
     assert_eq!((log.cut.index, log.entries.len()), (Index(890), 10));
 }
 
+#[test]
+fn a_file_keeps_its_length_under_steady_load() {
+    let disk = Disk::new();
+    let (mut store, _) = open(&disk).unwrap();
+    let mut lengths = Vec::new();
+    for index in 1..=600 {
+        let mut batch = append(vec![entry(index, vec![7; 20_000])]);
+        batch.cut = if index % 100 == 0 { cut(index) } else { None };
+        store.write(&batch).unwrap();
+        lengths.push(disk.length());
+    }
+    assert!(lengths[100..].iter().all(|length| *length == lengths[100]), "{lengths:?}");
+}
+
 /// Stores copies of the journal as values. Their space is used again, so that a part of such a
 /// value is at a position where a record may begin.
 #[test]

@@ -38,6 +38,8 @@ pub struct StateStore {
     pub(super) is_failed: bool,
     /// The length of all keys and values in bytes.
     pub(super) row_bytes: u64,
+    /// The length of the rows that the last save has written, in bytes.
+    written_bytes: u64,
     /// `row_bytes` and the length of the file after it was last compacted.
     compacted: (u64, u64),
 }
@@ -105,7 +107,16 @@ impl StateStore {
         row_bytes: u64,
     ) -> Self {
         let (incoming, compacted) = (None, (u64::MAX, 0));
-        Self { incoming, database, monitor, installed, is_failed: false, row_bytes, compacted }
+        Self {
+            incoming,
+            database,
+            monitor,
+            installed,
+            is_failed: false,
+            row_bytes,
+            written_bytes: 0,
+            compacted,
+        }
     }
 
     /// Makes all of `changes` durable in one transaction, or none of them. They include the row of
@@ -119,7 +130,7 @@ impl StateStore {
         self.incoming = None;
         let result = self.commit(changes);
         self.is_failed = result.is_err();
-        self.row_bytes = result?;
+        (self.row_bytes, self.written_bytes) = result?;
         self.installed = None;
         Ok(())
     }
@@ -130,7 +141,9 @@ impl StateStore {
     /// After an error the store refuses all operations until it is opened again.
     pub fn compact(&mut self) -> Result<(), StorageError> {
         let (rows, file) = (self.row_bytes, self.file_bytes());
-        let is_large = file > COMPACTED_BYTES_MIN.max(rows.saturating_mul(COMPACTED_RATIO));
+        // A save puts its pages beside the old ones, and the next one needs that room again.
+        let needed = rows + self.written_bytes;
+        let is_large = file > COMPACTED_BYTES_MIN.max(needed.saturating_mul(COMPACTED_RATIO));
         // Without a change, compacting again would result in the same length.
         let has_changed = rows < self.compacted.0 / 2 || file > self.compacted.1;
         if self.is_failed || !is_large || !has_changed {
@@ -171,9 +184,9 @@ impl StateStore {
         if self.is_failed { Err(StorageError::AlreadyFailed { file: FILE }) } else { Ok(()) }
     }
 
-    /// Returns the new length of all rows in bytes.
-    fn commit(&self, changes: &[RowChange]) -> Result<u64, StorageError> {
-        let mut row_bytes = self.row_bytes;
+    /// Returns the new length of all rows, and that of the written ones, in bytes.
+    fn commit(&self, changes: &[RowChange]) -> Result<(u64, u64), StorageError> {
+        let (mut written, mut removed) = (0, 0);
         let transaction = begin(&self.database, &self.monitor)?;
         if self.installed.is_some() {
             let mut facts = transaction.open_table(FACTS).map_err(|e| self.monitor.error(e))?;
@@ -187,18 +200,18 @@ impl StateStore {
                 let former = match &change.row {
                     Some(row) => {
                         let value = encode_row(&key, row);
-                        row_bytes += (key.len() + value.len()) as u64;
+                        written += (key.len() + value.len()) as u64;
                         rows.insert(&key[..], &value[..])
                     }
                     None => rows.remove(&key[..]),
                 };
                 if let Some(former) = former.map_err(|e| self.monitor.error(e))? {
-                    row_bytes -= (key.len() + former.value().len()) as u64;
+                    removed += (key.len() + former.value().len()) as u64;
                 }
             }
         }
         transaction.commit().map_err(|e| self.monitor.error(e))?;
-        Ok(row_bytes)
+        Ok((self.row_bytes + written - removed, written))
     }
 }
 
