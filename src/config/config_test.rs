@@ -92,7 +92,7 @@ shutdown_grace: 0s
     assert_eq!(config.replica_options().raft.heartbeat_interval, Span::from_secs(1));
     let replica = config.replica_options();
     assert_eq!((replica.log_retained_entries, replica.log_retained_bytes), (50, 1 << 20));
-    assert_eq!((replica.save_after_entries, replica.cut_entries_min), (25, 7));
+    assert_eq!((replica.save_after_entries, replica.cut_entries_min), (50, 7));
     assert_eq!(replica.snapshot_bytes_per_second, 2 << 20);
     assert_eq!((config.history.revisions, config.history.bytes), (5, 2 << 20));
     assert_eq!(config.history.age, Some(Span::from_secs(86_400)));

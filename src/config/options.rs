@@ -187,7 +187,7 @@ impl Config {
             log_retained_bytes: self.retained_bytes,
             // Only entries in the saved state can be cut from the log. If the state were saved less
             // often, the log would exceed its limits.
-            save_after_entries: defaults.save_after_entries.min(self.retained_entries.div_ceil(2)),
+            save_after_entries: defaults.save_after_entries.min(self.retained_entries),
             save_after_bytes: defaults.save_after_bytes.min(self.retained_bytes.div_ceil(2)),
             cut_entries_min: defaults.cut_entries_min.min(self.retained_entries.div_ceil(8)),
             snapshot_bytes_per_second: self.snapshot_rate,

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::group_commit::Group;
 use super::log_clock::LogClock;
 use super::reservations::{Origin, PREFIX, Reservations};
 use super::upgrade::exceeds_format_1;
@@ -26,6 +27,7 @@ pub(super) struct Admission {
     in_log: BTreeSet<RequestId>,
     accepted: Vec<Bytes>,
     accepted_ids: Vec<(NodeId, Sequence, u32, RequestId)>,
+    last_group: Option<Group>,
     keepalives: Vec<ReceivedKeepalive>,
     awaiting_confirmation: BTreeMap<ReadContext, Vec<ReceivedKeepalive>>,
     /// The reservations in the applied state; `None` if they may have changed since they were read.
@@ -153,8 +155,14 @@ impl Admission {
         &self.accepted
     }
 
+    /// Returns the commands that were appended last in this term.
+    pub(super) fn last_group(&self) -> Option<Group> {
+        self.last_group
+    }
+
     /// Notes that all accepted commands are in the log now.
-    pub(super) fn appended(&mut self) {
+    pub(super) fn appended(&mut self, now: Instant) {
+        self.last_group = Some(Group { entries: self.accepted.len(), at: now });
         self.accepted.clear();
         self.accepted_ids.clear();
     }

@@ -139,11 +139,16 @@ impl Replica {
         };
         let unsaved = mutation::active(Mutation::LogCutBeyondSave);
         let saved = if unsaved { self.raft.status().applied } else { self.checkpoint.saved };
-        let up_to = saved.min(self.raft.compactable(retain));
-        let count = up_to.since(self.raft.first_index().previous());
         // An eighth above the limit, so that large entries are not cut one by one.
         let is_too_long = self.raft.log_bytes() > retain.bytes + retain.bytes / 8;
-        if count >= self.options.cut_entries_min || (count > 0 && is_too_long) {
+        let entries_min = if is_too_long { 1 } else { self.options.cut_entries_min };
+        let worthwhile = self.raft.first_index().previous().plus(entries_min);
+        // Most polls end here, without a look at each of hundreds of members.
+        if saved < worthwhile {
+            return;
+        }
+        let up_to = saved.min(self.raft.compactable(retain));
+        if up_to >= worthwhile {
             let (term, membership) = self.raft.compact(up_to);
             self.checkpoint.cut = Some(Cut { index: up_to, term, membership: Some(membership) });
         }

@@ -1,9 +1,9 @@
 //! The replica: records events, and turns them into actions once per batch.
 //!
 //! `handle` only records what happened; `poll` acts on all of it at once. Under load, many requests
-//! therefore share one append, one disk write and one round of heartbeats. This needs no timer.
-//! Requests are routed in `routing.rs`, the output of the core is carried out in `output.rs`, and
-//! entries are applied in `apply.rs`.
+//! therefore share one append, one disk write and one round of heartbeats. Requests are routed in
+//! `routing.rs`, the output of the core is carried out in `output.rs`, and entries are applied in
+//! `apply.rs`.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -249,6 +249,7 @@ impl Replica {
             leading.and_then(|(_, retention)| retention.next_deadline()),
             self.snapshot_deadline(),
             self.save_deadline(),
+            self.group_deadline(),
             self.resend_at,
             self.forwarding_paused_until,
         ];
@@ -448,6 +449,9 @@ impl Replica {
             PeerMessage::Raft(message) => {
                 if let Body::AppendAccepted { matched } = message.body {
                     self.mark_promise(from, message.term, matched);
+                }
+                if let (Body::Heartbeat { .. }, Role::Learner) = (&message.body, self.raft.role()) {
+                    self.keepalives.heartbeat_arrived(now);
                 }
                 let appends = matches!(
                     &message.body,

@@ -22,6 +22,7 @@ use crate::wire::{KeepaliveAnswer, KeepaliveRequest};
 pub(super) struct Keepalives {
     host: Option<LeaseId>,
     host_due: Option<Instant>,
+    last_heartbeat: Option<Instant>,
     queued: Vec<(Ticket, LeaseId)>,
     unanswered: BTreeMap<u64, SentKeepalive>,
     contexts_used: u64,
@@ -79,6 +80,15 @@ impl Keepalives {
         }
     }
 
+    /// Sends the host's keepalive with the answer to this heartbeat, if it is due well before the
+    /// next one. The leader then reads both at once, and one round confirms those of many hosts.
+    pub(super) fn heartbeat_arrived(&mut self, now: Instant) {
+        let gap = now.since(self.last_heartbeat.replace(now).unwrap_or(now));
+        if self.is_host_due(now + gap.times(3).divided_by(4)) {
+            self.host_due = Some(now);
+        }
+    }
+
     /// Queues a keepalive for a caller.
     pub(super) fn queue(&mut self, ticket: Ticket, lease: LeaseId) {
         self.queued.push((ticket, lease));
@@ -100,13 +110,17 @@ impl Keepalives {
         self.queued.retain(|&(ticket, _)| callers.contains(ticket));
     }
 
+    fn is_host_due(&self, now: Instant) -> bool {
+        self.host_due.is_some_and(|due| due <= now)
+    }
+
     /// Returns the next keepalive to send, if one is due at `now`.
     pub(super) fn take_due(
         &mut self,
         shortest_ttl: Option<Span>,
         now: Instant,
     ) -> Option<KeepaliveRequest> {
-        let host_is_due = self.host_due.is_some_and(|due| due <= now);
+        let host_is_due = self.is_host_due(now);
         if !host_is_due && self.queued.is_empty() {
             return None;
         }
@@ -197,6 +211,29 @@ mod tests {
         let answerable = vec![(Ticket(10), LeaseId(7), false), (Ticket(11), LeaseId(7), false)];
         assert_eq!(confirmed.callers, answerable);
         assert_eq!(keepalives.answered(&answer, |_| true), None, "an answer counts once");
+    }
+
+    #[test]
+    fn keepalives_fall_in_step_with_heartbeats_and_are_never_late() {
+        for (ttl, start) in [(3_000, 10), (3_000, 150), (3_000, 290), (8_000, 77), (20_000, 200)] {
+            let mut keepalives = Keepalives::default();
+            keepalives.set_host(Some(LeaseId(1)), at(start));
+            let mut sent = Vec::new();
+            for now in start..60_000 {
+                // A timer fires a little late.
+                let is_timer = keepalives.next_deadline() < Some(at(now));
+                if now % 300 == 0 {
+                    keepalives.heartbeat_arrived(at(now));
+                } else if !is_timer {
+                    continue;
+                }
+                sent.extend(
+                    keepalives.take_due(Some(Span::from_millis(ttl)), at(now)).map(|_| now),
+                );
+            }
+            assert!(sent.windows(2).all(|pair| pair[1] - pair[0] <= ttl / 10 + 1), "{sent:?}");
+            assert!(sent[20..].iter().all(|now| now % 300 == 0), "{sent:?}");
+        }
     }
 
     #[test]

@@ -9,7 +9,8 @@
 //!
 //! 1. `Event::Submit` gives the request a number (`requests.rs`). Every retry uses the same number.
 //! 2. `poll` sends the request: to this node's own log if it leads (`admission.rs` checks the
-//!    limits), otherwise to the leader in a `Forward` message (`routing.rs`).
+//!    limits), otherwise to the leader in a `Forward` message (`routing.rs`). A busy leader lets
+//!    requests gather (`group_commit.rs`).
 //! 3. The core replicates the entry (`raft/`). `output.rs` turns the writes and messages that the
 //!    core asks for into actions. Their order ensures that a message is sent only after the write
 //!    on which it depends.
@@ -59,6 +60,7 @@ mod expiry;
 mod failover_test;
 #[cfg(test)]
 mod forwarded_test;
+mod group_commit;
 mod handover;
 #[cfg(test)]
 mod handover_test;

@@ -21,6 +21,8 @@ pub struct Options {
     /// Age after which history is compacted, in milliseconds of the leader's wall clock. `None`:
     /// only the two limits above apply.
     pub history_age_ms: Option<u64>,
+    /// A leader that has appended this many entries at once lets the next ones gather.
+    pub busy_group_entries: usize,
     /// The state is saved after this many applied entries, ...
     pub save_after_entries: u64,
     /// ... or after this many bytes of applied entries, ...
@@ -53,8 +55,9 @@ impl Default for Options {
             history_revisions: limits::HISTORY_REVISIONS_DEFAULT,
             history_bytes: limits::HISTORY_BYTES_DEFAULT,
             history_age_ms: None,
-            save_after_entries: 20_000,
-            save_after_bytes: 16 * 1024 * 1024,
+            busy_group_entries: 4,
+            save_after_entries: 100_000,
+            save_after_bytes: 32 * 1024 * 1024,
             save_interval: Span::from_secs(30),
             cut_entries_min: 1_024,
             log_retained_entries: limits::LOG_RETAINED_ENTRIES_DEFAULT,

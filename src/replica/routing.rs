@@ -177,7 +177,7 @@ impl Replica {
     }
 
     fn append_accepted(&mut self, now: Now) {
-        if !self.admission.has_accepted() {
+        if !self.admission.has_accepted() || self.group_deadline().is_some() {
             return;
         }
         let log = {
@@ -188,7 +188,7 @@ impl Replica {
         let stamped =
             self.admission.accepted().iter().map(|command| stamp_command(stamp, command)).collect();
         match self.raft.propose(now.instant, stamped) {
-            Ok(_) => self.admission.appended(),
+            Ok(_) => self.admission.appended(now.instant),
             Err(error) => {
                 let reason = match error {
                     ProposeError::TooMuchUncommitted { .. } => ForwardRefusal::Overloaded,

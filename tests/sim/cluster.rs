@@ -616,6 +616,8 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
     }
     options.resend_interval = Span::from_millis(rng.between(100, 600));
     options.save_after_entries = rng.between(10, 80);
+    // The few clients of a run seldom keep a leader busy by the default measure.
+    options.busy_group_entries = 1 + options.save_after_entries as usize % 4;
     options.save_interval = Span::from_millis(rng.between(500, 5_000));
     options.digest_every = rng.between(5, 200);
     options.log_retained_entries = if rng.chance(1, 2) { rng.between(1, 60) } else { 1_000 };
