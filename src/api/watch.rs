@@ -173,6 +173,11 @@ impl Stream {
                 StreamEvent::Delivery(Delivery::Changes { events, .. }) => Some(events.revision),
                 _ => None,
             };
+            if matches!(stream_event, StreamEvent::Delivery(Delivery::Snapshot { more: true, .. }))
+            {
+                // Holders on this thread must hear of their leases between the parts.
+                tokio::task::yield_now().await;
+            }
             let (message, must_end) = match stream_event {
                 StreamEvent::Delivery(delivery) => self.on_delivery(delivery),
                 StreamEvent::Status => self.leader_changed(),

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::FallocateFlags;
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 
 use crate::node::mailbox::Mailbox;
 use crate::node::runner::Gauges;
@@ -89,8 +90,10 @@ pub(super) async fn run(
             && Instant::now() >= allocate_from
         {
             // Without it, as on ZFS, the node only stops earlier on a full disk.
-            let allocated = allocate_ahead(&log_path, spare_wanted);
-            if allocated.is_err() || length_and_spare(&log_path).1 <= spare {
+            let path = log_path.clone();
+            // It waits for the disk, which the callers' tasks on this thread must not.
+            let allocated = spawn_blocking(move || allocate_ahead(&path, spare_wanted)).await;
+            if !matches!(allocated, Ok(Ok(()))) || length_and_spare(&log_path).1 <= spare {
                 allocate_from = Instant::now() + ALLOCATE_RETRY;
             }
         }

@@ -114,6 +114,10 @@ impl Mailbox {
 }
 
 impl Inbox {
+    pub(super) fn is_empty(&self) -> bool {
+        self.receiver.is_empty()
+    }
+
     /// Waits for the next item. Returns `None` if all senders are gone. Nothing is lost if the
     /// future is dropped.
     pub(super) async fn receive(&mut self) -> Option<Mail> {

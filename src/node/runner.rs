@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, PoisonError};
 
-use tokio::sync::mpsc::Receiver;
+use tokio::sync::mpsc::{Receiver, UnboundedSender};
 use tokio::sync::oneshot;
 
 use crate::base::{Instant, NodeId, Span};
+use crate::node::courier::Answers;
 use crate::node::diverged_file;
 use crate::node::error::Ended;
 use crate::node::handle::Shared;
@@ -60,6 +61,7 @@ pub(super) struct Runner {
     pub(super) inbox: Inbox,
     /// Messages and events from `peer/`. While this queue is full, nothing is read from members.
     pub(super) inbound: Receiver<Inbound>,
+    pub(super) courier: UnboundedSender<Answers>,
     /// The queue of the writer thread. Unbounded, because the replica must never wait for the
     /// writer, which itself reports to the replica. Raft limits its length by windows and
     /// uncommitted bytes.
@@ -88,8 +90,12 @@ impl Runner {
         loop {
             let deadline = self.replica.next_deadline().into_iter().chain(stop_by).min();
             if let Some(deadline) = deadline {
-                let wait = deadline.since(Clock.instant()).as_duration();
-                timer.as_mut().reset(tokio::time::Instant::now() + wait);
+                let at =
+                    tokio::time::Instant::now() + deadline.since(Clock.instant()).as_duration();
+                // Most rounds move the deadline, and a round too many costs less than following it.
+                if timer.is_elapsed() || at < timer.deadline() {
+                    timer.as_mut().reset(at);
+                }
             }
             let start;
             let mut stop = tokio::select! {
@@ -119,9 +125,8 @@ impl Runner {
                     break;
                 }
             }
-            for action in self.replica.poll(Clock.now()) {
-                self.perform(action)?;
-            }
+            let actions = self.replica.poll(Clock.now());
+            self.perform_all(actions)?;
             if Clock.instant().since(self.status_at) >= STATUS_AGE_MAX {
                 self.refresh_status();
             }
@@ -134,7 +139,9 @@ impl Runner {
                 return Ok(());
             }
             // Without this, the connections would wait for as long as there are events.
-            tokio::task::yield_now().await;
+            if !self.inbox.is_empty() || timer.is_elapsed() {
+                tokio::task::yield_now().await;
+            }
         }
     }
 
@@ -182,13 +189,22 @@ impl Runner {
         false
     }
 
-    fn perform(&mut self, action: Action) -> Result<(), Ended> {
+    fn perform_all(&mut self, actions: Vec<Action>) -> Result<(), Ended> {
+        let mut answers = Answers::new();
+        for action in actions {
+            self.perform(action, &mut answers)?;
+        }
+        if !answers.is_empty() {
+            // Closed only if the callers' runtime has ended.
+            let _ = self.courier.send(answers);
+        }
+        Ok(())
+    }
+
+    fn perform(&mut self, action: Action, answers: &mut Answers) -> Result<(), Ended> {
         match action {
             Action::Answer { ticket, result } => {
-                if let Some(sender) = self.waiting.remove(&ticket) {
-                    // The caller may no longer wait.
-                    let _ = sender.send(result);
-                }
+                answers.extend(self.waiting.remove(&ticket).map(|caller| (caller, result)));
             }
             Action::Diverged(divergence) => {
                 if let Err(error) =
@@ -212,7 +228,8 @@ impl Runner {
                 if let Some(newest) = published.events.last() {
                     self.shared.timings.published(newest.revision, Clock.instant());
                 }
-                self.shared.wakeups.publish(&published);
+                let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
+                self.shared.wakeups.publish(&published, &view.machine);
             }
             Action::Save(changes) => {
                 // Closed only if the saver has failed, which itself ends the process.

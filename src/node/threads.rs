@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::sync::{Arc, Mutex, RwLock};
 use std::thread;
 
-use tokio::sync::mpsc::Receiver;
+use tokio::sync::mpsc::{Receiver, unbounded_channel};
 use tokio::sync::watch;
 
 use crate::node::consensus_thread::ConsensusThread;
@@ -20,7 +20,7 @@ use crate::node::saver::Saver;
 use crate::node::timings::{RoundTrips, Timings};
 use crate::node::wakeups::Wakeups;
 use crate::node::writer::Writer;
-use crate::node::{Clock, Node, Options, disk};
+use crate::node::{Clock, Node, Options, courier, disk};
 use crate::peer::{Inbound, Links};
 use crate::replica::{OpenSnapshots, Replica};
 use crate::storage::{Identity, RaftStore, StateStore};
@@ -55,6 +55,8 @@ pub(super) fn spawn(
         mailbox.clone(),
         shared.stopped.subscribe(),
     ));
+    let (courier, answers) = unbounded_channel();
+    tokio::spawn(courier::run(answers));
     let (writes, write_queue) = mpsc::channel();
     let (saves, save_queue) = mpsc::channel();
     let writer = Writer {
@@ -82,6 +84,7 @@ pub(super) fn spawn(
         shared: Arc::clone(&shared),
         inbox,
         inbound,
+        courier,
         writes,
         saves,
         links: Arc::new(links),

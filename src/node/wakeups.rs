@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::base::{LeaseId, limits};
+use crate::base::{LeaseId, Token, limits};
 use crate::node::Node;
 use crate::replica::Published;
-use crate::state::{LeaseChange, QueueName};
+use crate::state::{LeaseChange, QueueName, StateMachine};
 use crate::watch::{Cursor, Delivery, History, Registry, WatcherId};
 
 /// Something other than keys whose changes a task can follow.
@@ -23,6 +23,8 @@ pub enum Topic {
     Queue(QueueName),
     /// The node's status: role, leader, members, readiness.
     Status,
+    /// The end of a place's wait: it holds, its barrier is open, or it is gone.
+    Turn(QueueName, Token),
 }
 
 /// All tasks that wait for changes on one node.
@@ -53,6 +55,17 @@ impl Waiting {
         self.ids_used
     }
 
+    fn wake_turns(&self, queue: &QueueName, machine: &StateMachine) {
+        let turn = |token| Topic::Turn(queue.clone(), Token(token));
+        for (topic, _) in self.subscriptions.range(turn(0)..=turn(u64::MAX)) {
+            if let Topic::Turn(_, token) = topic
+                && !machine.is_waiting(queue, *token)
+            {
+                self.wake(topic);
+            }
+        }
+    }
+
     fn wake(&self, topic: &Topic) {
         for notify in self.subscriptions.get(topic).into_iter().flat_map(BTreeMap::values) {
             notify.notify_one();
@@ -67,7 +80,7 @@ impl Wakeups {
     }
 
     /// Wakes all tasks that these changes affect.
-    pub(super) fn publish(&self, published: &Published) {
+    pub(super) fn publish(&self, published: &Published, machine: &StateMachine) {
         let mut waiting = self.waiting();
         let mut woken = std::mem::take(&mut waiting.woken);
         for events in &published.events {
@@ -102,6 +115,7 @@ impl Wakeups {
         }
         for queue in &published.queues {
             waiting.wake(&Topic::Queue(queue.clone()));
+            waiting.wake_turns(queue, machine);
         }
         if published.status {
             waiting.wake(&Topic::Status);

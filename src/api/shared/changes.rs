@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use crate::base::LeaseId;
 use crate::host::Process;
 use crate::node::{Subscription, Topic};
-use crate::state::QueueName;
 
 use super::context::Context;
 use super::permit::AccessPermit;
@@ -42,9 +41,9 @@ impl Changes {
         Self { lease, queue: None, must_end: Box::pin(must_end) }
     }
 
-    /// Also follows a queue.
-    pub fn and_queue(mut self, context: &Context, queue: &QueueName) -> Self {
-        self.queue = Some(context.node.follow(Topic::Queue(queue.clone())));
+    /// Also follows a queue, or the turn of a place in it.
+    pub fn and_queue(mut self, context: &Context, topic: Topic) -> Self {
+        self.queue = Some(context.node.follow(topic));
         self
     }
 

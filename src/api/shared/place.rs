@@ -16,7 +16,7 @@ use crate::messages::{
     BarrierMessage, BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId,
     LeaseState, Place, PlaceMessage,
 };
-use crate::node::Consistency;
+use crate::node::{Consistency, Topic};
 use crate::replica::{Promise, PromiseState, RequestError};
 use crate::state::{
     Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
@@ -298,8 +298,7 @@ impl Waiting {
     /// Waits until the place holds, and keeps it then. At a barrier, returns the revision that has
     /// released the place.
     async fn until_held(&self, guard: ReleaseGuard) -> Result<Option<Revision>, ApiError> {
-        let mut changes = self.changes();
-        let far = Instant::now() + Duration::from_secs(24 * 3_600);
+        let mut changes: Option<Changes> = None;
         let released = loop {
             let seen = self.look();
             if seen.ttl.is_none() {
@@ -315,7 +314,12 @@ impl Waiting {
                 self.cancel().await?;
                 continue;
             }
-            let latest = self.deadline.unwrap_or(far);
+            // Most places hold at once. The others subscribe, and then look again.
+            let Some(changes) = &mut changes else {
+                changes = Some(self.changes(Topic::Turn(self.queue.clone(), self.token)));
+                continue;
+            };
+            let latest = self.deadline.unwrap_or(Instant::now() + Duration::from_secs(3_600));
             changes.next(latest).await.map_err(|ending| ending.failure)?;
         };
         self.context.metrics.held(self.queue.kind, self.since.elapsed());
@@ -338,7 +342,7 @@ impl Waiting {
     /// Sends a message for every change, until the place is lost or its barrier opens.
     async fn stream(self, sender: &MessageSender, framing: Framing, guard: ReleaseGuard) {
         let mut guard = Some(guard);
-        let mut changes = self.changes();
+        let mut changes = self.changes(Topic::Queue(self.queue.clone()));
         let mut sent = Sent::Nothing;
         let last = loop {
             let (now, seen) = (Instant::now(), self.look());
@@ -392,9 +396,9 @@ impl Waiting {
         sender.send(last).await;
     }
 
-    fn changes(&self) -> Changes {
+    fn changes(&self, topic: Topic) -> Changes {
         Changes::of_lease(&self.context, self.lease, &self.permit)
-            .and_queue(&self.context, &self.queue)
+            .and_queue(&self.context, topic)
             .and_process(self.process.clone())
     }
 
