@@ -14,7 +14,7 @@ use crate::replica::MemberStatus;
 use super::alarm;
 use super::call::{Call, Protocol, VERSION, signed, unsigned};
 use super::fault::{
-    FUTURE_REVISION, Fault, MEMBER_NOT_FOUND, NOT_LEARNER, URL_EXISTS, URL_INVALID,
+    FUTURE_REVISION, Fault, MEMBER_NOT_FOUND, NO_LEADER, NOT_LEARNER, URL_EXISTS, URL_INVALID,
 };
 use super::hung::hung_members;
 use super::messages::{
@@ -90,8 +90,11 @@ fn free_address(
 /// Adds nobody, because etcd answers with the id of a host that has not started, and here the id
 /// comes with the data directory. Scripts rely on the error for a host that is a member already.
 pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<MembersResponse, Fault> {
+    call.permit(vec![RequiredRight::Admin])?;
     free_address(&call.context.node.status(), &request.peerURLs, None)?;
-    Err(Fault::unsupported("a host adds itself: run `quorumd join` there"))
+    Err(Fault::unsupported(
+        "run `quorumd join` on a new host, or `quorumctl members add` for a former member",
+    ))
 }
 
 /// Changes the address of a member. It must answer there, so that a typo cannot cut it off.
@@ -147,6 +150,8 @@ pub(super) async fn status(call: Call, _: EmptyRequest) -> Result<StatusResponse
     let status = call.context.node.status();
     let replica = &status.replica;
     let own = replica.members.iter().find(|member| member.node == replica.node);
+    let no_leader = replica.leader.is_none().then(|| NO_LEADER.text.into_owned());
+    let alarms = alarm::all(&call).map(|it| alarm::name(&it).to_owned());
     Ok(StatusResponse {
         header: Some(call.present()),
         version: VERSION.to_owned(),
@@ -155,7 +160,7 @@ pub(super) async fn status(call: Call, _: EmptyRequest) -> Result<StatusResponse
         raftIndex: replica.commit.get(),
         raftTerm: replica.term.get(),
         raftAppliedIndex: replica.applied.get(),
-        errors: alarm::all(&call).map(|it| alarm::name(&it).to_owned()).collect(),
+        errors: no_leader.into_iter().chain(alarms).collect(),
         dbSizeInUse: signed(status.history_bytes),
         isLearner: own.is_none_or(|member| !member.voter),
     })

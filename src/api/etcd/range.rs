@@ -25,12 +25,13 @@ const DESCENDING: i32 = 2;
 
 pub(super) async fn range(call: Call, request: RangeRequest) -> Result<RangeResponse, Fault> {
     let selection = selection(&request.key, &request.range_end)?;
-    call.permit(vec![RequiredRight::Read(selection.key_range())])?;
     let consistency = match request.serializable {
         true => Consistency::Local { min_revision: None },
         false => Consistency::Linearizable,
     };
+    // In this order, because `etcdctl endpoint health` takes a refusal as a sign of a quorum.
     call.barrier(consistency).await?;
+    call.permit(vec![RequiredRight::Read(selection.key_range())])?;
     let mut restarts = 0;
     loop {
         // Clients watch from the revision in the header on, so it must not be newer than the keys.

@@ -26,7 +26,7 @@ use crate::host::Denied;
 
 use super::authority::AnyAuthority;
 use super::call::{Call, Client, Protocol};
-use super::fault::{AUTH_OFF, Fault, PERMISSION_DENIED, WEB_PAGE, http_status};
+use super::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
 use super::transport::{stream, unary};
 use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
 
@@ -163,7 +163,8 @@ async fn admit(call: &Call, activity: &Activity) -> Result<(), Fault> {
     }
     let (uid, what) = (call.client.caller.uid, "use the port for etcd");
     call.context.services.host.log_refusal(&Denied { uid, what, name: None, rule: None }, None);
-    Err(PERMISSION_DENIED)
+    // `etcdctl endpoint health` takes the usual refusal as a sign of a quorum.
+    Err(if call.has_leader() { PERMISSION_DENIED } else { NO_LEADER })
 }
 
 fn call_of(context: Arc<Context>, client: Client, request: &Request<Incoming>) -> Call {

@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::spawn_blocking;
 use tokio_stream::{Stream, StreamExt};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -20,7 +21,7 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::call::{Answers, Call, Client, MESSAGE_BYTES_MAX, Protocol, Requests};
-use super::fault::{Fault, TOO_MANY_REQUESTS};
+use super::fault::{Fault, TIMED_OUT, TOO_MANY_REQUESTS};
 use super::json::{Json, json_response};
 
 /// Answers of this size or less are not counted.
@@ -32,6 +33,8 @@ const LARGE_ANSWERS_MAX: usize = 256 * 1024 * 1024 / SMALL_ANSWER_BYTES;
 /// The room for large answers.
 static LARGE_ANSWERS: LazyLock<Arc<Semaphore>> =
     LazyLock::new(|| Arc::new(Semaphore::new(LARGE_ANSWERS_MAX)));
+/// The number of large answers that are written as JSON at the same time.
+static LARGE_TEXTS: Semaphore = Semaphore::const_new(2);
 
 /// Reads the body of a request to the JSON gateway. Clients send it with any media type.
 async fn read_json<Q: Json>(client: &Client, body: Incoming) -> Result<Q, Fault> {
@@ -83,6 +86,14 @@ where
     let client = call.client.clone();
     let answer = async { method(call, read_json(&client, request.into_body()).await?).await };
     match answer.await {
+        // Writing a large one can take so long that holders on this thread would lose their locks.
+        Ok(answer) if answer.encoded_len() > SMALL_ANSWER_BYTES => {
+            let turn = LARGE_TEXTS.acquire().await;
+            match spawn_blocking(move || (answer.to_text(), turn)).await {
+                Ok((text, _)) => json_response(StatusCode::OK, text.into()),
+                Err(_) => TIMED_OUT.into_json(),
+            }
+        }
         Ok(answer) => json_response(StatusCode::OK, answer.to_text().into()),
         Err(fault) => fault.into_json(),
     }

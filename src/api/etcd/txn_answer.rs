@@ -48,7 +48,8 @@ pub(super) async fn answer(
     let Ran { succeeded, revision, results } = ran;
     let has_written = results.iter().any(has_written);
     let events = has_written.then(|| events_of(call, revision));
-    let mut replay = Replay { call, reads, revision, events, written: Vec::new(), bytes: 0 };
+    let seen = Revision(revision.get() - u64::from(has_written));
+    let mut replay = Replay { call, reads, revision, seen, events, written: Vec::new(), bytes: 0 };
     let answer = replay.list(request, succeeded, results).await;
     answer.map_err(|fault| if has_written { fault.after_write() } else { fault })
 }
@@ -96,6 +97,8 @@ struct Replay<'a> {
     call: &'a Call,
     reads: Reads,
     revision: Revision,
+    /// The revision that the operations so far have left: the one before, until the first change.
+    seen: Revision,
     /// `None` if the transaction has changed nothing.
     events: Option<Result<Arc<RevisionEvents>, Fault>>,
     /// The keys of the writes so far.
@@ -129,7 +132,10 @@ impl Replay<'_> {
         operation: &RequestOp,
         result: Option<TxnResult>,
     ) -> Result<ResponseOp, Fault> {
-        let (mut answer, header) = (ResponseOp::default(), Some(self.call.header(self.revision)));
+        if matches!(result, Some(TxnResult::Put { .. } | TxnResult::Deleted(1..))) {
+            self.seen = self.revision;
+        }
+        let (mut answer, header) = (ResponseOp::default(), Some(self.call.header(self.seen)));
         match (operation, result) {
             (RequestOp { request_range: Some(range), .. }, result) => {
                 answer.response_range = Some(self.range(range, result).await?);
@@ -175,7 +181,7 @@ impl Replay<'_> {
                 range::read(self.call, request, self.revision, &undone).await?
             }
         };
-        let answer = found.answer(self.call.header(self.revision))?;
+        let answer = found.answer(self.call.header(self.seen))?;
         self.bytes += answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
         if self.bytes > ANSWER_BYTES_MAX { Err(ANSWER_TOO_LARGE) } else { Ok(answer) }
     }

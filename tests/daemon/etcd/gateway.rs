@@ -50,3 +50,17 @@ fn the_key_of_a_lock_guards_transactions_until_it_is_unlocked() {
         assert_eq!(server.ok("kv/txn", guarded)["succeeded"], Value::Null);
     });
 }
+
+/// A watch from the revision of a range must see what the same transaction writes after it.
+#[test]
+fn each_operation_of_a_transaction_names_the_revision_that_it_has_seen() {
+    on_both(|server| {
+        let revision = |answer: &Value| answer["header"]["revision"].clone();
+        let before = revision(&server.ok("kv/put", json!({"key": "a"})));
+        let (range, put) =
+            (json!({"request_range": {"key": "a"}}), json!({"request_put": {"key": "a"}}));
+        let answer = server.ok("kv/txn", json!({"success": [range, put, range]}));
+        let seen = [0, 2].map(|at| revision(&answer["responses"][at]["response_range"]));
+        assert_eq!(seen, [before, revision(&answer)]);
+    });
+}

@@ -28,14 +28,21 @@ fn a_member_is_unhealthy_while_it_hangs() {
     let health = |node| etcdctl(&dev.etcd(node), &arguments);
     signal_process(dev.pid(2), Signal::STOP);
     for node in [0, 1] {
-        until("the leader and the follower report it", || {
-            health(node).is_err_and(|said| {
-                said.contains(&complaint) && said.matches("is unhealthy").count() == 1
-            })
+        let said = health(node).expect_err("the first check finds it");
+        assert!(said.contains(&complaint), "{said}");
+        until("only this member is reported", || {
+            health(node).is_err_and(|said| said.matches("is unhealthy").count() == 1)
         });
     }
     signal_process(dev.pid(2), Signal::CONT);
     until("all members are healthy", || health(0).is_ok());
+
+    (1..3).for_each(|node| signal_process(dev.pid(node), Signal::STOP));
+    until("the status names the lost quorum", || {
+        let status = Server::new(dev.etcd(0)).ok("maintenance/status", json!({}));
+        status["errors"] == json!(["etcdserver: no leader"])
+    });
+    (1..3).for_each(|node| signal_process(dev.pid(node), Signal::CONT));
 }
 
 #[test]
