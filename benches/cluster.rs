@@ -60,14 +60,14 @@ struct Arguments {
     /// Measures the cost of this number of learners instead
     #[arg(long, value_name = "N", conflicts_with = "etcd")]
     learners: Option<usize>,
-    /// Measures only the rows whose names contain this text
+    /// Measures only the rows whose names contain this text. May be repeated
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    only: String,
+    only: Vec<String>,
     /// Number of runs. The table shows the medians
     #[arg(long, value_name = "N", default_value_t = 3)]
     runs: usize,
-    /// Duration of each measurement in seconds
-    #[arg(long, value_name = "N", default_value_t = 2)]
+    /// Duration of each measurement in seconds. A shorter one may miss the saving of the state
+    #[arg(long, value_name = "N", default_value_t = 4)]
     seconds: u64,
     /// Writes the results as a picture
     #[arg(long, value_name = "FILE", requires = "etcd")]
@@ -169,11 +169,11 @@ async fn grow(arguments: &Arguments, learners: usize) -> Result<()> {
 }
 
 fn selected(rows: &[Row], arguments: &Arguments) -> Result<Vec<Row>> {
-    let wanted = |row: &&Row| row.name.contains(&arguments.only);
+    let wanted = |row: &&Row| arguments.only.iter().any(|text| row.name.contains(text));
     let selected: Vec<Row> = rows.iter().filter(wanted).copied().collect();
     if selected.is_empty() {
         let names: Vec<_> = rows.iter().map(|row| row.name).collect();
-        bail!("no row contains \"{}\"; the rows are:\n{}", arguments.only, names.join("\n"));
+        bail!("no row contains any of {:?}; the rows are:\n{}", arguments.only, names.join("\n"));
     }
     Ok(selected)
 }

@@ -138,6 +138,12 @@ impl Session for Client {
         Ok(serde_json::from_slice::<Granted>(body)?.lease)
     }
 
+    async fn bind(&mut self, ttl: Duration) -> Result<()> {
+        let body = format!(r#"{{"ttl":"{}s","bind":"connection"}}"#, ttl.as_secs());
+        let head = self.http.begin("POST", "/v1/leases", body.as_bytes()).await?;
+        expect(head.status, &[200, 201], b"a lease")
+    }
+
     async fn keepalive(&mut self, lease: &str) -> Result<()> {
         let target = format!("/v1/leases/{lease}/keepalive");
         let (status, body) = self.http.call("POST", &target, b"").await?;

@@ -1,7 +1,9 @@
 //! Lists the rows of the tables: a name, what happens meanwhile, and the quantity that is shown.
 
 use crate::scenario::Place::{Follower, Leader, Learners, Voters};
-use crate::scenario::Scenario::{FullStore, Idle, Keepalives, LeaderKilled, Load, OneLock, Watch};
+use crate::scenario::Scenario::{
+    FullStore, Idle, Keepalives, LeaderKilled, Load, OneLock, ShortLeases, Watch,
+};
 use crate::scenario::Work::{Get, Lock, LonePut, Put};
 use crate::scenario::{Measured, Scenario};
 
@@ -96,6 +98,7 @@ pub fn growth(learners: usize) -> Vec<Row> {
     vec![
         row("idle: CPU of the leader", Idle, LeaderCpu),
         row("idle: memory of the leader", Idle, LeaderMemory),
+        row("leases of 3 s: CPU of the leader", ShortLeases, LeaderCpu),
         row("10 puts per second: p50", Load(LonePut, 1, Leader), P50),
         row("10 puts per second: CPU of the leader", Load(LonePut, 1, Leader), LeaderCpu),
         row("until the last learner has a key: p50", Watch(learners, Learners), P50),

@@ -57,6 +57,8 @@ pub enum Scenario {
     Load(Work, usize, Place),
     /// This number of clients wait for one lock. Each releases it as soon as it holds it.
     OneLock(usize),
+    /// Each node keeps a lease of three seconds alive.
+    ShortLeases,
     /// This number of clients watch one key, and another client writes it.
     Watch(usize, Place),
 }
@@ -193,6 +195,14 @@ impl Scenario {
                 for waiter in 0..waiters {
                     let session = cluster.session(waiter % 3).await?;
                     clients.spawn_local(pass_on(session, released.clone(), times.clone()));
+                }
+            }
+            Self::ShortLeases => {
+                for node in 0..cluster.pids()?.len() {
+                    let mut session = cluster.session(node).await?;
+                    session.bind(Duration::from_secs(3)).await?;
+                    // No event comes, but the client fails if its lease ends.
+                    clients.spawn_local(async move { session.event().await });
                 }
             }
             Self::Watch(watchers, place) => {

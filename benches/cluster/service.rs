@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 
 /// A running cluster. Its first three nodes are voters. All processes end when it is dropped.
 pub trait Cluster {
@@ -30,6 +30,10 @@ pub trait Session {
     async fn get(&mut self, key: &str) -> Result<()>;
     /// Creates a lease.
     async fn grant(&mut self, ttl: Duration) -> Result<String>;
+    /// Creates a lease that the node keeps alive for as long as this connection is open.
+    async fn bind(&mut self, _ttl: Duration) -> Result<()> {
+        bail!("this system leaves keepalives to its clients")
+    }
     /// Renews a lease.
     async fn keepalive(&mut self, lease: &str) -> Result<()>;
     /// Waits for a lock and returns what is needed to release it.
