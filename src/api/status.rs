@@ -239,13 +239,9 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
     if status.replica.leader.is_none() {
         let detail = "no leader is known: writes and linearizable reads wait, local reads work";
         note("no_leader", detail.to_owned());
-    }
-    if !status.replica.ready && !status.replica.falls_behind {
-        let detail = match status.replica.leader {
-            Some(_) => "this node has not caught up since it started",
-            None => "this node is not ready without a leader",
-        };
-        note("not_ready", detail.to_owned());
+        note("not_ready", "this node is not ready without a leader".to_owned());
+    } else if !status.replica.ready && !status.replica.falls_behind {
+        note("not_ready", "this node has not caught up since it started".to_owned());
     }
     if let Some(waits) = change_waits(status) {
         note("change_waits", waits);

@@ -3,7 +3,7 @@
 //! This file only wakes them: the tasks read the changes from the view. A wake-up is stored until
 //! its task waits, so none is lost between reading and waiting.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
@@ -113,7 +113,7 @@ impl Wakeups {
         for &lease in &published.promises {
             waiting.wake(&Topic::Lease(lease));
         }
-        for queue in &published.queues {
+        for queue in BTreeSet::from_iter(&published.queues) {
             waiting.wake(&Topic::Queue(queue.clone()));
             waiting.wake_turns(queue, machine);
         }

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::Server;
 use super::operators::etcdctl;
-use crate::harness::{Port, has, test_directory};
+use crate::access::{Caller, can_send_as_other_users};
+use crate::harness::{Cluster, Options, Port, has, test_directory};
 use crate::started::{Dev, ask_until, runs, signal_process, start, until};
 
 fn member(server: &mut Server, name: &str) -> Value {
@@ -43,6 +44,29 @@ fn a_member_is_unhealthy_while_it_hangs() {
         status["errors"] == json!(["etcdserver: no leader"])
     });
     (1..3).for_each(|node| signal_process(dev.pid(node), Signal::CONT));
+}
+
+/// `etcdctl` reads the key `health`, and counts a refusal as a good answer.
+#[test]
+fn a_user_without_rights_notices_a_lost_quorum() {
+    if !has(&["etcdctl"]) || !can_send_as_other_users() {
+        return;
+    }
+    let (mut cluster, port) = (Cluster::prepare(&Options::default()), Port::reserve());
+    let (config, address) = (cluster.nodes[0].home.join("quorumd.yaml"), port.address.to_string());
+    let more = format!("etcd: {{listen: {address:?}}}\naccess: {{a: {{uid: 4100, read: [a]}}}}\n");
+    fs::write(&config, fs::read_to_string(&config).unwrap() + &more).unwrap();
+    (0..3).for_each(|node| cluster.run(node));
+    cluster.nodes[0].until_ready();
+    let is_healthy = |uid| {
+        let mut health = Caller::new(uid, &[]).command("etcdctl");
+        health.args(["--endpoints", &address, "--command-timeout", "1s", "endpoint", "health"]);
+        health.output().unwrap().status.success()
+    };
+    until("both users find it healthy", || is_healthy(4_100) && is_healthy(4_200));
+    (1..3).for_each(|node| cluster.nodes[node].kill());
+    assert!(!is_healthy(4_100));
+    until("the user without any rule notices it", || !is_healthy(4_200));
 }
 
 #[test]
