@@ -36,6 +36,18 @@ fn scripts_have_the_expected_output() {
     assert!(count >= 25, "only {count} scripts were found");
 }
 
+/// The simulator hardly ever delivers a request just below the floor.
+#[test]
+fn a_script_finds_a_floor_that_is_off_by_one() {
+    use crate::base::mutation::{AVAILABLE, Mutation};
+    let script = include_str!("testscripts/dedupe_floor_and_boot_make_requests_stale");
+    let run = || goldenscript::generate(&mut Runner::new(), script).unwrap();
+    assert_eq!(run(), script);
+    if AVAILABLE {
+        assert_ne!(Mutation::DedupeOffByOne.with(run), script);
+    }
+}
+
 /// A state machine, its saved rows, and the default values for the arguments of commands.
 struct Runner {
     machine: StateMachine,
