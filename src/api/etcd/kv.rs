@@ -11,21 +11,22 @@ use super::fault::{Fault, TOO_LARGE, unexpected};
 use super::keys::{read_delete, read_put};
 use super::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
-    PutRequest, PutResponse, RangeRequest, RequestOp, ResponseOp, TxnRequest,
+    PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
 use super::range::range;
 use super::txn::txn;
 
 /// Runs operations in one revision.
-async fn run(call: &Call, success: Vec<RequestOp>) -> Result<Vec<ResponseOp>, Fault> {
-    Ok(txn(call.clone(), TxnRequest { success, ..TxnRequest::default() }).await?.responses)
+async fn run(call: &Call, success: Vec<RequestOp>) -> Result<TxnResponse, Fault> {
+    txn(call.clone(), TxnRequest { success, ..TxnRequest::default() }).await
 }
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Fault> {
     if request.ignore_value || request.ignore_lease || request.prev_kv {
         let put = RequestOp { request_put: Some(request), ..RequestOp::default() };
-        let answer = run(&call, vec![put]).await?.pop();
-        return Ok(answer.and_then(|answer| answer.response_put).unwrap_or_default());
+        let TxnResponse { header, mut responses, .. } = run(&call, vec![put]).await?;
+        let prev_kv = responses.pop().and_then(|it| it.response_put?.prev_kv);
+        return Ok(PutResponse { header, prev_kv });
     }
     let (key, value, lease) = read_put(&call, &request)?;
     call.permit(vec![RequiredRight::Write(KeyRange::Key(key.clone()))])?;
@@ -49,8 +50,10 @@ pub(super) async fn delete(
 ) -> Result<DeleteRangeResponse, Fault> {
     match run(&call, vec![deletion(request.clone())]).await {
         Err(fault) if fault == TOO_LARGE => {}
-        answers => {
-            return Ok(answers?.pop().and_then(|it| it.response_delete_range).unwrap_or_default());
+        answer => {
+            let TxnResponse { header, mut responses, .. } = answer?;
+            let deleted = responses.pop().and_then(|it| it.response_delete_range);
+            return Ok(DeleteRangeResponse { header, ..deleted.unwrap_or_default() });
         }
     }
     let selection = read_delete(&call, &request)?;
@@ -82,8 +85,10 @@ async fn delete_by_name(
     for part in listed.kvs.chunks(call.context.options.txn_operations_max) {
         let answers = run(call, part.iter().map(one).collect()).await;
         let answers = answers.map_err(|it| if all.deleted > 0 { it.after_write() } else { it })?;
-        for answer in answers.into_iter().filter_map(|answer| answer.response_delete_range) {
-            all.header = answer.header;
+        all.header = answers.header;
+        for answer in
+            answers.responses.into_iter().filter_map(|answer| answer.response_delete_range)
+        {
             all.deleted += answer.deleted;
             all.prev_kvs.extend(answer.prev_kvs);
         }

@@ -60,7 +60,7 @@ const METHODS: &[Method] = methods! {
         "KV/Range"               "kv/range"                        unary  range::range;
         "KV/Put"                 "kv/put"                          unary  kv::put;
         "KV/DeleteRange"         "kv/deleterange"                  unary  kv::delete;
-        "KV/Txn"                 "kv/txn"                          unary  txn::method;
+        "KV/Txn"                 "kv/txn"                          unary  txn::txn;
         "KV/Compact"             "kv/compaction"                   unary  kv::compact;
         "Watch/Watch"            "watch"                           stream watches::watch;
         "Lease/LeaseGrant"       "lease/grant"                     unary  lease::grant;

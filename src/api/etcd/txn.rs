@@ -26,18 +26,11 @@ use super::fault::{
 use super::keys::{read_delete, read_put, selection};
 use super::messages::{Compare as CompareRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use super::range::past_revision;
-use super::txn_answer::{Ran, Reads, answer, shorten_headers};
+use super::txn_answer::{Ran, Reads, answer};
 
 /// How often a request that keeps a value or a lease is tried, while others change the key.
 const KEPT_TRIES: usize = 20;
 
-pub(super) async fn method(call: Call, request: TxnRequest) -> Result<TxnResponse, Fault> {
-    let mut answer = txn(call, request).await?;
-    shorten_headers(&mut answer);
-    Ok(answer)
-}
-
-/// Each operation gets a full header, so that `kv.rs` can pass its answer on.
 pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, Fault> {
     check_size(&call, &request)?;
     let mut wanted = rights(&request)?;

@@ -51,26 +51,13 @@ pub(super) async fn answer(
     let seen = Revision(revision.get() - u64::from(has_written));
     let mut replay = Replay { call, reads, revision, seen, events, written: Vec::new(), bytes: 0 };
     let answer = replay.list(request, succeeded, results).await;
-    answer.map_err(|fault| if has_written { fault.after_write() } else { fault })
+    let answer = answer.map_err(|fault| if has_written { fault.after_write() } else { fault })?;
+    Ok(TxnResponse { header: Some(call.header(revision)), ..answer })
 }
 
-/// Leaves only the revision in the headers of the operations, as etcd does.
-pub(super) fn shorten_headers(answer: &mut TxnResponse) {
-    for operation in &mut answer.responses {
-        let header = match operation {
-            ResponseOp { response_range: Some(it), .. } => &mut it.header,
-            ResponseOp { response_put: Some(it), .. } => &mut it.header,
-            ResponseOp { response_delete_range: Some(it), .. } => &mut it.header,
-            ResponseOp { response_txn: Some(it), .. } => {
-                shorten_headers(it);
-                &mut it.header
-            }
-            _ => continue,
-        };
-        if let Some(header) = header {
-            *header = ResponseHeader { revision: header.revision, ..ResponseHeader::default() };
-        }
-    }
+/// Returns the header of an operation, which has only the revision, as in etcd.
+fn inner_header(revision: Revision) -> ResponseHeader {
+    ResponseHeader { revision: signed(revision.get()), ..ResponseHeader::default() }
 }
 
 fn has_written(result: &TxnResult) -> bool {
@@ -123,7 +110,7 @@ impl Replay<'_> {
                 };
                 responses.push(self.operation(operation, result).await?);
             }
-            Ok(TxnResponse { header: Some(self.call.header(self.revision)), succeeded, responses })
+            Ok(TxnResponse { header: Some(inner_header(self.revision)), succeeded, responses })
         })
     }
 
@@ -135,7 +122,7 @@ impl Replay<'_> {
         if matches!(result, Some(TxnResult::Put { .. } | TxnResult::Deleted(1..))) {
             self.seen = self.revision;
         }
-        let (mut answer, header) = (ResponseOp::default(), Some(self.call.header(self.seen)));
+        let (mut answer, header) = (ResponseOp::default(), Some(inner_header(self.seen)));
         match (operation, result) {
             (RequestOp { request_range: Some(range), .. }, result) => {
                 answer.response_range = Some(self.range(range, result).await?);
@@ -181,7 +168,7 @@ impl Replay<'_> {
                 range::read(self.call, request, self.revision, &undone).await?
             }
         };
-        let answer = found.answer(self.call.header(self.seen))?;
+        let answer = found.answer(inner_header(self.seen))?;
         self.bytes += answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
         if self.bytes > ANSWER_BYTES_MAX { Err(ANSWER_TOO_LARGE) } else { Ok(answer) }
     }
