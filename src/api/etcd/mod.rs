@@ -4,8 +4,8 @@
 //! each request to a request of the local API. Both APIs check and wait with the same code. Nothing
 //! here decides about keys, leases or queues.
 //!
-//! - `server.rs` finds the method of a request, `transport.rs` runs it for both protocols, and
-//!   `authority.rs` mends a header of old clients.
+//! - `server.rs` finds the method of a request, `transport.rs` runs it for both protocols,
+//!   `large_answer.rs` limits what answers cost, and `authority.rs` mends a header of old clients.
 //! - `range.rs`, `kv.rs`, `txn.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs`, `alarm.rs`,
 //!   `snapshot.rs` and `health.rs` contain the methods, which share `call.rs` and `keys.rs`.
 //! - `watcher.rs` sends the events of one watch, `bolt.rs` writes etcd's database file, and
@@ -23,6 +23,7 @@ mod hung;
 mod json;
 mod keys;
 mod kv;
+mod large_answer;
 mod lease;
 mod lock;
 mod messages;

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock};
 use std::task::{Context as TaskContext, Poll};
 
 use bytes::Bytes;
@@ -11,8 +10,8 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::task::spawn_blocking;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
 use tokio_stream::{Stream, StreamExt};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -21,20 +20,9 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::call::{Answers, Call, Client, MESSAGE_BYTES_MAX, Protocol, Requests};
-use super::fault::{Fault, TIMED_OUT, TOO_MANY_REQUESTS};
+use super::fault::Fault;
 use super::json::{Json, json_response};
-
-/// Answers of this size or less are not counted.
-const SMALL_ANSWER_BYTES: usize = 64 * 1024;
-/// Maximum size of all larger answers together that clients have not read yet, in units of one
-/// small answer.
-const LARGE_ANSWERS_MAX: usize = 256 * 1024 * 1024 / SMALL_ANSWER_BYTES;
-
-/// The room for large answers.
-static LARGE_ANSWERS: LazyLock<Arc<Semaphore>> =
-    LazyLock::new(|| Arc::new(Semaphore::new(LARGE_ANSWERS_MAX)));
-/// The number of large answers that are written as JSON at the same time.
-static LARGE_TEXTS: Semaphore = Semaphore::const_new(2);
+use super::large_answer::{Room, encode_aside};
 
 /// Reads the body of a request to the JSON gateway. Clients send it with any media type.
 async fn read_json<Q: Json>(client: &Client, body: Incoming) -> Result<Q, Fault> {
@@ -74,48 +62,33 @@ where
         };
         let request = Request::from_parts(parts, body);
         let mut response = grpc::<A, Q>().unary(Unary { call, method }, request).await;
-        let room = response.extensions_mut().remove::<AnswerRoom>();
-        // The closure keeps the room until the client has read the answer.
-        return response.map(|body| {
-            Body::new(body.map_frame(move |frame| {
-                let _ = &room;
-                frame
-            }))
-        });
+        return match response.extensions_mut().remove::<Room>() {
+            Some(room) => encode_large(response, room).await.unwrap_or_else(Status::into_http),
+            None => response,
+        };
     }
-    let client = call.client.clone();
-    let answer = async { method(call, read_json(&client, request.into_body()).await?).await };
-    match answer.await {
-        // Writing a large one can take so long that holders on this thread would lose their locks.
-        Ok(answer) if answer.encoded_len() > SMALL_ANSWER_BYTES => {
-            let turn = LARGE_TEXTS.acquire().await;
-            match spawn_blocking(move || (answer.to_text(), turn)).await {
-                Ok((text, _)) => json_response(StatusCode::OK, text.into()),
-                Err(_) => TIMED_OUT.into_json(),
-            }
+    let text = async {
+        let (request, wait) = (read_json(&call.client, request.into_body()).await?, call.timeout);
+        let answer = method(call, request).await?;
+        match Room::reserve(&answer, wait).await? {
+            Some(room) => encode_aside(move || room.occupy(answer.to_text().into())).await,
+            None => Ok(answer.to_text().into()),
         }
-        Ok(answer) => json_response(StatusCode::OK, answer.to_text().into()),
-        Err(fault) => fault.into_json(),
-    }
+    };
+    text.await.map_or_else(Fault::into_json, |text| json_response(StatusCode::OK, text))
+}
+
+/// Encodes a large answer of gRPC, which tonic does when its body is read.
+async fn encode_large(response: Response<Body>, room: Room) -> Result<Response<Body>, Status> {
+    let (parts, body) = response.into_parts();
+    let body = body.map_frame(move |frame| frame.map_data(|bytes| room.occupy(bytes)));
+    let body = encode_aside(|| Handle::current().block_on(body.collect())).await??;
+    Ok(Response::from_parts(parts, Body::new(body)))
 }
 
 struct Unary<Q, F> {
     call: Call,
     method: fn(Call, Q) -> F,
-}
-
-/// The room that a large answer occupies.
-type AnswerRoom = Arc<OwnedSemaphorePermit>;
-
-/// Reserves room for an answer, unless it is small.
-fn room_for(answer: &impl Message) -> Result<Option<AnswerRoom>, Fault> {
-    let units = answer.encoded_len() / SMALL_ANSWER_BYTES;
-    if units == 0 {
-        return Ok(None);
-    }
-    let units = u32::try_from(units).map_err(|_| TOO_MANY_REQUESTS)?;
-    let room = LARGE_ANSWERS.clone().try_acquire_many_owned(units);
-    room.map(|room| Some(Arc::new(room))).map_err(|_| TOO_MANY_REQUESTS)
 }
 
 impl<Q, A, F> UnaryService<Q> for Unary<Q, F>
@@ -127,10 +100,11 @@ where
     type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<A>, Status>> + Send>>;
 
     fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
+        let wait = self.call.timeout;
         let answer = (self.method)(self.call.clone(), request.into_inner());
         Box::pin(async move {
             let answer = answer.await?;
-            let room = room_for(&answer)?;
+            let room = Room::reserve(&answer, wait).await?;
             let mut response = tonic::Response::new(answer);
             room.map(|room| response.extensions_mut().insert(room));
             Ok(response)

@@ -64,6 +64,16 @@ impl Stream {
         self.receive()
     }
 
+    /// Sends the only request, and reads no more than the beginning of the answer.
+    pub fn ask_and_stall(mut self, message: &[u8]) -> Self {
+        self.send(message);
+        self.write(DATA, END_STREAM, &[]);
+        while self.received.is_empty() {
+            self.read_frame();
+        }
+        self
+    }
+
     pub fn receive(&mut self) -> Vec<u8> {
         loop {
             if let [_, a, b, c, d, ..] = self.received[..] {
@@ -72,16 +82,20 @@ impl Stream {
                     return self.received.drain(..end).skip(5).collect();
                 }
             }
-            let mut head = [0; 9];
-            self.socket.read_exact(&mut head).expect("the server answers");
-            let [a, b, c, kind, flags, ..] = head;
-            let mut content = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
-            self.socket.read_exact(&mut content).unwrap();
-            match (kind, flags & END_STREAM) {
-                (DATA, _) => self.received.extend(content),
-                (RESET, _) | (HEADERS, END_STREAM) => panic!("the stream has ended: {content:x?}"),
-                _ => {}
-            }
+            self.read_frame();
+        }
+    }
+
+    fn read_frame(&mut self) {
+        let mut head = [0; 9];
+        self.socket.read_exact(&mut head).expect("the server answers");
+        let [a, b, c, kind, flags, ..] = head;
+        let mut content = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
+        self.socket.read_exact(&mut content).unwrap();
+        match (kind, flags & END_STREAM) {
+            (DATA, _) => self.received.extend(content),
+            (RESET, _) | (HEADERS, END_STREAM) => panic!("the stream has ended: {content:x?}"),
+            _ => {}
         }
     }
 }

@@ -1,7 +1,10 @@
 //! Requests that are too large for `etcd_calls.txt`.
 
+use std::process::Command;
+
 use serde_json::{Value, json};
 
+use super::grpc::Stream;
 use super::{Server, on_both};
 use crate::harness::{has, test_directory};
 use crate::started::{Dev, ask_until};
@@ -73,4 +76,31 @@ fn only_the_answer_is_limited_and_not_the_range() {
     let txn = server.ok("kv/txn", json!({"success": [{"request_range": newest()}]}));
     assert_eq!(txn["responses"][0]["response_range"], range);
     assert!(server.call("kv/range", &all_keys(json!({})).to_string()).contains("use a limit"));
+}
+
+#[test]
+fn large_answers_that_nobody_reads_make_others_wait() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    for number in 0..32 {
+        ask_until(&dev.socket(0), "PUT", &format!("/v1/kv/k/{number}"), &"v".repeat(1 << 20));
+    }
+    let (url, all) = (dev.etcd(0), b"\x0a\x02k/\x12\x02k0");
+    let stall = |_| Stream::open(&url, "/etcdserverpb.KV/Range", "identity").ask_and_stall(all);
+    let mut stalled: Vec<_> = (0..8).map(stall).collect();
+
+    let mut impatient = Command::new("curl");
+    // The key is `k/0`.
+    impatient.args(["-s", "-H", "grpc-timeout: 500m", "-d", r#"{"key":"ay8w"}"#]);
+    let refusal = impatient.arg(format!("{url}/v3/kv/range")).output().unwrap().stdout;
+    assert!(String::from_utf8_lossy(&refusal).contains("timed out"), "{} bytes", refusal.len());
+    assert_eq!(Server::new(url.clone()).ok("kv/range", newest())["count"], "32");
+
+    // Both reading and leaving make room.
+    assert!(stalled[0].receive().len() > 32 << 20);
+    stalled.pop();
+    stalled.extend((0..2).map(stall));
 }
