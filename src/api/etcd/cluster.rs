@@ -107,6 +107,14 @@ pub(super) async fn update(
     let (status, node) = (call.context.node.status(), NodeId(request.ID));
     let address = free_address(&status, &request.peerURLs, Some(node))?;
     let name = status.replica.membership.members().get(&node).ok_or(MEMBER_NOT_FOUND)?.name.clone();
+    // `identify_node` takes any address for this node.
+    if node == status.replica.node
+        && let Err(reason) = call.context.services.enrolment.member_status(&name, &address).await
+    {
+        return Err(Fault::invalid(format!(
+            "etcdserver: {name} does not answer at {address}: {reason}; nothing was changed"
+        )));
+    }
     let (there, moved) =
         identify_node(&call.context, &status, &MemberAddress { name, address }).await?;
     if there != node {

@@ -79,8 +79,11 @@ fn a_member_gets_a_new_address_once_it_answers_there() {
     let (mut server, port) = (Server::new(dev.etcd(0)), Port::reserve());
     let (moved, taken) = (member(&mut server, "n3"), member(&mut server, "n2")["peerURLs"].take());
     let (id, url) = (&moved["ID"], format!("https://{}", port.address));
+    let own = member(&mut server, "n1");
+    server.ok("cluster/member/update", json!({"ID": own["ID"], "peerURLs": own["peerURLs"]}));
     for (method, id, urls, complaint) in [
         ("update", id, json!([url]), "nothing was changed"),
+        ("update", &own["ID"], json!([url]), "nothing was changed"),
         ("update", id, json!([]), "URLs are invalid"),
         ("update", id, json!([url, url]), "URLs are invalid"),
         ("update", id, json!([format!("{url}/path")]), "URLs are invalid"),
