@@ -197,6 +197,9 @@ fn mistakes(facts: &Facts) -> Vec<Finding> {
     check.lines.iter().map(finding).collect()
 }
 
+const NO_MAJORITY: &str = "without a majority of the voters, nobody can write; if they cannot \
+                           return, see \"Quorum lost for good\" in docs/recovery.md";
+
 fn silent_members(facts: &Facts) -> Vec<Finding> {
     let Ok(cluster) = &facts.cluster else { return Vec::new() };
     let voters = cluster.members.iter().filter(|member| member.role == MemberRole::Voter);
@@ -208,7 +211,7 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
         let error = member.error.as_ref()?;
         let why = match member.role {
             MemberRole::Learner => "programs on that host may have no access to the cluster".into(),
-            _ if alive < majority => "without a majority of the voters, nobody can write".into(),
+            _ if alive < majority => NO_MAJORITY.into(),
             _ if alive == majority => "if one more voter fails, nobody can write".into(),
             _ => format!("only {} more voters may fail", alive - majority),
         };
@@ -396,7 +399,11 @@ mod tests {
         );
         let both = after(|members| members[1..].iter_mut().for_each(kill));
         assert_eq!(both.len(), 2);
-        assert_eq!(both[0].why, "without a majority of the voters, nobody can write");
+        assert_eq!(
+            both[0].why,
+            "without a majority of the voters, nobody can write; if they cannot return, see \
+             \"Quorum lost for good\" in docs/recovery.md"
+        );
     }
 
     #[test]
