@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use crate::enroll::enrolment::LiveOptions;
@@ -116,7 +117,8 @@ pub(super) async fn renew(
     let credentials = Credentials::from_pem(&certificate, &key, &trusted, SystemTime::now());
     let credentials = credentials.map_err(|error| error.to_string())?;
     node.tls().accepts(&credentials).map_err(|error| error.to_string())?;
-    replace_file(own, 0o600, &(certificate + &key)).map_err(|error| error.to_string())?;
+    let replaced = block_in_place(|| replace_file(own, 0o600, &(certificate + &key)));
+    replaced.map_err(|error| error.to_string())?;
     node.tls().replace(&credentials).map_err(|error| error.to_string())?;
     tracing::info!("the certificate of this node has been renewed");
     Ok(())

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use crate::base::Revision;
@@ -102,7 +103,8 @@ async fn update_certificates(
         let credentials = Credentials::from_pem(&pair, &pair, &wanted, SystemTime::now());
         let credentials = credentials.map_err(|error| error.to_string())?;
         node.tls().accepts(&credentials).map_err(|error| error.to_string())?;
-        replace_file(&options.roots, 0o644, &wanted).map_err(|error| error.to_string())?;
+        let replaced = block_in_place(|| replace_file(&options.roots, 0o644, &wanted));
+        replaced.map_err(|error| error.to_string())?;
         node.tls().replace(&credentials).map_err(|error| error.to_string())?;
         tracing::info!(phase = ?rotation.phase, "trusted authorities updated");
     }
@@ -176,7 +178,7 @@ async fn start_next_phase(node: &Node, keyring: &Keyring) -> Result<(), String> 
     let change = match next {
         Some(phase) => {
             if phase == Phase::Issue {
-                keyring.activate()?;
+                block_in_place(|| keyring.activate())?;
             }
             let authority = SignerRecord { pin: rotation.new_pin.clone() };
             rotation.phase = phase;
@@ -184,7 +186,7 @@ async fn start_next_phase(node: &Node, keyring: &Keyring) -> Result<(), String> 
             change.put(ROTATION, &rotation).put(AUTHORITY, &authority)
         }
         None => {
-            keyring.promote()?;
+            block_in_place(|| keyring.promote())?;
             change.delete(ROTATION)
         }
     };
@@ -233,7 +235,8 @@ pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollEr
                 .to_owned(),
         ));
     };
-    let (new_pin, new_pem) = keyring.prepare(&status.cluster_name).map_err(EnrollError::Unmet)?;
+    let prepared = block_in_place(|| keyring.prepare(&status.cluster_name));
+    let (new_pin, new_pem) = prepared.map_err(EnrollError::Unmet)?;
     let signature = signer
         .sign_successor(&new_pem)
         .map_err(|error| EnrollError::Unmet(format!("cannot sign the new authority: {error}")))?;

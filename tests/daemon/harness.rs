@@ -443,9 +443,14 @@ impl Node {
     /// Starts the process. The kernel kills it when the calling thread ends, which is the thread of
     /// the test.
     pub fn run(&mut self) -> u32 {
+        self.run_as(quorumd())
+    }
+
+    /// Like [`run`](Self::run), with a command that ends with the daemon's program.
+    pub fn run_as(&mut self, mut command: Command) -> u32 {
         assert!(self.child.is_none(), "{} runs already", self.name);
         let log = File::options().create(true).append(true).open(self.log_path()).unwrap();
-        let child = quorumd()
+        let child = command
             .arg("run")
             .arg("--config")
             .arg(&self.config)

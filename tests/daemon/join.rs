@@ -2,6 +2,7 @@
 //! tests how certificates are renewed and how the authority is replaced.
 
 pub mod hosts;
+mod hung_disk;
 mod messages;
 mod recoveries;
 
