@@ -83,6 +83,7 @@ pub(super) struct Runner {
 impl Runner {
     /// Runs until the node is stopped, or until a fatal error.
     pub(super) async fn run(mut self) -> Result<(), Ended> {
+        self.update_contacts();
         self.refresh_status();
         // One timer for all rounds: tokio would wake this thread once more for each new one.
         let mut timer = std::pin::pin!(tokio::time::sleep(std::time::Duration::ZERO));
@@ -223,6 +224,7 @@ impl Runner {
             }
             Action::Published(published) => {
                 if published.status {
+                    self.update_contacts();
                     self.refresh_status();
                 }
                 if let Some(newest) = published.events.last() {
@@ -254,7 +256,6 @@ impl Runner {
 
     fn refresh_status(&mut self) {
         let replica = self.replica.status();
-        self.update_contacts();
         let status = Arc::new(self.status(replica));
         *self.shared.status.write().unwrap_or_else(PoisonError::into_inner) = status;
         self.status_at = Clock.instant();

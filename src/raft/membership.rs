@@ -1,6 +1,7 @@
 //! Configurations of the cluster: voters, outgoing voters of a joint configuration, learners.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::base::NodeId;
 use crate::raft::quorum;
@@ -40,7 +41,8 @@ pub struct Membership {
     voters: BTreeSet<NodeId>,
     outgoing: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
-    members: BTreeMap<NodeId, Member>,
+    /// Shared, because each status of a node has a copy.
+    members: Arc<BTreeMap<NodeId, Member>>,
     goal: Option<Goal>,
 }
 
@@ -83,7 +85,7 @@ impl Membership {
         if !listed.iter().eq(members.keys()) {
             return Err(MembershipError::Unlisted);
         }
-        Ok(Self { voters, outgoing, learners, members, goal: None })
+        Ok(Self { voters, outgoing, learners, members: Arc::new(members), goal: None })
     }
 
     /// Returns the voters. In a joint configuration, these are the incoming ones.
@@ -134,7 +136,7 @@ impl Membership {
         let mut joint = Self { outgoing: self.voters.clone(), ..target };
         for voter in &self.voters {
             if let Some(member) = self.members.get(voter) {
-                joint.members.entry(*voter).or_insert_with(|| member.clone());
+                Arc::make_mut(&mut joint.members).entry(*voter).or_insert_with(|| member.clone());
             }
         }
         joint
@@ -144,7 +146,8 @@ impl Membership {
     pub(super) fn without_outgoing(&self) -> Membership {
         assert!(self.is_joint(), "there is no outgoing half to drop: {self:?}");
         let mut rest = Self { outgoing: BTreeSet::new(), ..self.clone() };
-        rest.members.retain(|node, _| self.voters.contains(node) || self.learners.contains(node));
+        Arc::make_mut(&mut rest.members)
+            .retain(|node, _| self.voters.contains(node) || self.learners.contains(node));
         rest
     }
 

@@ -52,6 +52,8 @@ pub(super) struct Cluster {
     pub(super) fatal: BTreeMap<NodeId, String>,
     /// Returns true for messages that are lost.
     pub(super) lose: fn(&PeerMessage) -> bool,
+    /// The contacts of each node when it last published a change of its status.
+    pub(super) contacts: BTreeMap<NodeId, BTreeMap<NodeId, Member>>,
     /// True if jobs on `state.redb` wait until the test calls `release_jobs`.
     pub(super) hold_jobs: bool,
     pub(super) held_jobs: VecDeque<(NodeId, SnapshotJob)>,
@@ -82,6 +84,7 @@ impl Cluster {
             diverged: BTreeMap::new(),
             expects_fatal: false,
             fatal: BTreeMap::new(),
+            contacts: BTreeMap::new(),
             lose: |_| false,
             hold_jobs: false,
             held_jobs: VecDeque::new(),
@@ -180,6 +183,7 @@ impl Cluster {
                         assert!(before.is_none(), "{ticket:?} was replied to twice on {node}");
                     }
                     Action::Published(published) => {
+                        self.contacts.extend(published.status.then(|| (node, replica.contacts())));
                         self.installed.extend(published.installed.map(|revision| (node, revision)));
                     }
                     Action::Save(changes) => {

@@ -297,7 +297,7 @@ impl Replica {
             saved: self.checkpoint.saved_index(),
             members: status.membership.members().iter().map(member).collect(),
             joint: status.membership.is_joint(),
-            membership: status.membership.clone(),
+            membership: status.membership,
             membership_index: self.members_index(),
             membership_committed: self.raft.committed_membership().0
                 == self.raft.membership_index(),

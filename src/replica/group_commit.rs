@@ -32,9 +32,9 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::WAIT_MAX;
-    use crate::base::{NodeId, Span, WallMillis};
+    use crate::base::{NodeId, Span};
+    use crate::replica::Event;
     use crate::replica::cluster_test::{Cluster, put};
-    use crate::replica::{Event, Now, Ticket};
 
     const TIMEOUT: Span = Span::from_secs(5);
 
@@ -43,11 +43,8 @@ mod tests {
         let mut cluster = Cluster::new(3);
         let leader = cluster.elect();
         cluster.advance(Span::from_secs(1));
-        let now = Now { instant: cluster.now, wall: WallMillis(0) };
-        for ticket in (1_000..1_000 + entries).map(Ticket) {
-            let (operation, deadline) = (put("a", "1"), cluster.now + TIMEOUT);
-            let event = Event::Submit { ticket, operation, idempotency: None, uid: None, deadline };
-            cluster.replicas.get_mut(&leader).unwrap().handle(now, event);
+        for _ in 0..entries {
+            cluster.submit(leader, put("a", "1"), TIMEOUT);
         }
         cluster.deliver_some(0);
         (cluster, leader)

@@ -508,3 +508,29 @@ fn lease_of_a_removed_host_ends_after_its_last_promise() {
     }
     assert!(freed.is_some(), "the removed host's own lease never ends");
 }
+
+#[test]
+fn a_configuration_that_replaces_another_at_the_same_index_is_published() {
+    let (mut cluster, old) = started(3);
+    cluster.advance(Span::from_secs(1));
+    cluster.isolate(old);
+    // The next leader opens its term at the index of this write.
+    cluster.submit(old, put("lost", "v"), Span::from_millis(20));
+    cluster.advance(Span::from_millis(10));
+    let order = wanted(&cluster, old, &[1, 2, 3], &[4]);
+    cluster.order(old, MembersAction::Change(order), Span::from_millis(20));
+    cluster.advance(Span::from_secs(5));
+    let others: Vec<u64> = (1..=3).filter(|&node| node != old.get()).collect();
+    let new = cluster.leader_among(&others).unwrap();
+    cluster.slow.extend(others.iter().map(|&node| (NodeId(node), TIMEOUT)));
+    let order = wanted(&cluster, new, &[1, 2, 3], &[5]);
+    cluster.order(new, MembersAction::Change(order), TIMEOUT);
+    cluster.settle();
+    let index = cluster.replicas[&old].raft().membership_index();
+    assert_eq!(cluster.replicas[&new].raft().membership_index(), index);
+    cluster.heal();
+    cluster.advance(Span::from_millis(500));
+    assert!(cluster.replicas[&old].raft().committed_membership().0 < index);
+    assert!(cluster.replicas[&old].contacts().contains_key(&NodeId(5)));
+    assert_eq!(cluster.contacts[&old], cluster.replicas[&old].contacts());
+}

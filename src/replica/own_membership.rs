@@ -23,7 +23,7 @@
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
-use crate::base::{Index, Instant, NodeId};
+use crate::base::{Index, Instant, NodeId, Term};
 use crate::raft::{Member, Membership};
 use crate::replica::core::NEVER;
 use crate::replica::reads::Reads;
@@ -39,12 +39,12 @@ pub(super) struct OwnMembership {
     removed: Option<Removal>,
     /// True if former peers report that this node was removed.
     reported_removed: bool,
-    /// The indexes of the configuration in force and of the committed one that `KnownPeers` and the
-    /// links last received.
-    published_members: Option<(Index, Index)>,
-    /// True if some contacts are not in the configuration in force. Such contacts may be dropped
+    /// What `KnownPeers` and the links last received: the index and term of the configuration in
+    /// force, which a later leader may replace, and the index of the committed one.
+    published_members: Option<(Index, Option<Term>, Index)>,
+    /// The number of contacts that are not in the configuration in force. They may be dropped
     /// without any change of the configuration.
-    has_former_members: bool,
+    former_members: usize,
 }
 
 impl OwnMembership {
@@ -77,18 +77,19 @@ impl Replica {
     /// Updates `KnownPeers` when the contacts have changed, and publishes the change for the links.
     pub(super) fn update_contacts(&mut self) {
         let (committed, membership) = self.raft.committed_membership();
-        let current = (self.raft.membership_index(), committed);
+        let index = self.raft.membership_index();
+        let current = (index, self.raft.term_at(index), committed);
         let is_news = self.own_membership.published_members != Some(current);
-        if !is_news && !self.own_membership.has_former_members {
+        if !is_news && self.own_membership.former_members == 0 {
             return;
         }
         let contacts = self.raft.contacts();
         let members = self.raft.membership();
-        let has_former_members = contacts.keys().any(|&node| !members.contains(node));
-        if is_news || has_former_members != self.own_membership.has_former_members {
+        let former_members = contacts.keys().filter(|&&node| !members.contains(node)).count();
+        if is_news || former_members != self.own_membership.former_members {
             self.known_peers().set_members((committed, membership.clone()), contacts);
             self.own_membership.published_members = Some(current);
-            self.own_membership.has_former_members = has_former_members;
+            self.own_membership.former_members = former_members;
             self.published.status = true;
         }
     }
