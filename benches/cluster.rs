@@ -113,7 +113,9 @@ async fn compare(arguments: &Arguments) -> Result<()> {
     let (ported, local): (Vec<Row>, Vec<Row>) = rows.iter().partition(speaks_etcd);
     let (mut limits, mut theirs, mut ours) = (Vec::new(), Vec::new(), Vec::new());
     for run in 1..=arguments.runs {
-        limits.push(vec![limit::measure(&arguments.dir, time(arguments))?]);
+        if rows.iter().any(|row| row.quantity == Quantity::WriteP50) {
+            limits.push(vec![limit::measure(&arguments.dir, time(arguments))?]);
+        }
         if let Some(etcd) = &arguments.etcd {
             eprintln!("run {run} of {}: etcd", arguments.runs);
             theirs.push(measure(&rows, arguments, |directory| Etcd::start(etcd, directory)).await?);
