@@ -168,9 +168,7 @@ impl KnownPeers {
                 ..*genesis
             }),
             Some(_) => HelloAnswer::Refused(HelloRefusal::Incarnation),
-            None if self.known.contains_key(&hello.claim.node) => {
-                HelloAnswer::Refused(HelloRefusal::NotReady)
-            }
+            None if self.knows(hello.claim.node) => HelloAnswer::Refused(HelloRefusal::NotReady),
             None if self.known.values().any(|member| member.name == hello.name) => {
                 HelloAnswer::Refused(HelloRefusal::Incarnation)
             }
@@ -207,6 +205,11 @@ impl KnownPeers {
             }
             None => Ok(()),
         }
+    }
+
+    /// Returns true if the node may connect.
+    pub(super) fn knows(&self, node: NodeId) -> bool {
+        self.known.contains_key(&node)
     }
 
     /// Sets the newest configuration known to be committed, with its index. `contacts` are the

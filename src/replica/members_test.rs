@@ -534,3 +534,18 @@ fn a_configuration_that_replaces_another_at_the_same_index_is_published() {
     assert!(cluster.replicas[&old].contacts().contains_key(&NodeId(5)));
     assert_eq!(cluster.contacts[&old], cluster.replicas[&old].contacts());
 }
+
+#[test]
+fn a_new_leader_dials_no_removed_node_that_it_would_refuse() {
+    let (mut cluster, old) = started(3);
+    for learners in [&[4][..], &[]] {
+        let order = wanted(&cluster, old, &[1, 2, 3], learners);
+        taken(change(&mut cluster, old, order));
+        cluster.advance(Span::from_secs(5));
+    }
+    cluster.isolate(old);
+    cluster.advance(Span::from_secs(10));
+    let others: Vec<u64> = (1..=3).filter(|&node| node != old.get()).collect();
+    let new = cluster.leader_among(&others).unwrap();
+    assert!(!cluster.contacts[&new].contains_key(&NodeId(4)));
+}

@@ -61,16 +61,15 @@ impl OwnMembership {
 impl Replica {
     /// Returns the nodes that this node dials, without itself.
     ///
-    /// A voter dials all members, and removed nodes that still have to receive their removal. A
-    /// node without a vote dials the voters only: one of them is the leader, and learners never
-    /// need each other.
+    /// A voter dials all members, and removed nodes that still have to receive their removal, as
+    /// long as they may connect. An election does not let them in again. A node without a vote
+    /// dials the voters only: one of them is the leader, and learners never need each other.
     pub fn contacts(&self) -> BTreeMap<NodeId, Member> {
         let mut contacts = self.raft.contacts();
         let memberships = [self.raft.membership(), self.raft.committed_membership().1];
         let has_vote = |node| memberships.iter().any(|members| members.is_voter(node));
-        if !has_vote(self.node) {
-            contacts.retain(|&node, _| has_vote(node));
-        }
+        let (votes, known_peers) = (has_vote(self.node), self.known_peers());
+        contacts.retain(|&node, _| known_peers.knows(node) && (votes || has_vote(node)));
         contacts
     }
 
