@@ -5,11 +5,14 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::thread;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Node, Options, in_namespaces, test_directory, wait_until};
-use crate::http::{Answer, ask};
+use crate::harness::{
+    Cluster, Node, Options, Process, in_namespaces, quorumctl, test_directory, wait_until,
+};
+use crate::http::{Answer, Stream, ask, post};
 
 /// A small file system. Dropping it unmounts it.
 pub struct SmallDisk(PathBuf);
@@ -166,19 +169,14 @@ fn completely_full_disk_recovers_without_a_restart() {
     }
 }
 
-/// A follower goes on with the space that its log has taken ahead. When that is used up, it says so
-/// instead of letting requests time out.
-#[test]
-fn follower_with_a_full_disk_serves_or_refuses_at_once() {
-    if !in_namespaces(&[]) {
-        return;
-    }
+/// Starts a cluster whose first node follows, and has only the space that its log has taken ahead.
+fn with_a_full_follower() -> (Cluster, SmallDisk) {
     let more = "disk: {reserve_bytes: 16MiB}\n".to_owned();
     let mut cluster = Cluster::prepare(&Options { more, ..Options::default() });
     let disk = SmallDisk::mount(cluster.nodes[0].data.clone(), "40m");
     (0..3).for_each(|node| cluster.run(node));
     cluster.nodes.iter_mut().for_each(Node::until_ready);
-    let (full, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let full = &cluster.nodes[0];
     wait_until("the log has its spare space", || {
         (fs::metadata(full.data.join("raft.log")).unwrap().blocks() * 512 > 4 << 20).then_some(())
     });
@@ -186,13 +184,29 @@ fn follower_with_a_full_disk_serves_or_refuses_at_once() {
     wait_until("the node knows it, and another one leads", || {
         full.status().filter(|status| has_note(status, "disk_full") && cluster.leader() != 0)
     });
-    full.put("small", "x").expect(201);
-    check_reads(&cluster, "small");
+    (cluster, disk)
+}
 
+fn use_up_the_spare_space(full: &Node, other: &Node) {
     for number in 0..6 {
         other.put(&format!("big{number}"), &"x".repeat(1_000_000)).expect(201);
     }
     wait_until("the node is not ready", || (full.get("/readyz").status == 503).then_some(()));
+}
+
+/// A follower goes on with the space that its log has taken ahead. When that is used up, it says so
+/// instead of letting requests time out.
+#[test]
+fn follower_with_a_full_disk_serves_or_refuses_at_once() {
+    if !in_namespaces(&[]) {
+        return;
+    }
+    let (cluster, disk) = with_a_full_follower();
+    let (full, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    full.put("small", "x").expect(201);
+    check_reads(&cluster, "small");
+
+    use_up_the_spare_space(full, other);
     other.put("small", "y").expect(200);
     for answer in [full.get("/readyz"), full.get("/v1/kv/small"), full.put("small", "z")] {
         assert!(answer.expect(503).text().contains("the disk of this host is full"));
@@ -200,4 +214,44 @@ fn follower_with_a_full_disk_serves_or_refuses_at_once() {
     full.get("/v1/kv/small?consistency=local").expect(200);
     disk.free();
     until_writes_succeed(&cluster, "again");
+}
+
+/// Such a follower still renews leases, but would never learn that one of its callers holds.
+#[test]
+fn callers_of_a_follower_that_falls_behind_block_no_lock() {
+    if !in_namespaces(&[]) {
+        return;
+    }
+    let (cluster, disk) = with_a_full_follower();
+    let (full, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let lock = |node: &Node, name: &str, state: &str| {
+        let stream = Stream::open(&node.socket, &format!("POST /v1/locks/{name}"), &[], b"");
+        stream.until("state", state);
+        stream
+    };
+    let (first, _kept) = (lock(other, "a", "held"), lock(full, "kept", "held"));
+    let streamed = lock(full, "a", "waiting");
+    let lease = post(&full.socket, "/v1/leases", r#"{"ttl":"1h"}"#).json()["lease"].take();
+    let (socket, body) = (full.socket.clone(), json!({"lease": lease}).to_string());
+    let answered = thread::spawn(move || post(&socket, "/v1/locks/a", &body));
+    let mut command = quorumctl(&full.socket);
+    let mut command = Process::spawn(command.args(["lock", "a", "--", "true"]));
+    let count = |name: &str, list: &str| {
+        other.get(&format!("/v1/locks/{name}")).json()[list].as_array().unwrap().len()
+    };
+    wait_until("all three wait", || (count("a", "waiters") == 3).then_some(()));
+    let last = lock(other, "a", "waiting");
+
+    use_up_the_spare_space(full, other);
+    drop(first);
+    last.until("state", "held");
+    let (_, refusal) = streamed.until("state", "error");
+    for refusal in [refusal, answered.join().unwrap().expect(503).json()] {
+        assert!(refusal["detail"].as_str().unwrap().contains("disk"), "{refusal}");
+    }
+    assert_eq!(count("kept", "holders"), 1);
+
+    disk.free();
+    drop(last);
+    assert!(command.until_ended().success(), "quorumctl waits on");
 }

@@ -16,7 +16,8 @@ use crate::api::http::problem::ApiError;
 /// The changes that a waiting request looks at.
 pub struct Changes {
     lease: Subscription,
-    queue: Option<Subscription>,
+    /// The changes of a queue, and of the status, which says whether they still arrive here.
+    queue: Option<(Subscription, Subscription)>,
     must_end: Pin<Box<dyn Future<Output = Ending> + Send>>,
 }
 
@@ -43,7 +44,7 @@ impl Changes {
 
     /// Also follows a queue, or the turn of a place in it.
     pub fn and_queue(mut self, context: &Context, topic: Topic) -> Self {
-        self.queue = Some(context.node.follow(topic));
+        self.queue = Some((context.node.follow(topic), context.node.follow(Topic::Status)));
         self
     }
 
@@ -72,7 +73,10 @@ impl Changes {
     pub async fn next(&mut self, latest: Instant) -> Result<(), Ending> {
         let queue = async {
             match &mut self.queue {
-                Some(queue) => queue.changed().await,
+                Some((queue, status)) => tokio::select! {
+                    () = queue.changed() => {}
+                    () = status.changed() => {}
+                },
                 None => std::future::pending().await,
             }
         };

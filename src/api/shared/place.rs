@@ -17,7 +17,7 @@ use crate::messages::{
     LeaseState, Place, PlaceMessage,
 };
 use crate::node::{Consistency, Topic};
-use crate::replica::{Promise, PromiseState, RequestError};
+use crate::replica::{Promise, PromiseState, RequestError, UnavailableReason};
 use crate::state::{
     Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
     WaitPolicy,
@@ -308,7 +308,7 @@ impl Waiting {
                 (None, _) => return Err(ApiError::not_held("the place was released")),
                 (Some(_), Some(revision)) => break Some(revision),
                 (Some(0), None) => break None,
-                (Some(_), None) => {}
+                (Some(_), None) => self.check_not_behind()?,
             }
             if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 self.cancel().await?;
@@ -383,6 +383,11 @@ impl Waiting {
                     }
                 }
             }
+            if !matches!(sent, Sent::Held(..))
+                && let Err(failure) = self.check_not_behind()
+            {
+                break error(failure, framing);
+            }
             if let Err(Ending { failure, reason }) = changes.next(next).await {
                 // A place that outlives the request is still held.
                 if !matches!(sent, Sent::Held(..)) || self.outlives_request {
@@ -394,6 +399,16 @@ impl Waiting {
             }
         };
         sender.send(last).await;
+    }
+
+    /// Ends a wait on a node that receives no changes. It still renews the lease, so that the place
+    /// would hold without its caller knowing, and block all others. At a barrier it blocks nobody.
+    fn check_not_behind(&self) -> Result<(), ApiError> {
+        if self.queue.kind != QueueKind::Barrier && self.context.node.status().replica.falls_behind
+        {
+            return Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull).into());
+        }
+        Ok(())
     }
 
     fn changes(&self, topic: Topic) -> Changes {
