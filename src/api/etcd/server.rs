@@ -145,6 +145,8 @@ pub(in crate::api) async fn serve_connection<S>(
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_headers(limits::HEADERS_MAX).max_buf_size(limits::HEAD_BYTES_MAX);
+    // A copy of a large answer would no longer occupy its room (`large_answer.rs`).
+    builder.http1().writev(true);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
     let io = TokioIo::new(AnyAuthority::new(TokioIo::new(io)));
     let connection = builder.serve_connection(io, service);

@@ -1,5 +1,8 @@
 //! Requests that are too large for `etcd_calls.txt`.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -78,29 +81,62 @@ fn only_the_answer_is_limited_and_not_the_range() {
     assert!(server.call("kv/range", &all_keys(json!({})).to_string()).contains("use a limit"));
 }
 
+/// Starts a node with 32 MiB below `k/`.
+fn with_large_keys(directory: &Path) -> Dev {
+    let dev = Dev::start(&directory.join("c"), &["--voters", "1"]);
+    for number in 0..32 {
+        ask_until(&dev.socket(0), "PUT", &format!("/v1/kv/k/{number}"), &"v".repeat(1 << 20));
+    }
+    dev
+}
+
+/// Asks for all these keys, and does not read them.
+fn stall(url: &str) -> Stream {
+    Stream::open(url, "/etcdserverpb.KV/Range", "identity").ask_and_stall(b"\x0a\x02k/\x12\x02k0")
+}
+
+/// Checks that the large answer for the key `k/0` finds no room.
+#[track_caller]
+fn check_room_is_full(url: &str) {
+    let mut impatient = Command::new("curl");
+    impatient.args(["-s", "-H", "grpc-timeout: 500m", "-d", r#"{"key":"ay8w"}"#]);
+    let refusal = impatient.arg(format!("{url}/v3/kv/range")).output().unwrap().stdout;
+    assert!(String::from_utf8_lossy(&refusal).contains("timed out"), "{} bytes", refusal.len());
+}
+
 #[test]
 fn large_answers_that_nobody_reads_make_others_wait() {
     if !has(&["curl"]) {
         return;
     }
     let directory = test_directory();
-    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
-    for number in 0..32 {
-        ask_until(&dev.socket(0), "PUT", &format!("/v1/kv/k/{number}"), &"v".repeat(1 << 20));
-    }
-    let (url, all) = (dev.etcd(0), b"\x0a\x02k/\x12\x02k0");
-    let stall = |_| Stream::open(&url, "/etcdserverpb.KV/Range", "identity").ask_and_stall(all);
-    let mut stalled: Vec<_> = (0..8).map(stall).collect();
-
-    let mut impatient = Command::new("curl");
-    // The key is `k/0`.
-    impatient.args(["-s", "-H", "grpc-timeout: 500m", "-d", r#"{"key":"ay8w"}"#]);
-    let refusal = impatient.arg(format!("{url}/v3/kv/range")).output().unwrap().stdout;
-    assert!(String::from_utf8_lossy(&refusal).contains("timed out"), "{} bytes", refusal.len());
+    let dev = with_large_keys(directory.path());
+    let url = dev.etcd(0);
+    let mut stalled: Vec<_> = (0..8).map(|_| stall(&url)).collect();
+    check_room_is_full(&url);
     assert_eq!(Server::new(url.clone()).ok("kv/range", newest())["count"], "32");
 
     // Both reading and leaving make room.
     assert!(stalled[0].receive().len() > 32 << 20);
     stalled.pop();
-    stalled.extend((0..2).map(stall));
+    stalled.extend((0..2).map(|_| stall(&url)));
+}
+
+#[test]
+fn unread_answers_of_the_gateway_count_too() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let directory = test_directory();
+    let dev = with_large_keys(directory.path());
+    let url = dev.etcd(0);
+    let mut gateway = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
+    let body = r#"{"key":"ay8=","range_end":"azA="}"#;
+    let head = format!("POST /v3/kv/range HTTP/1.1\r\nContent-Length: {}\r\n\r\n", body.len());
+    gateway.write_all((head + body).as_bytes()).unwrap();
+    let mut status = [0; 12];
+    gateway.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    let _stalled: Vec<_> = (0..7).map(|_| stall(&url)).collect();
+    check_room_is_full(&url);
 }
