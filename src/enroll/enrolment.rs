@@ -93,6 +93,8 @@ pub struct Enrolment {
     keyring: Arc<Keyring>,
     options: LiveOptions,
     issuer: Issuer,
+    /// The reason why this node cannot do its part of a rotation.
+    rotation_failure: watch::Receiver<Option<String>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -108,14 +110,15 @@ impl Enrolment {
         }
         let issuer =
             Issuer { node: node.clone(), keyring: keyring.clone(), options: options.clone() };
+        let (failure, rotation_failure) = watch::channel(None);
         let tasks = vec![
             tokio::spawn(add_members::run(node.clone())),
             tokio::spawn(announce(node.clone(), keyring.clone())),
-            tokio::spawn(rotation::follow(node.clone(), keyring.clone(), options.clone())),
+            tokio::spawn(rotation::follow(node.clone(), keyring.clone(), options.clone(), failure)),
             tokio::spawn(renew::run(node.clone(), keyring.clone(), options.clone())),
             tokio::spawn(member_file::keep(node.clone(), options.clone())),
         ];
-        Arc::new(Self { node: node.clone(), keyring, options, issuer, tasks })
+        Arc::new(Self { node: node.clone(), keyring, options, issuer, rotation_failure, tasks })
     }
 
     /// Describes how the members differ from those in the configuration file, if they do.
@@ -207,6 +210,12 @@ impl Enrolment {
                 early.as_secs()
             );
             notes.push(("clock_behind", sentence));
+        }
+        if find::<RotationRecord>(&self.node, ROTATION).is_some()
+            && let Some(reason) = &*self.rotation_failure.borrow()
+        {
+            let sentence = format!("the rotation of the authority waits for this host: {reason}");
+            notes.push(("ca_rotation_stuck", sentence));
         }
         let Ok(Some(signer)) = signer else {
             if options.renewed.is_some() && status.replica.ready && self.signers().is_empty() {

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
@@ -36,9 +37,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// Wait after a step has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Does this node's part of every rotation. Never returns.
-pub(super) async fn follow(node: Node, keyring: Arc<Keyring>, options: LiveOptions) {
-    let mut last_warning = String::new();
+/// Does this node's part of every rotation, and keeps the reason why its last attempt failed in
+/// `failure`. Never returns.
+pub(super) async fn follow(
+    node: Node,
+    keyring: Arc<Keyring>,
+    options: LiveOptions,
+    failure: watch::Sender<Option<String>>,
+) {
     loop {
         if node.status().replica.ready {
             let options = options.borrow().clone();
@@ -47,15 +53,13 @@ pub(super) async fn follow(node: Node, keyring: Arc<Keyring>, options: LiveOptio
                 report(&node).await?;
                 start_next_phase(&node, &keyring).await
             };
-            match done.await {
-                Ok(()) => last_warning.clear(),
-                Err(reason) => {
-                    if reason != last_warning {
-                        tracing::warn!(reason, "cannot update certificates; retrying");
-                        last_warning = reason;
-                    }
-                    sleep(RETRY_DELAY).await;
+            let reason = done.await.err();
+            let before = failure.send_replace(reason.clone());
+            if let Some(reason) = reason {
+                if before.as_ref() != Some(&reason) {
+                    tracing::warn!(reason, "cannot update certificates; retrying");
                 }
+                sleep(RETRY_DELAY).await;
             }
         }
         sleep(POLL_INTERVAL).await;

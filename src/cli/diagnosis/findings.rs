@@ -107,6 +107,7 @@ const HEALTH: &[(&str, &str, Place, &str)] = &[
     ("ca_on_learner", "with this learner, an attacker could create certificates",
         Place::Any, "quorumctl ca status"),
     ("ca_outdated", "the host cannot sign certificates", Place::Any, "quorumctl ca status"),
+    ("ca_rotation_stuck", "the old authority stays trusted", Place::Any, "quorumctl ca status"),
     ("ca_unusable", "the host cannot sign certificates", Place::There, "quorumd check"),
     ("certificate_expires", "with an expired certificate, the node cannot connect to any member",
         Place::Any, "quorumctl ca status"),

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use crate::harness::{Node, Process, has, is_root, program, quorumctl, quorumd, wait_until};
-use crate::join::hosts::{Hosts, said, until_problem};
+use crate::join::hosts::{Hosts, problem, said, until_problem};
 
 /// Runs one of our programs on a terminal, and types `keys` after it has shown `question`. Returns
 /// whether it succeeded, and all that the terminal showed.
@@ -135,4 +135,21 @@ fn root_checks_the_files_as_the_user_of_the_daemon() {
         said.contains("node.pem: Permission denied") && said.contains("as user nobody"),
         "{said}"
     );
+}
+
+#[test]
+fn a_member_says_why_a_rotation_waits_for_it() {
+    let hosts = Hosts::init(&[]);
+    let node = &hosts.nodes[0];
+    // The next content of the file cannot be written while a directory has its name.
+    let obstacle = node.home.join("etc/tls/ca.pem.new");
+    fs::create_dir(&obstacle).unwrap();
+    assert!(quorumctl(&node.socket).args(["ca", "rotate"]).output().unwrap().status.success());
+    until_problem(node, "ca_rotation_stuck", "ca.pem");
+    let doctor = quorumctl(&node.socket).arg("doctor").output().unwrap();
+    assert!(said(&doctor).contains("old authority stays trusted"), "{}", said(&doctor));
+
+    fs::remove_dir(obstacle).unwrap();
+    wait_until("the rotation ends", || node.get("/v1/ca").json()["phase"].is_null().then_some(()));
+    assert_eq!(problem(node, "ca_rotation_stuck"), None);
 }
