@@ -19,6 +19,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::base::ClusterId;
 use crate::config::Config;
+use crate::messages::Incarnation;
 use crate::node::Clock;
 use crate::node::refuse_diverged;
 use crate::os::random_u64;
@@ -237,7 +238,8 @@ fn describe_data(last_member: &LastMember, written: Option<SystemTime>) -> Strin
         // Writing into a string does not fail.
         let _ = writeln!(text, "{name:<18}{value}");
     };
-    line("node", format!("{} (incarnation {})", log.identity.name, log.identity.node));
+    let incarnation = Incarnation(log.identity.node.get());
+    line("node", format!("{} (incarnation {incarnation})", log.identity.name));
     let cluster = last_member.cluster();
     line("cluster", format!("{} (identity {cluster})", log.identity.cluster_name));
     line("role", role(last_member));
