@@ -153,11 +153,19 @@ impl Issuer {
         let Stored { record: mut token, revision } = found;
         let own_key = request.pin().to_string();
         let role = check_token(&token, order, &own_key, now)?;
-        if token.state != TokenState::Open {
-            return Ok(Some(role));
-        }
         let join_key = format!("{JOINS}{}", order.name);
         let present = find::<JoinRecord>(&self.node, &join_key);
+        if token.state != TokenState::Open {
+            // The same host asks again, perhaps with a corrected command line.
+            let Some(Stored { record, revision }) = present else { return Ok(Some(role)) };
+            let join = JoinRecord { address: order.address.clone(), role, ..record.clone() };
+            if record.token != order.token || record.added.is_some() || join == record {
+                return Ok(Some(role));
+            }
+            let change = Change::default().only_if(&join_key, revision).put(&join_key, &join);
+            let made = change.submit_to(&self.node).await.map_err(|_| JoinRefusal::NotReady)?;
+            return Ok(made.then_some(role));
+        }
         if present
             .as_ref()
             .is_some_and(|it| !has_expired(it.record.expires_ms, now) && !token.replace)

@@ -153,3 +153,17 @@ fn a_member_says_why_a_rotation_waits_for_it() {
     wait_until("the rotation ends", || node.get("/v1/ca").json()["phase"].is_null().then_some(()));
     assert_eq!(problem(node, "ca_rotation_stuck"), None);
 }
+
+#[test]
+fn a_second_join_corrects_the_address_and_the_role() {
+    let mut hosts = Hosts::init(&[]);
+    let (node, token) = (hosts.host("web2"), hosts.token(0, &["--role", "voter"]));
+    // As if the command of the first host had been copied. The token is used when that is noticed.
+    let taken = hosts.nodes[0].port.address.to_string();
+    hosts.join_must_fail(node, &token, &["--advertise", &taken], "same address");
+    let output = hosts.join(node, &token, &["--voter"]);
+    assert!(output.status.success(), "{}", said(&output));
+    hosts.time(node);
+    hosts.nodes[node].run();
+    wait_until("the host votes", || (hosts.members(0).get("web2")? == "voter").then_some(()));
+}
