@@ -31,7 +31,7 @@ pub enum PkiError {
         path: PathBuf,
     },
     /// A file cannot be read or written.
-    #[error("cannot use {}: {source}; check the path, permissions and free space", path.display())]
+    #[error("cannot use {}: {source}; check it, its directory and the free space", path.display())]
     File {
         /// The file that cannot be used.
         path: PathBuf,
