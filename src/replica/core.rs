@@ -118,6 +118,8 @@ pub(super) struct DiskSpace {
     pub(super) full: bool,
     /// True if the free space is below the reserve.
     pub(super) low: bool,
+    /// The highest commit index of an append whose entries could not be stored.
+    missed_commit: Index,
 }
 
 impl DiskSpace {
@@ -240,10 +242,11 @@ impl Replica {
         // Work that needs a leader has no deadline while there is none. The owner would otherwise
         // call `poll` in a busy loop, because the work could not be done.
         let leading = self.expiry.as_ref().map(|expiry| (expiry, &self.retention));
+        let can_renew = self.leadership.leader.is_some() && !self.misses_changes();
         let candidates = [
             self.raft.next_deadline(),
             self.callers.next_deadline(),
-            self.keepalives.next_deadline().filter(|_| self.leadership.leader.is_some()),
+            self.keepalives.next_deadline().filter(|_| can_renew),
             self.view().promises.next_deadline(),
             leading.and_then(|(expiry, _)| expiry.next_deadline()),
             leading.and_then(|(_, retention)| retention.next_deadline()),
@@ -364,6 +367,12 @@ impl Replica {
         self.disk.full && !self.leadership.leads
     }
 
+    /// Returns true if this node falls behind, and lacks an entry that is committed already. It
+    /// then renews no lease, because its holders would not learn that their locks were released.
+    pub(super) fn misses_changes(&self) -> bool {
+        self.falls_behind() && self.disk.missed_commit > self.raft.commit()
+    }
+
     fn submit(
         &mut self,
         ticket: Ticket,
@@ -453,14 +462,14 @@ impl Replica {
                 if let (Body::Heartbeat { .. }, Role::Learner) = (&message.body, self.raft.role()) {
                     self.keepalives.heartbeat_arrived(now);
                 }
-                let appends = matches!(
-                    &message.body,
-                    Body::AppendRequest { entries, .. } if !entries.is_empty()
-                );
                 // Entries that cannot be stored now are ignored. The leader sends them again, as if
                 // they were lost.
-                let installing = self.receiver.is_installing();
-                if !(appends && (self.disk.full || installing)) {
+                if let Body::AppendRequest { entries, commit, .. } = &message.body
+                    && !entries.is_empty()
+                    && (self.disk.full || self.receiver.is_installing())
+                {
+                    self.disk.missed_commit = self.disk.missed_commit.max(*commit);
+                } else {
                     self.raft.step(now, message);
                 }
             }

@@ -94,6 +94,11 @@ impl Keepalives {
         self.queued.push((ticket, lease));
     }
 
+    /// Removes and returns the callers whose keepalives are not sent yet.
+    pub(super) fn take_queued(&mut self) -> Vec<Ticket> {
+        self.queued.drain(..).map(|(ticket, _)| ticket).collect()
+    }
+
     /// Sends the host's next keepalive at once, and ignores late answers to earlier ones. Called
     /// when the leader changed or can be reached again, after [`resend`](Self::resend).
     pub(super) fn restart(&mut self, now: Instant) {

@@ -60,6 +60,8 @@ mod expiry;
 mod failover_test;
 #[cfg(test)]
 mod forwarded_test;
+#[cfg(test)]
+mod full_disk_test;
 mod group_commit;
 mod handover;
 #[cfg(test)]

@@ -223,6 +223,12 @@ impl Replica {
 
     /// Sends the keepalives that are due.
     pub(super) fn route_keepalives(&mut self, now: Instant) {
+        if self.misses_changes() {
+            for ticket in self.keepalives.take_queued() {
+                self.answer(ticket, Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull)));
+            }
+            return;
+        }
         let Some(leader) = self.leadership.leader else { return };
         let shortest = self.view().promises.shortest_bound_ttl();
         let Some(request) = self.keepalives.take_due(shortest, now) else { return };

@@ -216,7 +216,7 @@ fn follower_with_a_full_disk_serves_or_refuses_at_once() {
     until_writes_succeed(&cluster, "again");
 }
 
-/// Such a follower still renews leases, but would never learn that one of its callers holds.
+/// Such a follower would never learn that one of its callers holds, or no longer holds.
 #[test]
 fn callers_of_a_follower_that_falls_behind_block_no_lock() {
     if !in_namespaces(&[]) {
@@ -229,17 +229,15 @@ fn callers_of_a_follower_that_falls_behind_block_no_lock() {
         stream.until("state", state);
         stream
     };
-    let (first, _kept) = (lock(other, "a", "held"), lock(full, "kept", "held"));
+    let (first, blind) = (lock(other, "a", "held"), lock(full, "b", "held"));
     let streamed = lock(full, "a", "waiting");
     let lease = post(&full.socket, "/v1/leases", r#"{"ttl":"1h"}"#).json()["lease"].take();
     let (socket, body) = (full.socket.clone(), json!({"lease": lease}).to_string());
     let answered = thread::spawn(move || post(&socket, "/v1/locks/a", &body));
     let mut command = quorumctl(&full.socket);
     let mut command = Process::spawn(command.args(["lock", "a", "--", "true"]));
-    let count = |name: &str, list: &str| {
-        other.get(&format!("/v1/locks/{name}")).json()[list].as_array().unwrap().len()
-    };
-    wait_until("all three wait", || (count("a", "waiters") == 3).then_some(()));
+    let waiters = || other.get("/v1/locks/a").json()["waiters"].as_array().unwrap().len();
+    wait_until("all three wait", || (waiters() == 3).then_some(()));
     let last = lock(other, "a", "waiting");
 
     use_up_the_spare_space(full, other);
@@ -249,7 +247,8 @@ fn callers_of_a_follower_that_falls_behind_block_no_lock() {
     for refusal in [refusal, answered.join().unwrap().expect(503).json()] {
         assert!(refusal["detail"].as_str().unwrap().contains("disk"), "{refusal}");
     }
-    assert_eq!(count("kept", "holders"), 1);
+    blind.until("state", "lost");
+    lock(other, "b", "held");
 
     disk.free();
     drop(last);

@@ -401,8 +401,8 @@ impl Waiting {
         sender.send(last).await;
     }
 
-    /// Ends a wait on a node that receives no changes. It still renews the lease, so that the place
-    /// would hold without its caller knowing, and block all others. At a barrier it blocks nobody.
+    /// Ends a wait on a node that receives no changes. The place would hold without its caller
+    /// knowing, and block all others until its lease ends. At a barrier it blocks nobody.
     fn check_not_behind(&self) -> Result<(), ApiError> {
         if self.queue.kind != QueueKind::Barrier && self.context.node.status().replica.falls_behind
         {

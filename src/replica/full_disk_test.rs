@@ -1,0 +1,63 @@
+//! What happens to the leases of a follower whose disk takes no entries.
+
+use crate::base::{LeaseId, NodeId, Span};
+use crate::replica::cluster_test::{Cluster, lease, put};
+use crate::replica::{Event, PromiseState, RequestError, UnavailableReason};
+use crate::state::{Bind, Operation, Outcome};
+
+const TTL: Span = Span::from_secs(3);
+
+fn grant(cluster: &mut Cluster, node: NodeId, bind: Bind) -> LeaseId {
+    let ticket = cluster.submit(node, Operation::GrantLease(lease(TTL, bind)), TTL);
+    cluster.settle();
+    match cluster.answer(node, ticket) {
+        Some(Ok(Outcome::Granted { lease, .. })) => *lease,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn is_promised(cluster: &Cluster, node: NodeId, lease: LeaseId) -> bool {
+    cluster.promise(node, lease).is_some_and(|promise| promise.state != PromiseState::Lost)
+}
+
+/// The entry that it lacks could be the release of a lock, whose holder would never learn of it.
+#[test]
+fn a_follower_that_lacks_a_committed_entry_renews_nothing() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    let full = cluster.node_other_than(leader);
+    let bound = grant(&mut cluster, full, Bind::Connection);
+    let unbound = grant(&mut cluster, full, Bind::None);
+    cluster.event(full, Event::Disk { full: true });
+    cluster.submit(leader, put("k", "v"), TTL);
+    cluster.advance(Span::from_millis(500));
+
+    let keepalive = cluster.keepalive(full, unbound, TTL);
+    cluster.settle();
+    let refusal = RequestError::Unavailable(UnavailableReason::OwnDiskFull);
+    assert_eq!(cluster.answer(full, keepalive), Some(&Err(refusal)));
+    cluster.advance(TTL);
+    assert!(!is_promised(&cluster, full, bound));
+    assert!(cluster.replicas[&leader].view().machine.lease(bound).is_none());
+
+    cluster.event(full, Event::Disk { full: false });
+    cluster.advance(Span::from_secs(1));
+    let next = grant(&mut cluster, full, Bind::Connection);
+    cluster.advance(TTL.times(3));
+    assert!(is_promised(&cluster, full, next));
+}
+
+/// Nobody else could take their locks, so that stopping the holders would gain nothing.
+#[test]
+fn holders_go_on_while_full_disks_let_nothing_commit() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    let full = cluster.node_other_than(leader);
+    let bound = grant(&mut cluster, full, Bind::Connection);
+    for follower in (1..=3).map(NodeId).filter(|&node| node != leader) {
+        cluster.event(follower, Event::Disk { full: true });
+    }
+    cluster.submit(leader, put("k", "v"), TTL);
+    cluster.advance(TTL.times(3));
+    assert!(is_promised(&cluster, full, bound));
+}
