@@ -2,7 +2,7 @@
 
 use crate::scenario::Place::{Follower, Leader, Learners, Voters};
 use crate::scenario::Scenario::{
-    FullStore, Idle, Keepalives, LeaderKilled, Leases, Load, OneLock, Watch,
+    FullStore, Idle, Keepalives, LeaderKilled, Load, OneLock, ShortLeases, Watch,
 };
 use crate::scenario::Work::{Get, Lock, LonePut, Put};
 use crate::scenario::{Measured, Scenario};
@@ -98,8 +98,7 @@ pub fn growth(learners: usize) -> Vec<Row> {
     vec![
         row("idle: CPU of the leader", Idle, LeaderCpu),
         row("idle: memory of the leader", Idle, LeaderMemory),
-        row("leases of 10 s: CPU of the leader", Leases(10), LeaderCpu),
-        row("leases of 3 s: CPU of the leader", Leases(3), LeaderCpu),
+        row("leases of 3 s: CPU of the leader", ShortLeases, LeaderCpu),
         row("10 puts per second: p50", Load(LonePut, 1, Leader), P50),
         row("10 puts per second: CPU of the leader", Load(LonePut, 1, Leader), LeaderCpu),
         row("until the last learner has a key: p50", Watch(learners, Learners), P50),

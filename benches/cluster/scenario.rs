@@ -53,12 +53,12 @@ pub enum Scenario {
     Keepalives,
     /// No client is connected. At the end, the leader is killed.
     LeaderKilled,
-    /// Each node keeps a lease of this number of seconds alive.
-    Leases(u64),
     /// This number of clients repeat an operation, each with its own connection.
     Load(Work, usize, Place),
     /// This number of clients wait for one lock. Each releases it as soon as it holds it.
     OneLock(usize),
+    /// Each node keeps a lease of three seconds alive.
+    ShortLeases,
     /// This number of clients watch one key, and another client writes it.
     Watch(usize, Place),
 }
@@ -197,10 +197,10 @@ impl Scenario {
                     clients.spawn_local(pass_on(session, released.clone(), times.clone()));
                 }
             }
-            Self::Leases(seconds) => {
+            Self::ShortLeases => {
                 for node in 0..cluster.pids()?.len() {
                     let mut session = cluster.session(node).await?;
-                    session.bind(Duration::from_secs(seconds)).await?;
+                    session.bind(Duration::from_secs(3)).await?;
                     // No event comes, but the client fails if its lease ends.
                     clients.spawn_local(async move { session.event().await });
                 }
