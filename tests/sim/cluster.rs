@@ -392,6 +392,7 @@ impl Cluster {
         let reboots = self.rng.chance(1, 2);
         self.log(|| format!("n{} crashes, its host reboots: {reboots}", self.nodes[node].id));
         self.fail_requests(node, reboots);
+        self.installation_interrupted(node);
         let inflight = self.nodes[node].crash(&mut self.rng);
         self.inflight.extend(inflight.map(|batch| (node, batch)));
         if reboots {

@@ -8,10 +8,11 @@
 use quorumd::base::Index;
 use quorumd::base::mutation::{self, Mutation};
 use quorumd::raft::Role;
-use quorumd::replica::{Action, Divergence, Event, Now, Replica};
+use quorumd::replica::{Action, Divergence, Event, Now, Replica, SnapshotJob};
 use quorumd::state::Outcome;
 
 use crate::cluster::{Cluster, SimEvent};
+use crate::disks::StateWork;
 use crate::workload::read;
 
 /// Tells whether the state of one host is correct.
@@ -74,6 +75,16 @@ impl Cluster {
         drop(view);
         self.nodes[node].state.may_have_wrong_events = true;
         self.state_replaced(node, index, digest);
+    }
+
+    /// Notes that a crash may leave the wrong state of a leader on the disk, because its
+    /// installation was under way. The next start shows whether it did.
+    pub(crate) fn installation_interrupted(&mut self, node: usize) {
+        let host = &mut self.nodes[node];
+        let work = host.process.as_ref().and_then(|process| process.state_work.front());
+        if let Some(StateWork::Snapshot(SnapshotJob::Install { offer })) = work {
+            host.state.may_differ |= !self.oracle.truth.agrees(offer.start.index, offer.digest);
+        }
     }
 
     /// Checks the state that replaces the state of a host.
