@@ -46,6 +46,8 @@ pub(super) struct PeerProgress {
     /// Set from the end of a snapshot until the member has all committed entries: the time of its
     /// last progress.
     catching_up: Option<Instant>,
+    /// The index of the last snapshot whose transfer has ended.
+    last_snapshot: Index,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -79,9 +81,15 @@ struct Inflight {
 impl PeerProgress {
     /// Creates the progress of a member about which nothing is known. It is probed from `next`.
     pub(super) fn new(next: Index, now: Instant) -> Self {
-        let state = PeerProgressState::Probe { sent: None };
-        let (matched, sent_commit) = (Index(0), Index(0));
-        Self { state, matched, next, sent_commit, last_contact: now, catching_up: None }
+        Self {
+            state: PeerProgressState::Probe { sent: None },
+            matched: Index(0),
+            next,
+            sent_commit: Index(0),
+            last_contact: now,
+            catching_up: None,
+            last_snapshot: Index(0),
+        }
     }
 
     pub(super) fn matched(&self) -> Index {
@@ -303,17 +311,19 @@ impl PeerProgress {
         }
     }
 
-    /// Returns the index after which the log must be kept for the member, from the start of its
-    /// snapshot until it has caught up. If the log were let go earlier, a member whose snapshot
-    /// takes longer than the log lasts would get one snapshot after another.
-    pub(super) fn needs_log_after(&self, now: Instant) -> Option<Index> {
+    /// Returns the indexes after which the member may need the log, from the start of its snapshot
+    /// until it has caught up. If the log were let go earlier, a member whose snapshot takes longer
+    /// than the log lasts would get one snapshot after another.
+    pub(super) fn needs_log_after(&self, now: Instant) -> impl Iterator<Item = Index> {
         let catches_up = self.catching_up.is_some_and(|at| now.since(at) < CATCH_UP_PATIENCE)
             && !mutation::active(Mutation::CatchUpLosesLog);
-        match self.state {
+        let position = match self.state {
             PeerProgressState::Snapshot { index } => index,
             PeerProgressState::Probe { .. } => catches_up.then(|| self.next.previous()),
             PeerProgressState::Replicate { .. } => catches_up.then_some(self.matched),
-        }
+        };
+        // A rejection does not prove that the snapshot failed: it may be older than the snapshot.
+        position.into_iter().chain(catches_up.then(|| self.last_snapshot.max(self.matched)))
     }
 
     /// Notes that the member has caught up, if it holds everything up to `commit`.
@@ -338,6 +348,7 @@ impl PeerProgress {
             let arrived = index.unwrap_or(self.matched).max(self.matched).min(last_index);
             self.next = arrived.next();
             self.catching_up = index.map(|_| now);
+            self.last_snapshot = arrived;
             self.state = PeerProgressState::Probe { sent: None };
         }
     }

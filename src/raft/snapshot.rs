@@ -170,7 +170,7 @@ impl Raft {
     /// Members whose entries are gone already do not count.
     fn pinned(&self) -> Option<Index> {
         let State::Leader(leader) = &self.state else { return None };
-        let needed = leader.progress.values().filter_map(|peer| peer.needs_log_after(self.now));
+        let needed = leader.progress.values().flat_map(|peer| peer.needs_log_after(self.now));
         needed.filter(|index| *index >= self.log.start_index()).min()
     }
 }
