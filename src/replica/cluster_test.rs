@@ -332,6 +332,16 @@ impl Cluster {
         self.submit_as(node, operation, None, timeout)
     }
 
+    /// Grants a lease through `node`.
+    pub(super) fn grant(&mut self, node: NodeId, ttl: Span, bind: Bind) -> LeaseId {
+        let ticket = self.submit(node, Operation::GrantLease(lease(ttl, bind)), ttl);
+        self.settle();
+        match self.answer(node, ticket) {
+            Some(Ok(Outcome::Granted { lease, .. })) => *lease,
+            other => panic!("{other:?}"),
+        }
+    }
+
     pub(super) fn submit_as(
         &mut self,
         node: NodeId,

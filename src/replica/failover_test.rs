@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::base::{LeaseId, NodeId, Rng, Span, limits};
-use crate::replica::cluster_test::{Cluster, blank_log, lease, put};
+use crate::replica::cluster_test::{Cluster, blank_log, put};
 use crate::replica::{Event, Options, Recovery, Replica};
-use crate::state::{Bind, Operation, Outcome};
+use crate::state::{Bind, Operation};
 
 const TTL: Span = Span::from_secs(3);
 const MOMENT: Span = Span::from_millis(110);
@@ -32,15 +32,6 @@ fn third(leader: NodeId) -> NodeId {
     NodeId(5 - leader.get())
 }
 
-fn grant(cluster: &mut Cluster, node: NodeId, ttl: Span) -> LeaseId {
-    let ticket = cluster.submit(node, Operation::GrantLease(lease(ttl, Bind::None)), TTL);
-    cluster.settle();
-    match cluster.answer(node, ticket) {
-        Some(Ok(Outcome::Granted { lease, .. })) => *lease,
-        other => panic!("{other:?}"),
-    }
-}
-
 fn lives(cluster: &Cluster, lease: LeaseId) -> bool {
     cluster.replicas[&WITNESS].view().machine.lease(lease).is_some()
 }
@@ -56,7 +47,7 @@ fn assert_ends_after(cluster: &mut Cluster, lease: LeaseId, span: Span) {
 #[test]
 fn lease_ends_in_time_if_the_leader_dies_with_its_holder() {
     let (mut cluster, leader) = elected(2);
-    let lease = grant(&mut cluster, leader, TTL);
+    let lease = cluster.grant(leader, TTL, Bind::None);
     cluster.isolate(leader);
     assert_ends_after(&mut cluster, lease, TTL);
 }
@@ -64,7 +55,7 @@ fn lease_ends_in_time_if_the_leader_dies_with_its_holder() {
 #[test]
 fn leader_that_hears_nobody_is_replaced_as_fast_as_a_dead_one() {
     let (mut cluster, leader) = elected(2);
-    let lease = grant(&mut cluster, leader, TTL);
+    let lease = cluster.grant(leader, TTL, Bind::None);
     cluster.cut = BTreeSet::from([(WITNESS, leader), (third(leader), leader)]);
     let election = Span::from_secs(1);
     cluster.advance(election);
@@ -75,7 +66,7 @@ fn leader_that_hears_nobody_is_replaced_as_fast_as_a_dead_one() {
 #[test]
 fn votes_of_format_1_give_leases_their_full_time() {
     let (mut cluster, leader) = elected(1);
-    let lease = grant(&mut cluster, leader, TTL);
+    let lease = cluster.grant(leader, TTL, Bind::None);
     assert!(cluster.replicas[&leader].view().restart_notice(leader, cluster.now).is_none());
     cluster.isolate(leader);
     cluster.advance(TTL + Options::default().raft.election_timeout.less(MOMENT));
@@ -85,7 +76,7 @@ fn votes_of_format_1_give_leases_their_full_time() {
 #[test]
 fn renewal_counts_that_only_a_voter_of_the_new_leader_has_seen() {
     let (mut cluster, leader) = elected(2);
-    let lease = grant(&mut cluster, leader, TTL);
+    let lease = cluster.grant(leader, TTL, Bind::None);
     cluster.cut.insert((leader, third(leader)));
     cluster.advance(Span::from_secs(2));
     cluster.keepalive(leader, lease, TTL);
@@ -97,7 +88,7 @@ fn renewal_counts_that_only_a_voter_of_the_new_leader_has_seen() {
 #[test]
 fn holders_can_renew_after_a_long_time_without_a_leader() {
     let (mut cluster, leader) = elected(2);
-    let lease = grant(&mut cluster, leader, TTL.times(10));
+    let lease = cluster.grant(leader, TTL.times(10), Bind::None);
     cluster.isolate(leader);
     cluster.isolate(WITNESS);
     cluster.advance(Span::from_secs(100));
@@ -111,9 +102,10 @@ fn holders_can_renew_after_a_long_time_without_a_leader() {
 #[test]
 fn announced_restart_prolongs_only_the_short_leases_of_its_node() {
     let (mut cluster, leader) = elected(2);
-    let long = grant(&mut cluster, leader, limits::RESTART_TTL);
+    let long = cluster.grant(leader, limits::RESTART_TTL, Bind::None);
     cluster.advance(Span::from_secs(7));
-    let (own, other) = (grant(&mut cluster, leader, TTL), grant(&mut cluster, WITNESS, TTL));
+    let (own, other) =
+        (cluster.grant(leader, TTL, Bind::None), cluster.grant(WITNESS, TTL, Bind::None));
     let notice = cluster.replicas[&leader].view().restart_notice(leader, cluster.now).unwrap();
     cluster.submit(leader, notice.operation, TTL);
     cluster.settle();
@@ -127,7 +119,7 @@ fn announced_restart_prolongs_only_the_short_leases_of_its_node() {
 #[test]
 fn next_leader_does_not_prolong_an_announced_restart() {
     let (mut cluster, leader) = elected(2);
-    let lease = grant(&mut cluster, leader, TTL);
+    let lease = cluster.grant(leader, TTL, Bind::None);
     let notice = cluster.replicas[&leader].view().restart_notice(leader, cluster.now).unwrap();
     cluster.submit(leader, notice.operation, TTL);
     cluster.advance(TTL);
@@ -140,7 +132,7 @@ fn next_leader_does_not_prolong_an_announced_restart() {
 #[test]
 fn expiry_that_was_decided_before_the_announcement_is_void() {
     let (mut cluster, leader) = elected(2);
-    let lease = grant(&mut cluster, leader, TTL);
+    let lease = cluster.grant(leader, TTL, Bind::None);
     let notice = cluster.replicas[&leader].view().restart_notice(leader, cluster.now).unwrap();
     cluster.submit(leader, notice.operation, TTL);
     let term = cluster.replicas[&leader].raft().term();
@@ -168,7 +160,7 @@ fn witness_is_neither_elected_nor_chosen_while_another_voter_can_lead() {
 #[test]
 fn witness_with_the_last_entry_leads_for_a_moment_and_delays_no_lease() {
     let (mut cluster, leader) = elected(2);
-    let lease = grant(&mut cluster, leader, TTL);
+    let lease = cluster.grant(leader, TTL, Bind::None);
     cluster.cut = BTreeSet::from([(leader, third(leader))]);
     cluster.submit(leader, put("last", "v"), TTL);
     cluster.settle();

@@ -1,20 +1,11 @@
 //! What happens to the leases of a follower whose disk takes no entries.
 
 use crate::base::{LeaseId, NodeId, Span};
-use crate::replica::cluster_test::{Cluster, lease, put};
+use crate::replica::cluster_test::{Cluster, put};
 use crate::replica::{Event, PromiseState, RequestError, UnavailableReason};
-use crate::state::{Bind, Operation, Outcome};
+use crate::state::Bind;
 
 const TTL: Span = Span::from_secs(3);
-
-fn grant(cluster: &mut Cluster, node: NodeId, bind: Bind) -> LeaseId {
-    let ticket = cluster.submit(node, Operation::GrantLease(lease(TTL, bind)), TTL);
-    cluster.settle();
-    match cluster.answer(node, ticket) {
-        Some(Ok(Outcome::Granted { lease, .. })) => *lease,
-        other => panic!("{other:?}"),
-    }
-}
 
 fn is_promised(cluster: &Cluster, node: NodeId, lease: LeaseId) -> bool {
     cluster.promise(node, lease).is_some_and(|promise| promise.state != PromiseState::Lost)
@@ -26,8 +17,8 @@ fn a_follower_that_lacks_a_committed_entry_renews_nothing() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let full = cluster.node_other_than(leader);
-    let bound = grant(&mut cluster, full, Bind::Connection);
-    let unbound = grant(&mut cluster, full, Bind::None);
+    let bound = cluster.grant(full, TTL, Bind::Connection);
+    let unbound = cluster.grant(full, TTL, Bind::None);
     cluster.event(full, Event::Disk { full: true });
     cluster.submit(leader, put("k", "v"), TTL);
     cluster.advance(Span::from_millis(500));
@@ -42,7 +33,7 @@ fn a_follower_that_lacks_a_committed_entry_renews_nothing() {
 
     cluster.event(full, Event::Disk { full: false });
     cluster.advance(Span::from_secs(1));
-    let next = grant(&mut cluster, full, Bind::Connection);
+    let next = cluster.grant(full, TTL, Bind::Connection);
     cluster.advance(TTL.times(3));
     assert!(is_promised(&cluster, full, next));
 }
@@ -53,7 +44,7 @@ fn holders_go_on_while_full_disks_let_nothing_commit() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let full = cluster.node_other_than(leader);
-    let bound = grant(&mut cluster, full, Bind::Connection);
+    let bound = cluster.grant(full, TTL, Bind::Connection);
     for follower in (1..=3).map(NodeId).filter(|&node| node != leader) {
         cluster.event(follower, Event::Disk { full: true });
     }
