@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::base::Span;
 
@@ -18,8 +18,32 @@ const UNIT_BYTES: usize = 64 * 1024;
 const UNITS_MAX: u32 = 4_096;
 
 static UNREAD: Semaphore = Semaphore::const_new(UNITS_MAX as usize);
-/// The number of large answers that are encoded at the same time.
+/// The number of large answers that are being encoded, or are encoded and wait for room.
 static ENCODINGS: Semaphore = Semaphore::const_new(2);
+
+/// Returns the size of an answer in gRPC, unless it is small.
+pub(super) fn large_size(answer: &impl Message) -> Option<usize> {
+    Some(answer.encoded_len()).filter(|bytes| *bytes >= UNIT_BYTES)
+}
+
+/// Encodes a large answer on another thread, because that can take so long that holders on this one
+/// would lose their locks. Then waits for as much room as `encode` returns beside the answer.
+///
+/// The fault leaves the outcome open, because the request may have written.
+pub(super) async fn encode_aside<T: Send + 'static>(
+    wait: Span,
+    encode: impl FnOnce() -> (usize, T) + Send + 'static,
+) -> Result<(Room, T), Fault> {
+    let deadline = Instant::now() + wait.as_duration();
+    let turn = timeout_at(deadline, ENCODINGS.acquire()).await.map_err(|_| TIMED_OUT)?;
+    let encoded = spawn_blocking(|| (encode(), turn)).await;
+    let ((bytes, encoded), _turn) = encoded.map_err(|_| TIMED_OUT)?;
+    let units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(UNITS_MAX).min(UNITS_MAX);
+    match timeout_at(deadline, UNREAD.acquire_many(units)).await {
+        Ok(Ok(units)) => Ok((Room { _units: Arc::new(units) }, encoded)),
+        _ => Err(TIMED_OUT),
+    }
+}
 
 /// The room that a large answer occupies until the last clone is dropped.
 #[derive(Clone)]
@@ -28,19 +52,6 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// Waits for room, unless the answer is small. The fault leaves the outcome open, because the
-    /// request may have written.
-    pub(super) async fn reserve(answer: &impl Message, wait: Span) -> Result<Option<Self>, Fault> {
-        let units = u32::try_from(answer.encoded_len() / UNIT_BYTES).unwrap_or(UNITS_MAX);
-        if units == 0 {
-            return Ok(None);
-        }
-        match timeout(wait.as_duration(), UNREAD.acquire_many(units.min(UNITS_MAX))).await {
-            Ok(Ok(units)) => Ok(Some(Self { _units: Arc::new(units) })),
-            _ => Err(TIMED_OUT),
-        }
-    }
-
     /// Keeps the room for as long as the bytes exist. A body could not do that, because hyper drops
     /// it once its bytes are queued.
     pub(super) fn occupy(&self, bytes: Bytes) -> Bytes {
@@ -57,14 +68,4 @@ impl AsRef<[u8]> for Occupant {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
-}
-
-/// Encodes a large answer on another thread, because that can take so long that holders on this one
-/// would lose their locks.
-pub(super) async fn encode_aside<T: Send + 'static>(
-    encode: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Fault> {
-    let turn = ENCODINGS.acquire().await;
-    let (encoded, _turn) = spawn_blocking(|| (encode(), turn)).await.map_err(|_| TIMED_OUT)?;
-    Ok(encoded)
 }

@@ -19,10 +19,12 @@ use tonic::server::{Grpc, StreamingService, UnaryService};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use crate::base::Span;
+
 use super::call::{Answers, Call, Client, MESSAGE_BYTES_MAX, Protocol, Requests};
 use super::fault::Fault;
 use super::json::{Json, json_response};
-use super::large_answer::{Room, encode_aside};
+use super::large_answer::{encode_aside, large_size};
 
 /// Reads the body of a request to the JSON gateway. Clients send it with any media type.
 async fn read_json<Q: Json>(client: &Client, body: Incoming) -> Result<Q, Fault> {
@@ -62,28 +64,42 @@ where
         };
         let request = Request::from_parts(parts, body);
         let mut response = grpc::<A, Q>().unary(Unary { call, method }, request).await;
-        return match response.extensions_mut().remove::<Room>() {
-            Some(room) => encode_large(response, room).await.unwrap_or_else(Status::into_http),
+        return match response.extensions_mut().remove::<Large>() {
+            Some(large) => large.encode(response).await.unwrap_or_else(Status::into_http),
             None => response,
         };
     }
     let text = async {
         let (request, wait) = (read_json(&call.client, request.into_body()).await?, call.timeout);
         let answer = method(call, request).await?;
-        match Room::reserve(&answer, wait).await? {
-            Some(room) => encode_aside(move || room.occupy(answer.to_text().into())).await,
-            None => Ok(answer.to_text().into()),
+        if large_size(&answer).is_none() {
+            return Ok(answer.to_text().into());
         }
+        let encode = move || {
+            let text = answer.to_text();
+            (text.len(), text)
+        };
+        encode_aside(wait, encode).await.map(|(room, text)| room.occupy(text.into()))
     };
     text.await.map_or_else(Fault::into_json, |text| json_response(StatusCode::OK, text))
 }
 
-/// Encodes a large answer of gRPC, which tonic does when its body is read.
-async fn encode_large(response: Response<Body>, room: Room) -> Result<Response<Body>, Status> {
-    let (parts, body) = response.into_parts();
-    let body = body.map_frame(move |frame| frame.map_data(|bytes| room.occupy(bytes)));
-    let body = encode_aside(|| Handle::current().block_on(body.collect())).await??;
-    Ok(Response::from_parts(parts, Body::new(body)))
+/// Marks a response of gRPC whose answer is large.
+#[derive(Clone, Copy)]
+struct Large {
+    bytes: usize,
+    wait: Span,
+}
+
+impl Large {
+    /// Encodes the answer, which tonic does when the body is read.
+    async fn encode(self, response: Response<Body>) -> Result<Response<Body>, Status> {
+        let (parts, body) = response.into_parts();
+        let encode = move || (self.bytes, Handle::current().block_on(body.collect()));
+        let (room, body) = encode_aside(self.wait, encode).await?;
+        let body = body?.map_frame(move |frame| frame.map_data(|bytes| room.occupy(bytes)));
+        Ok(Response::from_parts(parts, Body::new(body)))
+    }
 }
 
 struct Unary<Q, F> {
@@ -104,9 +120,9 @@ where
         let answer = (self.method)(self.call.clone(), request.into_inner());
         Box::pin(async move {
             let answer = answer.await?;
-            let room = Room::reserve(&answer, wait).await?;
+            let large = large_size(&answer).map(|bytes| Large { bytes, wait });
             let mut response = tonic::Response::new(answer);
-            room.map(|room| response.extensions_mut().insert(room));
+            large.map(|large| response.extensions_mut().insert(large));
             Ok(response)
         })
     }

@@ -123,20 +123,25 @@ fn large_answers_that_nobody_reads_make_others_wait() {
 }
 
 #[test]
-fn unread_answers_of_the_gateway_count_too() {
+fn unread_answers_of_the_gateway_count_with_the_size_of_their_text() {
     if !has(&["curl"]) {
         return;
     }
     let directory = test_directory();
     let dev = with_large_keys(directory.path());
     let url = dev.etcd(0);
-    let mut gateway = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
-    let body = r#"{"key":"ay8=","range_end":"azA="}"#;
-    let head = format!("POST /v3/kv/range HTTP/1.1\r\nContent-Length: {}\r\n\r\n", body.len());
-    gateway.write_all((head + body).as_bytes()).unwrap();
-    let mut status = [0; 12];
-    gateway.read_exact(&mut status).unwrap();
-    assert_eq!(&status, b"HTTP/1.1 200");
-    let _stalled: Vec<_> = (0..7).map(|_| stall(&url)).collect();
+    let stall_gateway = |_| {
+        let mut gateway = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
+        let body = r#"{"key":"ay8=","range_end":"azA="}"#;
+        let head = format!("POST /v3/kv/range HTTP/1.1\r\nContent-Length: {}\r\n\r\n", body.len());
+        gateway.write_all((head + body).as_bytes()).unwrap();
+        let mut status = [0; 12];
+        gateway.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+        gateway
+    };
+    // In base64, three answers are as large as four.
+    let _texts: Vec<_> = (0..3).map(stall_gateway).collect();
+    let _stalled: Vec<_> = (0..4).map(|_| stall(&url)).collect();
     check_room_is_full(&url);
 }
