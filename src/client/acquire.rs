@@ -87,6 +87,8 @@ pub struct Acquiring {
     lease: Option<OwnLease>,
     /// The request for the place, and the daemon's messages. `None` after the connection broke.
     place: Option<(Call, Lines)>,
+    /// The daemon's answer to the last attempt to get the place, if it was a refusal.
+    refusal: Option<Error>,
     is_held: bool,
 }
 
@@ -162,6 +164,7 @@ impl Acquiring {
             since: Instant::now(),
             lease: None,
             place: None,
+            refusal: None,
             is_held: false,
         }
     }
@@ -203,6 +206,11 @@ impl Acquiring {
     /// Returns true if the time that the caller wanted to wait is over.
     pub fn is_overdue(&self) -> bool {
         self.wait_left() == Some(Duration::ZERO)
+    }
+
+    /// Returns why [`next`](Self::next) has timed out, if the daemon was there and gave a reason.
+    pub(crate) fn take_refusal(&mut self) -> Option<Error> {
+        self.refusal.take()
     }
 
     /// Leaves the queue as dropping does, but waits up to three seconds for the end of the lease.
@@ -267,7 +275,7 @@ impl Acquiring {
             }
         };
         let lines = self.client.stream(&call).await?;
-        self.place = Some((call, lines));
+        (self.place, self.refusal) = (Some((call, lines)), None);
         Ok(())
     }
 
@@ -285,7 +293,9 @@ impl Acquiring {
     fn recover(&mut self, error: Error) -> Result<(), Error> {
         match error.code() {
             Some(Code::LeaseNotFound) => (self.lease, self.place) = (None, None),
-            _ if error.is_transient() => self.place = None,
+            code if error.is_transient() => {
+                (self.place, self.refusal) = (None, code.map(|_| error))
+            }
             _ => return Err(error),
         }
         Ok(())

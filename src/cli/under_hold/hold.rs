@@ -146,7 +146,11 @@ pub(in crate::cli) async fn wait_and_hold(
 pub(super) async fn next_turn(acquiring: &mut Acquiring, notices: &Notices) -> Result<Turn, Error> {
     loop {
         match acquiring.next().await {
-            Err(error @ Error::TimedOut { .. }) if !acquiring.is_overdue() => {
+            Err(error @ Error::TimedOut { .. }) => {
+                let error = acquiring.take_refusal().unwrap_or(error);
+                if acquiring.is_overdue() {
+                    return Err(error);
+                }
                 notices.print_note(&format!("still waiting: {error}"));
             }
             turn => return turn,
@@ -217,6 +221,7 @@ pub(super) fn reason_of(loss: &Loss) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::{Reply, ScriptedDaemon, lease_granted, lease_revoked};
 
     #[test]
     fn states_are_printed_as_text_or_json() {
@@ -230,5 +235,18 @@ mod tests {
         let held = PrintedState::Held { token: 7, lease: "a".into(), valid_for_ms: 9 };
         let json = r#"{"state":"held","token":7,"lease":"a","valid_for_ms":9}"#;
         assert_eq!(serde_json::to_string(&held).unwrap(), json);
+    }
+
+    #[tokio::test]
+    async fn a_waiter_reports_why_the_daemon_refuses_it() {
+        let daemon = ScriptedDaemon::start(|seen| match seen.method.as_str() {
+            "DELETE" => lease_revoked(),
+            _ if seen.target == "/v1/leases" => lease_granted(),
+            _ => Reply::problem(503, "unavailable", "no"),
+        });
+        let options = AcquireOptions { wait: Some(Duration::from_secs(2)), ..Default::default() };
+        let mut acquiring = Client::new(&daemon.socket).acquire("l", &options).await.unwrap();
+        let error = next_turn(&mut acquiring, &Notices::start()).await.unwrap_err();
+        assert_eq!(error.to_string(), "unavailable: said so");
     }
 }
