@@ -15,6 +15,7 @@ use crate::replica::callers::Callers;
 use crate::replica::checkpoint::Checkpoint;
 use crate::replica::divergence::Digests;
 use crate::replica::expiry::ExpiryTable;
+use crate::replica::full_disk::DiskSpace;
 use crate::replica::handover::LeadershipTransfer;
 use crate::replica::keepalives::Keepalives;
 use crate::replica::lease_time::LeaseTimes;
@@ -111,24 +112,6 @@ pub(super) struct Leadership {
     pub(super) leads: bool,
 }
 
-/// The free space on the disk.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct DiskSpace {
-    /// True if nothing can be appended.
-    pub(super) full: bool,
-    /// True if the free space is below the reserve.
-    pub(super) low: bool,
-    /// The highest commit index of an append whose entries could not be stored.
-    missed_commit: Index,
-}
-
-impl DiskSpace {
-    /// Returns true if a leader must refuse new writes.
-    pub(super) fn refuses_writes(self) -> bool {
-        self.full || self.low
-    }
-}
-
 impl Replica {
     /// Records an event. The next [`poll`](Self::poll) returns the resulting actions.
     pub fn handle(&mut self, now: Now, event: Event) {
@@ -203,6 +186,7 @@ impl Replica {
     pub fn poll(&mut self, now: Now) -> Vec<Action> {
         let at = now.instant;
         self.now = at;
+        self.step_deferred(at);
         self.raft_timeout(at);
         self.expire_overdue(at);
         loop {
@@ -362,17 +346,6 @@ impl Replica {
         ReadContext(self.contexts_used)
     }
 
-    /// Returns true if the cluster goes on without this node, because its disk takes no entries.
-    pub(super) fn falls_behind(&self) -> bool {
-        self.disk.full && !self.leadership.leads
-    }
-
-    /// Returns true if this node falls behind, and lacks an entry that is committed already. It
-    /// then renews no lease, because its holders would not learn that their locks were released.
-    pub(super) fn misses_changes(&self) -> bool {
-        self.falls_behind() && self.disk.missed_commit > self.raft.commit()
-    }
-
     fn submit(
         &mut self,
         ticket: Ticket,
@@ -382,8 +355,7 @@ impl Replica {
         now: Instant,
     ) {
         let uid = uid.filter(|_| self.format.present >= 2);
-        let submitted = match self.falls_behind() {
-            // The others would apply the write, and this node would never learn its outcome.
+        let submitted = match self.is_refused_for_full_disk(&operation) {
             true => Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull)),
             false => self.requests.submit(ticket, operation, idempotency, uid, now),
         };
@@ -462,16 +434,7 @@ impl Replica {
                 if let (Body::Heartbeat { .. }, Role::Learner) = (&message.body, self.raft.role()) {
                     self.keepalives.heartbeat_arrived(now);
                 }
-                // Entries that cannot be stored now are ignored. The leader sends them again, as if
-                // they were lost.
-                if let Body::AppendRequest { entries, commit, .. } = &message.body
-                    && !entries.is_empty()
-                    && (self.disk.full || self.receiver.is_installing())
-                {
-                    self.disk.missed_commit = self.disk.missed_commit.max(*commit);
-                } else {
-                    self.raft.step(now, message);
-                }
+                self.step_or_defer(now, message);
             }
         }
     }

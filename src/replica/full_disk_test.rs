@@ -3,7 +3,7 @@
 use crate::base::{LeaseId, NodeId, Span};
 use crate::replica::cluster_test::{Cluster, put};
 use crate::replica::{Event, PromiseState, RequestError, UnavailableReason};
-use crate::state::Bind;
+use crate::state::{Bind, Operation};
 
 const TTL: Span = Span::from_secs(3);
 
@@ -51,4 +51,53 @@ fn holders_go_on_while_full_disks_let_nothing_commit() {
     cluster.submit(leader, put("k", "v"), TTL);
     cluster.advance(TTL.times(3));
     assert!(is_promised(&cluster, full, bound));
+}
+
+/// The leader repeats a large append only after the time that a slow link needs for it.
+#[test]
+fn a_follower_catches_up_as_soon_as_it_has_space() {
+    let large = "x".repeat(1_000_000);
+    for (writes, full_for) in [(1, 0), (3, 0), (3, 10)] {
+        let mut cluster = Cluster::new(3);
+        let leader = cluster.elect();
+        let full = cluster.node_other_than(leader);
+        cluster.event(full, Event::Disk { full: true });
+        for number in 1..=writes {
+            cluster.submit(leader, put(&number.to_string(), &large), TTL);
+            cluster.settle();
+        }
+        cluster.advance(Span::from_secs(full_for));
+        cluster.event(full, Event::Disk { full: false });
+        cluster.advance(Span::from_millis(100));
+        let has_all = cluster.value(full, &writes.to_string()).is_some();
+        assert!(has_all, "{writes} writes, full for {full_for} s");
+    }
+}
+
+#[test]
+fn a_large_entry_counts_as_missed_as_soon_as_it_is_committed() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    let full = cluster.node_other_than(leader);
+    let bound = cluster.grant(full, TTL, Bind::Connection);
+    cluster.event(full, Event::Disk { full: true });
+    cluster.submit(leader, put("k", &"x".repeat(1_000_000)), TTL);
+    cluster.advance(TTL);
+    assert!(!is_promised(&cluster, full, bound));
+}
+
+/// Otherwise nobody would work until the lease has expired.
+#[test]
+fn a_holder_on_a_full_follower_can_let_go() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    let full = cluster.node_other_than(leader);
+    let lease = cluster.grant(full, TTL.times(10), Bind::None);
+    cluster.event(full, Event::Disk { full: true });
+    let revoke = Operation::RevokeLeases { leases: vec![lease], by: None };
+    let ticket = cluster.submit(full, revoke, TTL);
+    cluster.settle();
+    assert!(cluster.replicas[&leader].view().machine.lease(lease).is_none());
+    cluster.advance(TTL);
+    assert_eq!(cluster.answer(full, ticket), Some(&Err(RequestError::OutcomeUnknown)));
 }

@@ -60,6 +60,7 @@ mod expiry;
 mod failover_test;
 #[cfg(test)]
 mod forwarded_test;
+mod full_disk;
 #[cfg(test)]
 mod full_disk_test;
 mod group_commit;

@@ -1,0 +1,82 @@
+//! What a node does while its disk takes no entries, and how it catches up afterwards.
+//!
+//! `admission.rs` refuses writes on a leader without space, and `handover.rs` lets another one lead.
+
+use crate::base::{Index, Instant};
+use crate::raft::{Body, Message};
+use crate::replica::Replica;
+use crate::state::Operation;
+
+/// The free space on the disk.
+#[derive(Debug, Default)]
+pub(super) struct DiskSpace {
+    /// True if nothing can be appended.
+    pub(super) full: bool,
+    /// True if the free space is below the reserve.
+    pub(super) low: bool,
+    /// The highest commit index that a leader has sent while no entries could be stored.
+    missed_commit: Index,
+    /// The last append whose entries could not be stored.
+    deferred: Option<Message>,
+}
+
+impl DiskSpace {
+    /// Returns true if a leader must refuse new writes.
+    pub(super) fn refuses_writes(&self) -> bool {
+        self.full || self.low
+    }
+}
+
+impl Replica {
+    /// Returns true if the cluster goes on without this node, because its disk takes no entries.
+    pub(super) fn falls_behind(&self) -> bool {
+        self.disk.full && !self.leadership.leads
+    }
+
+    /// Returns true if this node falls behind, and lacks an entry that is committed already. It
+    /// then renews no lease, because its holders would not learn that their locks were released.
+    pub(super) fn misses_changes(&self) -> bool {
+        self.falls_behind() && self.disk.missed_commit > self.raft.commit()
+    }
+
+    /// Returns true if the others would apply a write, and this node would not learn its outcome.
+    /// A holder may let go all the same, because its successor waits for that.
+    pub(super) fn is_refused_for_full_disk(&self, operation: &Operation) -> bool {
+        let lets_go =
+            matches!(operation, Operation::Release { .. } | Operation::RevokeLeases { .. });
+        self.falls_behind() && !lets_go
+    }
+
+    /// Gives a message to the core, unless it has entries that cannot be stored now. Of those, the
+    /// last one is delayed, and the others are lost.
+    pub(super) fn step_or_defer(&mut self, now: Instant, message: Message) {
+        if !self.can_store_entries() {
+            match message.body {
+                Body::AppendRequest { ref entries, commit, .. } if !entries.is_empty() => {
+                    self.disk.missed_commit = self.disk.missed_commit.max(commit);
+                    self.disk.deferred = Some(message);
+                    return;
+                }
+                Body::CommitNotice { index, .. } => {
+                    self.disk.missed_commit = self.disk.missed_commit.max(index);
+                }
+                _ => {}
+            }
+        }
+        self.raft.step(now, message);
+    }
+
+    /// Gives the delayed append to the core as soon as possible. Whether it fits or not, the answer
+    /// makes the leader go on. Without one, it would wait as long as a slow link needs.
+    pub(super) fn step_deferred(&mut self, now: Instant) {
+        if self.can_store_entries()
+            && let Some(message) = self.disk.deferred.take()
+        {
+            self.raft.step(now, message);
+        }
+    }
+
+    fn can_store_entries(&self) -> bool {
+        !self.disk.full && !self.receiver.is_installing()
+    }
+}
