@@ -1,6 +1,6 @@
 //! What a node does while its disk takes no entries, and how it catches up afterwards.
 //!
-//! `admission.rs` refuses writes on a leader without space, and `handover.rs` lets another one lead.
+//! On a leader without space, `admission.rs` refuses writes and `handover.rs` finds another one.
 
 use crate::base::{Index, Instant};
 use crate::raft::{Body, Message};
