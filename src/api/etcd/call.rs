@@ -10,6 +10,7 @@ use tokio::time::{Duration, timeout};
 use tonic::Streaming;
 
 use crate::api::http::body::{self, RequestBody};
+use crate::api::http::connection::Activity;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::{AccessPermit, Requester};
 use crate::base::{LeaseId, Revision, Span, limits};
@@ -43,13 +44,20 @@ pub(in crate::api) struct Client {
     pub(in crate::api) subject: Arc<Subject>,
     /// The address that it connected to.
     pub(in crate::api) address: SocketAddr,
+    pub(super) activity: Arc<Activity>,
     /// Has a permit for each request that is received now.
     receiving: Arc<Semaphore>,
 }
 
 impl Client {
-    pub(in crate::api) fn new(caller: Caller, subject: Arc<Subject>, address: SocketAddr) -> Self {
-        Self { caller, subject, address, receiving: Arc::new(Semaphore::new(RECEIVED_MAX)) }
+    pub(in crate::api) fn new(
+        caller: Caller,
+        subject: Arc<Subject>,
+        address: SocketAddr,
+        activity: Arc<Activity>,
+    ) -> Self {
+        let receiving = Arc::new(Semaphore::new(RECEIVED_MAX));
+        Self { caller, subject, address, activity, receiving }
     }
 
     /// Receives the body of a request.
@@ -72,8 +80,10 @@ pub(super) struct Call {
     pub(super) context: Arc<Context>,
     pub(super) client: Client,
     pub(super) protocol: Protocol,
-    /// Maximum duration of the request.
+    /// Maximum wait for the cluster.
     pub(super) timeout: Span,
+    /// How long the client waits for the answer, if it has said so.
+    pub(super) client_timeout: Option<Span>,
     /// True if the request must fail when there is no leader.
     pub(super) requires_leader: bool,
 }

@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::http::body::RequestBody;
-use crate::api::http::connection::{Activity, Phase};
+use crate::api::http::connection::Phase;
 use crate::api::http::loopback::{is_from_web_page, is_loopback_name};
 use crate::api::shared::context::Context;
 use crate::base::{Span, limits};
@@ -126,18 +126,18 @@ pub(in crate::api) async fn serve_connection<S>(
     contexts: watch::Receiver<Arc<Context>>,
     io: S,
     client: Client,
-    activity: Arc<Activity>,
 ) where
     S: Read + Write + Send + Unpin + 'static,
 {
+    let activity = &client.activity;
     // Clients keep a connection open without using it, and their requests have their own timeouts.
     activity.enter(Phase::Unused);
     let admitted = Arc::new(OnceCell::new());
     let service = service_fn(|request: Request<Incoming>| {
         let call = call_of(contexts.borrow().clone(), client.clone(), &request);
-        let (admitted, activity) = (admitted.clone(), activity.clone());
+        let admitted = admitted.clone();
         async move {
-            Ok::<_, Infallible>(match admitted.get_or_try_init(|| admit(&call, &activity)).await {
+            Ok::<_, Infallible>(match admitted.get_or_try_init(|| admit(&call)).await {
                 Ok(()) => answer(call, request).await,
                 Err(fault) => refuse(&call, request, fault),
             })
@@ -155,12 +155,12 @@ pub(in crate::api) async fn serve_connection<S>(
 
 /// Refuses a user who may do nothing at all. Such a connection still counts as unused, so that it
 /// gives way to others when connections run short.
-async fn admit(call: &Call, activity: &Activity) -> Result<(), Fault> {
+async fn admit(call: &Call) -> Result<(), Fault> {
     let (rules, subject) = (call.context.services.host.access(), call.client.subject.clone());
     // The database of users may be slow.
     let known = tokio::task::spawn_blocking(move || rules.has_rule_for(&subject));
     if known.await.unwrap_or(false) {
-        activity.enter(Phase::Request);
+        call.client.activity.enter(Phase::Request);
         return Ok(());
     }
     let (uid, what) = (call.client.caller.uid, "use the port for etcd");
@@ -182,6 +182,7 @@ fn call_of(context: Arc<Context>, client: Client, request: &Request<Incoming>) -
         client,
         protocol: if is_grpc { Protocol::Grpc } else { Protocol::Json },
         timeout: timeout.unwrap_or(limits::TIMEOUT_DEFAULT),
+        client_timeout: timeout,
         requires_leader: has_leader.iter().any(|name| headers.contains_key(*name)),
     }
 }

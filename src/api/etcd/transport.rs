@@ -19,12 +19,10 @@ use tonic::server::{Grpc, StreamingService, UnaryService};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::base::Span;
-
 use super::call::{Answers, Call, Client, MESSAGE_BYTES_MAX, Protocol, Requests};
 use super::fault::Fault;
 use super::json::{Json, json_response};
-use super::large_answer::{encode_aside, large_size};
+use super::large_answer::Large;
 
 /// Reads the body of a request to the JSON gateway. Clients send it with any media type.
 async fn read_json<Q: Json>(client: &Client, body: Incoming) -> Result<Q, Fault> {
@@ -63,51 +61,46 @@ where
             Err(fault) => return Status::from(fault).into_http(),
         };
         let request = Request::from_parts(parts, body);
-        let mut response = grpc::<A, Q>().unary(Unary { call, method }, request).await;
+        let mut response = grpc::<A, Q>().unary(Unary { call: &call, method }, request).await;
         return match response.extensions_mut().remove::<Large>() {
-            Some(large) => large.encode(response).await.unwrap_or_else(Status::into_http),
+            Some(large) => {
+                encode_large(&call, large, response).await.unwrap_or_else(Status::into_http)
+            }
             None => response,
         };
     }
     let text = async {
-        let (request, wait) = (read_json(&call.client, request.into_body()).await?, call.timeout);
-        let answer = method(call, request).await?;
-        if large_size(&answer).is_none() {
-            return Ok(answer.to_text().into());
-        }
+        let request = read_json(&call.client, request.into_body()).await?;
+        let answer = method(call.clone(), request).await?;
+        let Some(large) = Large::of(&answer) else { return Ok(answer.to_text().into()) };
         let encode = move || {
             let text = answer.to_text();
             (text.len(), text)
         };
-        encode_aside(wait, encode).await.map(|(room, text)| room.occupy(text.into()))
+        large.encode(&call, encode).await.map(|(room, text)| room.occupy(text.into()))
     };
     text.await.map_or_else(Fault::into_json, |text| json_response(StatusCode::OK, text))
 }
 
-/// Marks a response of gRPC whose answer is large.
-#[derive(Clone, Copy)]
-struct Large {
-    bytes: usize,
-    wait: Span,
+/// Encodes a large answer of gRPC, which tonic does when its body is read.
+async fn encode_large(
+    call: &Call,
+    large: Large,
+    response: Response<Body>,
+) -> Result<Response<Body>, Status> {
+    let (parts, body) = response.into_parts();
+    let encode = move || (large.0, Handle::current().block_on(body.collect()));
+    let (room, body) = large.encode(call, encode).await?;
+    let body = body?.map_frame(move |frame| frame.map_data(|bytes| room.occupy(bytes)));
+    Ok(Response::from_parts(parts, Body::new(body)))
 }
 
-impl Large {
-    /// Encodes the answer, which tonic does when the body is read.
-    async fn encode(self, response: Response<Body>) -> Result<Response<Body>, Status> {
-        let (parts, body) = response.into_parts();
-        let encode = move || (self.bytes, Handle::current().block_on(body.collect()));
-        let (room, body) = encode_aside(self.wait, encode).await?;
-        let body = body?.map_frame(move |frame| frame.map_data(|bytes| room.occupy(bytes)));
-        Ok(Response::from_parts(parts, Body::new(body)))
-    }
-}
-
-struct Unary<Q, F> {
-    call: Call,
+struct Unary<'a, Q, F> {
+    call: &'a Call,
     method: fn(Call, Q) -> F,
 }
 
-impl<Q, A, F> UnaryService<Q> for Unary<Q, F>
+impl<Q, A, F> UnaryService<Q> for Unary<'_, Q, F>
 where
     A: Message + 'static,
     F: Future<Output = Result<A, Fault>> + Send + 'static,
@@ -116,11 +109,10 @@ where
     type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<A>, Status>> + Send>>;
 
     fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
-        let wait = self.call.timeout;
         let answer = (self.method)(self.call.clone(), request.into_inner());
         Box::pin(async move {
             let answer = answer.await?;
-            let large = large_size(&answer).map(|bytes| Large { bytes, wait });
+            let large = Large::of(&answer);
             let mut response = tonic::Response::new(answer);
             large.map(|large| response.extensions_mut().insert(large));
             Ok(response)

@@ -5,7 +5,8 @@
 use std::fmt::Display;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -17,7 +18,7 @@ use tokio::sync::Notify;
 
 use crate::base::{Span, limits};
 
-/// Longest time for which the peer may leave data unread while the buffer of its socket is full.
+/// Longest time for which the peer may take no data from a full socket or of an unread answer.
 const WRITE_TIMEOUT: Span = Span::from_secs(30);
 /// A connection that has waited for a request for this long can be closed in favour of a new one.
 const SILENT_AFTER: Span = Span::from_secs(1);
@@ -33,9 +34,35 @@ pub struct Activity {
     since_millis: AtomicU64,
     /// When a write first found the buffer full, in milliseconds; 0 if no write is blocked.
     blocked_millis: AtomicU64,
+    /// The number of [`UnreadAnswer`]s.
+    unread_answers: AtomicU32,
+    /// While there is one: when the first was ready or the peer last took data, in milliseconds.
+    taken_millis: AtomicU64,
     closing: AtomicBool,
     killed: AtomicBool,
     wake: Notify,
+}
+
+/// An answer that the peer must go on reading until this is dropped. A full socket does not show
+/// that it has stopped, because flow control of HTTP/2 can end the writes before that.
+#[derive(Debug)]
+pub struct UnreadAnswer(Arc<Activity>);
+
+impl UnreadAnswer {
+    /// Records such an answer on a connection.
+    pub fn on(activity: Arc<Activity>) -> Self {
+        if !activity.has_unread_answer() {
+            activity.taken_millis.store(activity.millis(), Ordering::Relaxed);
+        }
+        activity.unread_answers.fetch_add(1, Ordering::Release);
+        Self(activity)
+    }
+}
+
+impl Drop for UnreadAnswer {
+    fn drop(&mut self) {
+        self.0.unread_answers.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// The activity of a connection.
@@ -68,6 +95,8 @@ impl Activity {
             phase: AtomicU8::new(Phase::Idle as u8),
             since_millis: AtomicU64::new(0),
             blocked_millis: AtomicU64::new(0),
+            unread_answers: AtomicU32::new(0),
+            taken_millis: AtomicU64::new(0),
             closing: AtomicBool::new(false),
             killed: AtomicBool::new(false),
             wake: Notify::new(),
@@ -83,8 +112,11 @@ impl Activity {
     /// Returns true if the connection exceeds a time limit.
     pub fn is_overdue(&self) -> bool {
         let now = self.millis();
+        let is_old = |since| now.saturating_sub(since) > WRITE_TIMEOUT.as_millis();
         let blocked = self.blocked_millis.load(Ordering::Relaxed);
-        if blocked > 0 && now.saturating_sub(blocked) > WRITE_TIMEOUT.as_millis() {
+        if (blocked > 0 && is_old(blocked))
+            || (self.has_unread_answer() && is_old(self.taken_millis.load(Ordering::Relaxed)))
+        {
             return true;
         }
         let phase = self.phase.load(Ordering::Relaxed);
@@ -159,6 +191,10 @@ impl Activity {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1)
     }
 
+    fn has_unread_answer(&self) -> bool {
+        self.unread_answers.load(Ordering::Acquire) > 0
+    }
+
     fn record_read(&self) {
         if self.phase.load(Ordering::Relaxed) == Phase::Idle as u8 {
             self.enter(Phase::Head);
@@ -166,6 +202,9 @@ impl Activity {
     }
 
     fn record_write<T>(&self, poll: Poll<T>) -> Poll<T> {
+        if poll.is_ready() && self.has_unread_answer() {
+            self.taken_millis.store(self.millis(), Ordering::Relaxed);
+        }
         let blocked = self.blocked_millis.load(Ordering::Relaxed);
         match &poll {
             Poll::Pending if blocked == 0 => {
@@ -181,13 +220,13 @@ impl Activity {
 /// A socket that records reads and writes in an [`Activity`].
 pub struct MonitoredSocket<S> {
     io: TokioIo<S>,
-    activity: std::sync::Arc<Activity>,
+    activity: Arc<Activity>,
     is_vectored: bool,
 }
 
 impl<S> MonitoredSocket<S> {
     /// Wraps a socket.
-    pub fn new(socket: S, activity: std::sync::Arc<Activity>) -> Self {
+    pub fn new(socket: S, activity: Arc<Activity>) -> Self {
         Self { io: TokioIo::new(socket), activity, is_vectored: true }
     }
 
@@ -249,11 +288,12 @@ impl<S: AsyncWrite + Unpin> Write for MonitoredSocket<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::Ordering;
     use std::task::Poll;
     use std::time::Instant;
 
-    use super::{Activity, Phase, WRITE_TIMEOUT};
+    use super::{Activity, Phase, UnreadAnswer, WRITE_TIMEOUT};
     use crate::base::{Span, limits};
 
     fn aged(phase: Phase, span: Span) -> Activity {
@@ -286,6 +326,22 @@ mod tests {
         assert!(!activity.is_overdue(), "the peer has accepted data again");
         let _ = activity.record_write::<()>(Poll::Pending);
         assert!(!activity.is_overdue(), "the write is blocked only since now");
+    }
+
+    #[test]
+    fn a_peer_may_read_an_answer_slowly_but_not_stop() {
+        let activity = Arc::new(aged(Phase::Request, WRITE_TIMEOUT + Span::from_secs(1)));
+        let stall = || activity.taken_millis.store(1, Ordering::Relaxed);
+        let answer = UnreadAnswer::on(activity.clone());
+        assert!(!activity.is_overdue(), "the time before the answer does not count");
+        stall();
+        drop(UnreadAnswer::on(activity.clone()));
+        assert!(activity.is_overdue(), "asking for more is not reading");
+        let _ = activity.record_write(Poll::Ready(()));
+        assert!(!activity.is_overdue());
+        stall();
+        drop(answer);
+        assert!(!activity.is_overdue());
     }
 
     #[test]

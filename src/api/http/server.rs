@@ -322,8 +322,8 @@ async fn run<S>(
     let io = MonitoredSocket::new(socket, activity.clone());
     let subject = Arc::new(Subject::of(caller.clone()));
     if let Entrance::Etcd(address) = entrance {
-        let client = etcd::Client::new(caller, subject, address);
-        return etcd::serve_connection(contexts, io.with_copied_messages(), client, activity).await;
+        let client = etcd::Client::new(caller, subject, address, activity);
+        return etcd::serve_connection(contexts, io.with_copied_messages(), client).await;
     }
     let service = service_fn(|request: Request<Incoming>| {
         let (entrance, activity) = (&entrance, &activity);

@@ -95,12 +95,18 @@ fn stall(url: &str) -> Stream {
     Stream::open(url, "/etcdserverpb.KV/Range", "identity").ask_and_stall(b"\x0a\x02k/\x12\x02k0")
 }
 
-/// Checks that the large answer for the key `k/0` finds no room.
+/// Returns a command that reads the first `keys` of them.
+fn read_keys(url: &str, keys: usize) -> Command {
+    let request = json!({"key": "ay8=", "range_end": "azA=", "limit": keys});
+    let mut curl = Command::new("curl");
+    curl.args(["-s", "-d", &request.to_string(), &format!("{url}/v3/kv/range")]);
+    curl
+}
+
+/// Checks that an answer with three keys finds no room.
 #[track_caller]
 fn check_room_is_full(url: &str) {
-    let mut impatient = Command::new("curl");
-    impatient.args(["-s", "-H", "grpc-timeout: 500m", "-d", r#"{"key":"ay8w"}"#]);
-    let refusal = impatient.arg(format!("{url}/v3/kv/range")).output().unwrap().stdout;
+    let refusal = read_keys(url, 3).args(["-H", "grpc-timeout: 500m"]).output().unwrap().stdout;
     assert!(String::from_utf8_lossy(&refusal).contains("timed out"), "{} bytes", refusal.len());
 }
 
@@ -115,6 +121,8 @@ fn large_answers_that_nobody_reads_make_others_wait() {
     let mut stalled: Vec<_> = (0..8).map(|_| stall(&url)).collect();
     check_room_is_full(&url);
     assert_eq!(Server::new(url.clone()).ok("kv/range", newest())["count"], "32");
+    let one_value = read_keys(&url, 1).output().unwrap().stdout;
+    assert!(one_value.len() > 1 << 20, "{}", String::from_utf8_lossy(&one_value));
 
     // Both reading and leaving make room.
     assert!(stalled[0].receive().len() > 32 << 20);
@@ -144,4 +152,18 @@ fn unread_answers_of_the_gateway_count_with_the_size_of_their_text() {
     let _texts: Vec<_> = (0..3).map(stall_gateway).collect();
     let _stalled: Vec<_> = (0..4).map(|_| stall(&url)).collect();
     check_room_is_full(&url);
+}
+
+/// The HTTP/2 window of such a client is full long before its socket is.
+#[test]
+fn a_caller_without_a_deadline_outlasts_clients_that_do_not_read() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let directory = test_directory();
+    let dev = with_large_keys(directory.path());
+    let url = dev.etcd(0);
+    let _stalled: Vec<_> = (0..8).map(|_| stall(&url)).collect();
+    let answer = read_keys(&url, 3).output().unwrap().stdout;
+    assert!(answer.len() > 3 << 20, "{}", String::from_utf8_lossy(&answer));
 }
