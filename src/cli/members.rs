@@ -363,14 +363,19 @@ fn check_replaced(now: &MembersAnswer, done: &ChangeDone, name: &str) -> Result<
 }
 
 fn newcomer_line(newcomer: &NewcomerView) -> String {
-    let NewcomerView { name, matched_index, last_index, .. } = newcomer;
+    let behind = newcomer.last_index.saturating_sub(newcomer.matched_index);
     let how = match newcomer {
-        NewcomerView { connected: false, .. } => "does not answer",
-        NewcomerView { snapshot: true, .. } => "receives a snapshot",
-        NewcomerView { caught_up: true, .. } => "has caught up",
-        _ => "is catching up",
+        NewcomerView { connected: false, .. } => "does not answer".to_owned(),
+        NewcomerView { snapshot: true, .. } => "receives a snapshot".to_owned(),
+        NewcomerView { caught_up: true, .. } => "has caught up".to_owned(),
+        // Rounded, or each write would print a new line.
+        _ => format!("is catching up (less than {} entries behind)", next_power_of_ten(behind)),
     };
-    format!("{name} {how} (log index {matched_index} of {last_index})")
+    format!("{} {how}", newcomer.name)
+}
+
+fn next_power_of_ten(number: u64) -> u64 {
+    10_u64.saturating_pow(number.max(100).ilog10() + 1)
 }
 
 fn done_text(done: &ChangeDone) -> String {
@@ -410,4 +415,29 @@ pub(super) fn members_table(members: &[MemberView]) -> String {
         ]);
     }
     table(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::json;
+
+    use super::newcomer_line;
+
+    #[test]
+    fn writes_during_a_change_print_few_lines() {
+        let lines = |snapshot: bool| -> BTreeSet<String> {
+            let line = |last_index: u64| {
+                let view = json!({"name": "n3", "incarnation": "1", "connected": true,
+                    "matched_index": 0, "last_index": last_index, "snapshot": snapshot,
+                    "caught_up": false});
+                newcomer_line(&serde_json::from_value(view).unwrap())
+            };
+            (0..2_000).map(line).collect()
+        };
+        assert_eq!(Vec::from_iter(lines(true)), ["n3 receives a snapshot"]);
+        let behind = |entries| format!("n3 is catching up (less than {entries} entries behind)");
+        assert_eq!(lines(false), BTreeSet::from([behind(1_000), behind(10_000)]));
+    }
 }

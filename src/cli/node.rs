@@ -119,14 +119,20 @@ fn status_page(status: &StatusAnswer) -> String {
             ),
         ),
     ];
-    let rows: Vec<Vec<String>> =
-        rows.into_iter().map(|(name, text)| vec![format!("{name}:"), text]).collect();
+    // A daemon that is still starting knows nothing about its disk.
+    let rows = rows.into_iter().filter(|(name, _)| *name != "disk" || !storage.data_dir.is_empty());
+    let rows: Vec<_> = rows.map(|(name, text)| vec![format!("{name}:"), text]).collect();
     let mut page = table(&rows);
     page.push_str("\n\n");
     page.push_str(&members_table(&status.members));
     for link in status.links.iter().filter(|link| !link.connected) {
         let why = link.last_error.as_deref().unwrap_or("no connection yet");
         page.push_str(&format!("\nnot connected to {}: {why}", link.name));
+    }
+    for it in &status.snapshots {
+        let (way, member) = (if it.outgoing { "to" } else { "from" }, &it.member);
+        let progress = format!("{}, {} of {} rows", it.phase, it.rows_done, it.rows);
+        page.push_str(&format!("\nsnapshot {way} {member}: {progress}"));
     }
     if status.health.is_empty() {
         page.push_str("\n\nhealth: ok");
@@ -164,8 +170,11 @@ mod tests {
             "leases":0,"digest":"0","pending":0,
             "members":[{"name":"n1","incarnation":"1","role":"voter","address":"h:1"}],
             "links":[{"name":"n2","connected":false,"last_error":"refused"}],
+            "snapshots":[{"member":"n3","outgoing":false,"phase":"transferring","index":5,
+                "rows":90,"rows_done":30}],
             "health":[{"code":"no_leader","detail":"no leader for 5 s"}]}"#;
         let page = status_page(&serde_json::from_str(json).unwrap());
+        assert!(!page.contains("free 0 B"), "a daemon that starts has not looked at its disk");
         for wanted in [
             "node:     n1, follower, not ready",
             "leader:   none known, term 3",
@@ -173,6 +182,7 @@ mod tests {
             "NAME  ROLE   ADDRESS  INCARNATION       LEADER\n\
              n1    voter  h:1      0000000000000001",
             "not connected to n2: refused",
+            "snapshot from n3: transferring, 30 of 90 rows",
             "health:\n  no_leader: no leader for 5 s",
         ] {
             assert!(page.contains(wanted), "{wanted:?} is missing in:\n{page}");
