@@ -2156,7 +2156,7 @@ components:
     HealthNote:
       description: "A problem, or a note, that an operator should know about."
       properties:
-        code: {"description":"The kind of the problem: `access_empty`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`, `starting`, `store_nearly_full` or `waiting_to_be_added`. The kinds of notes are `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
+        code: {"description":"The kind of the problem: `access_empty`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`, `starting`, `store_nearly_full` or `waiting_to_be_added`. The kinds of notes are `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
         detail: {"description":"A description for people, often with the command that helps.","type":"string"}
       required: ["code","detail"]
       type: "object"

@@ -44,12 +44,9 @@ pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Respons
 pub(super) fn status_of(services: &Services) -> StatusAnswer {
     let Services { host, enrolment, reload_refused, .. } = services;
     let mut view = status_view(&host.node().status());
-    let more = enrolment.health();
-    view.health.extend(
-        more.into_iter().map(|(code, detail)| HealthNote { code: code.to_owned(), detail }),
-    );
-    let differ = |detail| HealthNote { code: "members_differ".to_owned(), detail };
-    view.notes.extend(enrolment.members_differ().map(differ));
+    let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };
+    view.health.extend(enrolment.health().into_iter().map(note));
+    view.notes.extend(enrolment.notes().map(note));
     RebootReport::of(host.node()).add_to(&mut view);
     view.health.extend(alarm_note(host.node()));
     view.bound_processes = host.bindings().processes() as u64;

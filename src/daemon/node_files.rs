@@ -99,7 +99,8 @@ impl NodeFiles {
                     ExitCode::DataDirectory,
                     anyhow!(
                         "{} exists: this host already has a node, and nothing was changed; to \
-                         create a new one, move its configuration, certificates and data away",
+                         create a new one, move its configuration, certificates and data away, and \
+                         to join under its name, use `quorumctl token create --replace NAME`",
                         present.display()
                     ),
                 ));

@@ -53,6 +53,18 @@ pub(super) async fn run(node: Node) {
     }
 }
 
+/// Names the hosts that have a certificate and were not added yet, if there are any.
+pub(super) fn awaited(node: &Node) -> Option<String> {
+    let (status, joins) = (node.status(), list::<JoinRecord>(node, JOINS));
+    let hosts: Vec<String> = joins
+        .iter()
+        .filter(|(name, join)| step(&status, name, &join.record) == Step::Dial)
+        .map(|(name, join)| format!("{name} at {}", join.record.address))
+        .collect();
+    (!hosts.is_empty())
+        .then(|| format!("joined, but not a member until its daemon answers: {}", hosts.join(", ")))
+}
+
 /// The next time at which each unreachable host is dialed, and the wait before it.
 #[derive(Default)]
 struct DialSchedule {

@@ -121,9 +121,12 @@ impl Enrolment {
         Arc::new(Self { node: node.clone(), keyring, options, issuer, rotation_failure, tasks })
     }
 
-    /// Describes how the members differ from those in the configuration file, if they do.
-    pub fn members_differ(&self) -> Option<String> {
-        listed::members_differ(&self.options.borrow().listed, &self.node.status().replica)
+    /// Returns what is worth knowing but no problem, each with a code and a message.
+    pub fn notes(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let differ =
+            listed::members_differ(&self.options.borrow().listed, &self.node.status().replica);
+        let notes = [("join_waits", add_members::awaited(&self.node)), ("members_differ", differ)];
+        notes.into_iter().filter_map(|(code, detail)| Some((code, detail?)))
     }
 
     /// Starts a rotation of the authority. The tasks of the members then carry it out.

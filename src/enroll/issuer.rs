@@ -248,15 +248,16 @@ impl Issuer {
             JoinRefusal::NoAuthority
         })?;
         let status = self.node.status();
-        let voters = status.replica.members.iter();
-        let voters = voters.filter(|member| member.voter && member.name != name);
+        let voters = status.replica.members.iter().filter(|member| member.voter);
+        let replaces_voter = voters.clone().any(|member| member.name == name);
         let voters = voters
+            .filter(|member| member.name != name)
             .map(|member| Member { name: member.name.clone(), address: member.address.clone() });
         Ok(JoinAnswer::Issued(Admission {
             certificate,
             roots,
             voters: voters.take(limits::VOTERS_MAX).collect(),
-            voter: role == Role::Voter,
+            voter: role == Role::Voter || replaces_voter,
         }))
     }
 

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use crate::node::Node;
+use crate::node::{NO_MAJORITY, Node};
 use crate::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 
 /// Returns the status of the member `name` at `address`, or the reason why there is none.
@@ -16,8 +16,8 @@ pub(super) async fn ask(node: &Node, name: &str, address: &str) -> Result<Bytes,
             let members = &status.replica.members;
             Err(match there {
                 Ok(there) if members.iter().all(|member| member.node != there.node) => format!(
-                    "the daemon there has lost its data: run `quorumctl members replace {name}` on \
-                     a voter"
+                    "the daemon there has lost its data: {NO_MAJORITY}; otherwise run `quorumctl \
+                     members replace {name}` on a voter"
                 ),
                 _ => "the daemon there is still starting, or is stopping".to_owned(),
             })

@@ -54,8 +54,8 @@ pub struct HealthNote {
     /// `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `key_exposed`,
     /// `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`,
     /// `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`, `starting`,
-    /// `store_nearly_full` or `waiting_to_be_added`. The kinds of notes are `members_differ`,
-    /// `rebooting` and `reboot_waits`. Later versions may add more.
+    /// `store_nearly_full` or `waiting_to_be_added`. The kinds of notes are `join_waits`,
+    /// `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.
     pub code: String,
     /// A description for people, often with the command that helps.
     pub detail: String,

@@ -58,7 +58,7 @@ pub use error::{Ended, StartError};
 pub use handle::{Consistency, Node};
 pub use introduce::{Introduced, IntroductionError};
 pub use start::Options;
-pub use starting::{StartPhase, StartStatus, Starting};
+pub use starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};
 pub use status::{NodeStatus, StorageStatus};
 pub use timings::{PeerHistograms, Timings, duration_histogram, observe};
 pub use wakeups::{Subscription, Topic, Watcher};

@@ -63,6 +63,10 @@ pub enum StartPhase {
     },
 }
 
+/// The way out where `members replace` cannot work.
+pub const NO_MAJORITY: &str =
+    "if most voters have lost their data, see \"Quorum lost for good\" in docs/recovery.md";
+
 impl StartPhase {
     /// Returns one sentence that describes the phase to people.
     pub fn sentence(&self) -> String {
@@ -74,9 +78,10 @@ impl StartPhase {
             ),
             Self::DataLost { name, file } => format!(
                 "waiting to be added: the data directory is empty, but this host is not new, and \
-                 no member of its cluster answers; if the cluster is lost for good, run `echo new \
-                 > {}` and restart this daemon to begin an empty one; otherwise start the other \
-                 members, and run on a voter: quorumctl members replace {name}",
+                 no member of its cluster answers; only if no host has its data any more, run \
+                 `echo new > {}` and restart this daemon to begin an empty cluster; \
+                 {NO_MAJORITY}; otherwise start the other members, and run on a voter: quorumctl \
+                 members replace {name}",
                 file.display()
             ),
             Self::FirstBoot { waiting_for } => format!(
@@ -87,7 +92,8 @@ impl StartPhase {
             Self::Loading => "loading".to_owned(),
             Self::WaitingToBeAdded { by, replaces: true, command } => format!(
                 "waiting to be added: {by} has a member of this name with another data directory; \
-                 to let this node take its place, run on a voter: {command}"
+                 {NO_MAJORITY}; otherwise, to let this node take its place, run on a voter: \
+                 {command}"
             ),
             Self::WaitingToBeAdded { by, replaces: false, command } => format!(
                 "waiting to be added: {by} does not know this node; run on a voter: {command}"

@@ -167,3 +167,28 @@ fn a_second_join_corrects_the_address_and_the_role() {
     hosts.nodes[node].run();
     wait_until("the host votes", || (hosts.members(0).get("web2")? == "voter").then_some(()));
 }
+
+#[test]
+fn status_names_the_address_at_which_a_joined_host_is_awaited() {
+    let mut hosts = Hosts::init(&[]);
+    let (node, token) = (hosts.host("web2"), hosts.token(0, &[]));
+    assert!(hosts.join(node, &token, &[]).status.success());
+    let status =
+        |hosts: &Hosts| said(&quorumctl(&hosts.nodes[0].socket).arg("status").output().unwrap());
+    let awaited = format!("web2 at {}", hosts.nodes[node].port.address);
+    assert!(status(&hosts).contains(&awaited), "{}", status(&hosts));
+    let again = said(&hosts.join(node, &token, &["--voter"]));
+    assert!(again.contains("quorumctl token create --replace"), "{again}");
+    hosts.nodes[node].run();
+    wait_until("the host is added", || (!status(&hosts).contains(&awaited)).then_some(()));
+}
+
+#[test]
+fn join_says_that_the_replacement_of_a_voter_will_vote() {
+    let mut hosts = Hosts::init(&[]);
+    hosts.join_new_host("web2", true);
+    let (node, token) = (hosts.host("new"), hosts.token(0, &["--replace", "web2"]));
+    hosts.nodes[node].name = "web2".to_owned();
+    let joined = said(&hosts.join(node, &token, &[]));
+    assert!(joined.contains("It will be a voter"), "{joined}");
+}

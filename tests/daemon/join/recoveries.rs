@@ -76,6 +76,8 @@ fn run(node: &Node, line: &str) -> String {
 #[track_caller]
 fn printed_command(node: &Node, words: &str) -> String {
     let message = until_problem(node, "waiting_to_be_added", words);
+    let needs_majority = message.contains("members replace");
+    assert_eq!(message.contains("\"Quorum lost for good\""), needs_majority, "{message}");
     message.split_once("run on a voter: ").unwrap().1.to_owned()
 }
 
