@@ -33,10 +33,10 @@ impl Replica {
         self.disk.full && !self.leadership.leads
     }
 
-    /// Returns true if this node falls behind, and lacks an entry that is committed already. It
+    /// Returns true if this node falls behind, and may lack an entry that is committed already. It
     /// then renews no lease, because its holders would not learn that their locks were released.
     pub(super) fn misses_changes(&self) -> bool {
-        self.falls_behind() && self.disk.missed_commit > self.raft.commit()
+        self.falls_behind() && (!self.caught_up || self.disk.missed_commit > self.raft.commit())
     }
 
     /// Returns true if the others would apply a write, and this node would not learn its outcome.
@@ -47,23 +47,35 @@ impl Replica {
         self.falls_behind() && !lets_go
     }
 
+    /// Notes that a leader has committed `index`, if no entries can be stored now.
+    pub(super) fn note_commit(&mut self, index: Index) {
+        if !self.can_store_entries() {
+            self.disk.missed_commit = self.disk.missed_commit.max(index);
+        }
+    }
+
     /// Gives a message to the core, unless it has entries that cannot be stored now. Of those, the
     /// last one is delayed, and the others are lost.
     pub(super) fn step_or_defer(&mut self, now: Instant, message: Message) {
-        if !self.can_store_entries() {
-            match message.body {
-                Body::AppendRequest { ref entries, commit, .. } if !entries.is_empty() => {
-                    self.disk.missed_commit = self.disk.missed_commit.max(commit);
-                    self.disk.deferred = Some(message);
-                    return;
-                }
-                Body::CommitNotice { index, .. } => {
-                    self.disk.missed_commit = self.disk.missed_commit.max(index);
-                }
-                _ => {}
-            }
+        if let Body::AppendRequest { commit, .. } | Body::CommitNotice { index: commit, .. } =
+            message.body
+        {
+            self.note_commit(commit);
         }
-        self.raft.step(now, message);
+        let must_wait = match &message.body {
+            Body::AppendRequest { entries, prev_index, .. } if !entries.is_empty() => {
+                // Entries after a gap are rejected, which takes no space. The leader needs that
+                // answer to learn that a snapshot has failed.
+                let leaves_gap = *prev_index > self.raft.last_index();
+                self.receiver.is_installing() || (self.disk.full && !leaves_gap)
+            }
+            _ => false,
+        };
+        if must_wait {
+            self.disk.deferred = Some(message);
+        } else {
+            self.raft.step(now, message);
+        }
     }
 
     /// Gives the delayed append to the core as soon as possible. Whether it fits or not, the answer

@@ -1,14 +1,24 @@
 //! What happens to the leases of a follower whose disk takes no entries.
 
 use crate::base::{LeaseId, NodeId, Span};
+use crate::raft::Body;
 use crate::replica::cluster_test::{Cluster, put};
 use crate::replica::{Event, PromiseState, RequestError, UnavailableReason};
 use crate::state::{Bind, Operation};
+use crate::wire::PeerMessage;
 
 const TTL: Span = Span::from_secs(3);
 
 fn is_promised(cluster: &Cluster, node: NodeId, lease: LeaseId) -> bool {
     cluster.promise(node, lease).is_some_and(|promise| promise.state != PromiseState::Lost)
+}
+
+#[track_caller]
+fn assert_keepalive_is_refused(cluster: &mut Cluster, node: NodeId, lease: LeaseId) {
+    let keepalive = cluster.keepalive(node, lease, TTL);
+    cluster.settle();
+    let refusal = RequestError::Unavailable(UnavailableReason::OwnDiskFull);
+    assert_eq!(cluster.answer(node, keepalive), Some(&Err(refusal)));
 }
 
 /// The entry that it lacks could be the release of a lock, whose holder would never learn of it.
@@ -23,10 +33,7 @@ fn a_follower_that_lacks_a_committed_entry_renews_nothing() {
     cluster.submit(leader, put("k", "v"), TTL);
     cluster.advance(Span::from_millis(500));
 
-    let keepalive = cluster.keepalive(full, unbound, TTL);
-    cluster.settle();
-    let refusal = RequestError::Unavailable(UnavailableReason::OwnDiskFull);
-    assert_eq!(cluster.answer(full, keepalive), Some(&Err(refusal)));
+    assert_keepalive_is_refused(&mut cluster, full, unbound);
     cluster.advance(TTL);
     assert!(!is_promised(&cluster, full, bound));
     assert!(cluster.replicas[&leader].view().machine.lease(bound).is_none());
@@ -100,4 +107,18 @@ fn a_holder_on_a_full_follower_can_let_go() {
     assert!(cluster.replicas[&leader].view().machine.lease(lease).is_none());
     cluster.advance(TTL);
     assert_eq!(cluster.answer(full, ticket), Some(&Err(RequestError::OutcomeUnknown)));
+}
+
+/// A restart forgets what was missed, and a member that waits for a snapshot gets only heartbeats.
+#[test]
+fn a_full_follower_renews_nothing_before_it_has_caught_up_once() {
+    let (mut cluster, full) = (Cluster::new(3), NodeId(3));
+    cluster.isolate(full);
+    let leader = cluster.elect();
+    let lease = cluster.grant(leader, TTL, Bind::None);
+    cluster.event(full, Event::Disk { full: true });
+    cluster.lose = |message| matches!(message, PeerMessage::Raft(it) if matches!(it.body, Body::AppendRequest { .. }));
+    cluster.heal();
+    cluster.advance(Span::from_millis(500));
+    assert_keepalive_is_refused(&mut cluster, full, lease);
 }

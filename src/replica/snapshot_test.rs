@@ -97,6 +97,23 @@ fn a_member_behind_the_cut_log_catches_up_by_a_snapshot() {
 }
 
 #[test]
+fn a_full_member_that_needs_a_snapshot_holds_up_neither_the_log_nor_a_lock() {
+    let (mut cluster, leader, behind) = with_one_cut_off();
+    write_past(&mut cluster, leader);
+    cluster.event(behind, Event::Disk { full: true });
+    cluster.heal();
+    cluster.advance(Span::from_millis(500));
+    assert!(cluster.replicas[&behind].misses_changes());
+    for _ in 0..3 {
+        write_past(&mut cluster, leader);
+    }
+    let status = cluster.replicas[&leader].raft().status();
+    let held = status.last_index.since(status.first_index);
+    assert!(held < 120, "the leader holds {held} of 360 entries");
+    assert!(snapshots(&cluster, leader).iter().any(|snapshot| snapshot.refusal.is_some()));
+}
+
+#[test]
 fn log_that_is_kept_for_a_member_is_bounded() {
     let (mut cluster, leader, _) = with_one_cut_off();
     write_past(&mut cluster, leader);

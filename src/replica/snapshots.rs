@@ -116,6 +116,7 @@ impl Replica {
                 self.perform_steps(now, [step]);
             }
             SnapshotMessage::Offer(offer) => {
+                self.note_commit(offer.start.index);
                 let context = OfferContext {
                     term: self.raft.term(),
                     leader: self.raft.leader(),
