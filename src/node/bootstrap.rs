@@ -179,8 +179,11 @@ impl BlankNode<'_> {
 
     fn to_be_added(&self, by: String, replaces: bool) -> StartPhase {
         let name = &self.name;
-        let command = if replaces {
+        let command = if replaces && matches!(self.starting.past, Past::Member { .. }) {
             format!("quorumctl members replace {name}")
+        } else if replaces {
+            // Another host had this name, perhaps at another address.
+            format!("quorumctl members replace {name} {}", self.seeds[name].address)
         } else {
             let has_voted = self.remembered().any(|(other, seed)| other == name && seed.voter);
             let role = if has_voted { " --voter" } else { "" };

@@ -7,8 +7,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use crate::harness::{Node, Process, has, is_root, program, quorumctl, quorumd, wait_until};
-use crate::join::hosts::{Hosts, problem, said, until_problem};
+use crate::harness::{Node, Port, Process, has, is_root, program, quorumctl, quorumd, wait_until};
+use crate::join::hosts::{Hosts, configure, problem, said, until_problem};
 
 /// Runs one of our programs on a terminal, and types `keys` after it has shown `question`. Returns
 /// whether it succeeded, and all that the terminal showed.
@@ -191,4 +191,22 @@ fn join_says_that_the_replacement_of_a_voter_will_vote() {
     hosts.nodes[node].name = "web2".to_owned();
     let joined = said(&hosts.join(node, &token, &[]));
     assert!(joined.contains("It will be a voter"), "{joined}");
+}
+
+#[test]
+fn a_replacement_that_joined_with_a_wrong_address_asks_for_the_right_one() {
+    let mut hosts = Hosts::init(&[]);
+    let old = hosts.join_new_host("web2", false);
+    hosts.nodes[old].kill();
+    let (new, token) = (hosts.host("new"), hosts.token(0, &["--replace", "web2"]));
+    hosts.nodes[new].name = "web2".to_owned();
+    let (typo, right) = (Port::reserve(), hosts.nodes[new].port.address.to_string());
+    let wrong = typo.address.to_string();
+    assert!(hosts.join(new, &token, &["--advertise", &wrong]).status.success());
+    configure(&hosts.nodes[new], &wrong, &right);
+    hosts.nodes[new].run();
+    let advice = until_problem(&hosts.nodes[new], "waiting_to_be_added", "members replace");
+    let command = advice.split_once("run on a voter: quorumctl ").unwrap().1;
+    let output = quorumctl(&hosts.nodes[0].socket).args(command.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{command}: {}", said(&output));
 }
