@@ -113,7 +113,7 @@ fn status_view(status: &NodeStatus) -> StatusAnswer {
         digest: HexId(status.digest),
         pending: replica.pending as u64,
         members: member_views(status),
-        links: status.links.iter().map(link_view).collect(),
+        links: links(status).map(link_view).collect(),
         snapshots: replica.snapshots.iter().map(|it| snapshot_view(status, it)).collect(),
         health: health(status),
         notes: Vec::new(),
@@ -139,6 +139,15 @@ fn certificate_view(certificate: &Expiry) -> CertificateView {
         subject: certificate.subject.clone(),
         not_after_ms: millis_since_1970(certificate.not_after),
     }
+}
+
+/// Returns the links, without those to nodes whose replacement is this node or is connected.
+fn links(status: &NodeStatus) -> impl Iterator<Item = &PeerStatus> {
+    let is_there = |name: &str| {
+        name == status.name
+            || status.links.iter().any(|it| it.connected.is_some() && it.name == name)
+    };
+    status.links.iter().filter(move |link| link.connected.is_some() || !is_there(&link.name))
 }
 
 fn link_view(link: &PeerStatus) -> LinkView {
@@ -277,7 +286,7 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
             note(code, certificate.to_string());
         }
     }
-    for link in status.links.iter().filter(|link| link.connected.is_none()) {
+    for link in links(status).filter(|link| link.connected.is_none()) {
         let reason = link.last_error.map_or("not connected yet".to_owned(), |it| it.to_string());
         note("peer_unreachable", format!("{}: {reason}", link.name));
     }

@@ -129,10 +129,14 @@ fn status_page(status: &StatusAnswer) -> String {
         let why = link.last_error.as_deref().unwrap_or("no connection yet");
         page.push_str(&format!("\nnot connected to {}: {why}", link.name));
     }
-    for it in &status.snapshots {
+    // A transfer to a member that was replaced lasts until it times out.
+    let is_member = |name: &str| status.members.iter().any(|member| member.name == name);
+    for it in status.snapshots.iter().filter(|it| !it.outgoing || is_member(&it.member)) {
         let (way, member) = (if it.outgoing { "to" } else { "from" }, &it.member);
-        let progress = format!("{}, {} of {} rows", it.phase, it.rows_done, it.rows);
-        page.push_str(&format!("\nsnapshot {way} {member}: {progress}"));
+        page.push_str(&format!("\nsnapshot {way} {member}: {}", it.phase));
+        if it.rows > 0 {
+            page.push_str(&format!(", {} of {} rows", it.rows_done, it.rows));
+        }
     }
     if status.health.is_empty() {
         page.push_str("\n\nhealth: ok");
@@ -171,10 +175,13 @@ mod tests {
             "members":[{"name":"n1","incarnation":"1","role":"voter","address":"h:1"}],
             "links":[{"name":"n2","connected":false,"last_error":"refused"}],
             "snapshots":[{"member":"n3","outgoing":false,"phase":"transferring","index":5,
-                "rows":90,"rows_done":30}],
+                "rows":90,"rows_done":30},
+                {"member":"f00","outgoing":true,"phase":"waiting","index":0,
+                "rows":0,"rows_done":0}],
             "health":[{"code":"no_leader","detail":"no leader for 5 s"}]}"#;
         let page = status_page(&serde_json::from_str(json).unwrap());
         assert!(!page.contains("free 0 B"), "a daemon that starts has not looked at its disk");
+        assert!(!page.contains("f00"), "it is no member");
         for wanted in [
             "node:     n1, follower, not ready",
             "leader:   none known, term 3",

@@ -117,7 +117,10 @@ fn a_full_follower_renews_nothing_before_it_has_caught_up_once() {
     let leader = cluster.elect();
     let lease = cluster.grant(leader, TTL, Bind::None);
     cluster.event(full, Event::Disk { full: true });
-    cluster.lose = |message| matches!(message, PeerMessage::Raft(it) if matches!(it.body, Body::AppendRequest { .. }));
+    cluster.lose = |message| match message {
+        PeerMessage::Raft(message) => matches!(message.body, Body::AppendRequest { .. }),
+        _ => false,
+    };
     cluster.heal();
     cluster.advance(Span::from_millis(500));
     assert_keepalive_is_refused(&mut cluster, full, lease);

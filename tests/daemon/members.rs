@@ -126,7 +126,11 @@ fn wiped_node_replaces_the_member_of_its_name() {
     cluster.run(wiped);
     cluster.nodes[wiped].until_waiting();
     load.until_more_by(&cluster.others(wiped), 5);
+    let leader = cluster.agreed_leader(&cluster.others(wiped));
     expect_success(&cluster, through, &["members", "replace", &name]);
+    let status = cluster.nodes[leader].status().unwrap();
+    let links = status["links"].as_array().unwrap();
+    assert!(links.iter().all(|link| link["connected"] == true), "{status:#}");
     cluster.nodes[wiped].until_ready();
     load.until_more_by(&[wiped], 5);
     until_members(&cluster, &[0, 1, 2], &["n1 voter", "n2 voter", "n3 voter"]);

@@ -73,7 +73,7 @@ fn lines(overview: &Overview, rows_max: usize) -> Vec<Line> {
     list(&["MEMBER", "ROLE", "CONNECTION", "LAG", "ADDRESS"], members, "no members");
     let queues = overview.queues.iter().flat_map(queue_cells).collect();
     let head = ["LOCK OR ELECTION", "HELD BY", "FOR", "TOKEN", "WAITING", "INFO"];
-    list(&head, queues, "no lock is held, and no election has a leader");
+    list(&head, queues, "no locks or elections to show");
     let leases = overview.leases_at_risk.iter().map(|lease| {
         let cells = [&lease.lease, &lease.owner, &lease.left, &lease.info];
         (Style::Alert, cells.map(Clone::clone).to_vec())
