@@ -209,7 +209,7 @@ impl Acquiring {
     }
 
     /// Returns why [`next`](Self::next) has timed out, if the daemon was there and gave a reason.
-    pub(crate) fn take_refusal(&mut self) -> Option<Error> {
+    pub fn take_refusal(&mut self) -> Option<Error> {
         self.refusal.take()
     }
 
