@@ -247,6 +247,7 @@ mod tests {
             membership: membership.clone(),
             index: Index(0),
             epoch: None,
+            format: None,
         };
         let committed = (Index(5), membership);
         let known_peers = KnownPeers::member(claim(1), genesis, committed, Vec::new());

@@ -221,8 +221,9 @@ impl Bootstrap {
         let Some(rng) = &mut self.rng else { return BootstrapStep::Wait };
         let cluster = ClusterId(rng.next_u64() | 1);
         let epoch = EpochStart::draw(self.began, rng.next_u64()).epoch;
-        let epoch = self.formats.values().all(|format| *format >= 2).then_some(epoch);
-        BootstrapStep::Adopt(Genesis { cluster, membership, index: Index(0), epoch })
+        let format = self.formats.values().copied().min().unwrap_or(1);
+        let (epoch, format) = ((format >= 2).then_some(epoch), (format >= 3).then_some(format));
+        BootstrapStep::Adopt(Genesis { cluster, membership, index: Index(0), epoch, format })
     }
 }
 
@@ -314,9 +315,9 @@ mod tests {
     }
 
     #[test]
-    fn cluster_gets_an_epoch_only_if_all_founders_can_read_it() {
-        for format in [1, 2] {
-            let new = |node| Claim { format: 2, ..blank(node) };
+    fn cluster_begins_in_the_newest_format_that_all_members_can_read() {
+        for format in [1, 2, 3] {
+            let new = |node| Claim { format: 3, ..blank(node) };
             let mut first =
                 Bootstrap::new("b".to_owned(), &new(2), seeds(), WallMillis(0), Rng::new(1));
             first.seen("a", &Claim { format, ..blank(1) });
@@ -324,7 +325,8 @@ mod tests {
             let BootstrapStep::Adopt(genesis) = first.seen("d", &new(4)) else {
                 panic!("b has seen all members")
             };
-            assert_eq!(genesis.epoch.is_some(), format == 2);
+            assert_eq!(genesis.epoch.is_some(), format >= 2);
+            assert_eq!(genesis.first_state().format(), format);
         }
     }
 

@@ -447,7 +447,13 @@ pub(super) fn blank_log(node: NodeId, size: u64) -> RecoveredLog {
     RecoveredLog {
         identity: Identity { node, name: format!("n{node}"), cluster_name: "test".to_owned() },
         boot: Boot(1),
-        genesis: Some(Genesis { cluster: ClusterId(1), membership, index: Index(0), epoch: None }),
+        genesis: Some(Genesis {
+            cluster: ClusterId(1),
+            membership,
+            index: Index(0),
+            epoch: None,
+            format: None,
+        }),
         hard_state: Default::default(),
         cut: Cut::default(),
         entries: Vec::new(),

@@ -70,7 +70,7 @@ impl KnownPeers {
         );
         let known = membership.1.members().clone();
         // The state may name a newer one.
-        let format = if genesis.epoch.is_some() { 2 } else { 1 };
+        let format = genesis.first_state().format();
         let mut known_peers = Self {
             claim,
             genesis: Some(genesis),
@@ -332,6 +332,7 @@ mod tests {
             membership: membership.clone(),
             index: Index(0),
             epoch: None,
+            format: None,
         };
         let committed = (Index(10), membership);
         KnownPeers::member(claim(1, 1, 1, (1, 1)), genesis, committed, Vec::new())
@@ -462,8 +463,13 @@ mod tests {
             Membership::new(before.voters().clone(), BTreeSet::new(), learners, contacts.clone());
         let after = after.expect("a new learner is valid");
         known_peers.set_members((Index(11), after.clone()), contacts);
-        let genesis =
-            Genesis { cluster: ClusterId(1), membership: after, index: Index(11), epoch: None };
+        let genesis = Genesis {
+            cluster: ClusterId(1),
+            membership: after,
+            index: Index(11),
+            epoch: None,
+            format: None,
+        };
         assert_eq!(known_peers.answer_hello(&blank("n3", 3)), HelloAnswer::Genesis(genesis));
     }
 }

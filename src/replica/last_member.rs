@@ -66,7 +66,7 @@ impl LastMember {
     /// Reads the log to its end, and applies all entries to a copy of the saved state.
     pub fn new(log: RecoveredLog, machine: Option<StateMachine>) -> Result<Self, RecoverError> {
         let genesis = log.genesis.clone().ok_or(RecoverError::NoGenesis)?;
-        let mut machine = machine.unwrap_or_else(|| StateMachine::founded(genesis.epoch));
+        let mut machine = machine.unwrap_or_else(|| genesis.first_state());
         let applied = machine.applied_index();
         if applied < log.cut.index {
             return Err(RecoverError::Gap { state: applied, log: log.cut.index });
@@ -162,7 +162,7 @@ impl LastMember {
             ..LogBatch::default()
         };
         // New members may still receive the log from its first entry on.
-        (Genesis { cluster, membership, index: Index(0), epoch: self.genesis.epoch }, batch)
+        (Genesis { cluster, membership, index: Index(0), ..self.genesis }, batch)
     }
 }
 
@@ -262,6 +262,7 @@ mod tests {
                 membership,
                 index: Index(0),
                 epoch: None,
+                format: None,
             }),
             hard_state: HardState { term: Term(1 << 62), vote: Some(NodeId(2)), commit: Index(6) },
             cut: Cut::default(),

@@ -81,7 +81,7 @@ impl Replica {
     ) -> Result<Self, RecoverError> {
         let Recovery { mut log, machine } = recovery;
         let genesis = log.genesis.clone().ok_or(RecoverError::NoGenesis)?;
-        let machine = machine.unwrap_or_else(|| StateMachine::founded(genesis.epoch));
+        let machine = machine.unwrap_or_else(|| genesis.first_state());
         let applied = machine.applied_index();
         if applied < log.cut.index {
             return Err(RecoverError::Gap { state: applied, log: log.cut.index });

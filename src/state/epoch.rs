@@ -85,6 +85,12 @@ impl StateMachine {
         machine
     }
 
+    /// Lets a state without entries begin in a later format.
+    pub fn at_least_in_format(self, format: u32) -> Self {
+        assert!(self.applied_index.get() == 0, "only an entry raises the format later");
+        Self { format: self.format.max(format), ..self }
+    }
+
     /// Returns the revision at which the epoch began; zero if it began in format 1. Programs may
     /// have seen changes at lower revisions that this history does not contain.
     pub fn epoch_revision(&self) -> Revision {

@@ -75,7 +75,7 @@ message! {
     Batch, checked by check_batch { 1 first_index, 2 entries: 1..=limits::APPEND_ENTRIES_MAX }
     Entry { _ index, 1 term, .. payload }
     HardState { 1 term, 2 vote, 3 commit }
-    Genesis, checked by check_genesis { 1 cluster, 2 membership, 3 index, 4 epoch }
+    Genesis, checked by check_genesis { 1 cluster, 2 membership, 3 index, 4 epoch, 5 format }
 }
 
 one_of! {
@@ -90,6 +90,9 @@ fn check_batch(mut batch: Batch) -> Result<Batch, WireError> {
 fn check_genesis(genesis: Genesis) -> Result<Genesis, WireError> {
     if genesis.cluster.0 == 0 {
         return Err(WireError::Malformed("a cluster identity of zero"));
+    }
+    if genesis.format.is_some_and(|format| format < 3 || genesis.epoch.is_none()) {
+        return Err(WireError::Malformed("a first format below 3, or without an epoch"));
     }
     check_epoch(genesis.epoch).map(|()| genesis)
 }

@@ -6,11 +6,12 @@ use super::codec::{codes, message, one_of};
 use super::values::Fixed;
 use crate::base::{Boot, ClusterId, Epoch, Index, NodeId, Term, limits};
 use crate::raft::Membership;
+use crate::state::StateMachine;
 use crate::wire::WireError;
 
 /// The newest format that this program can read and write. It is the number of all formats in
 /// `docs/formats.md` together. `replica/upgrade.rs` explains when members write in it.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +97,16 @@ pub struct Genesis {
     pub index: Index,
     /// The epoch before the first entry of the log. `None` if the cluster was founded in format 1.
     pub epoch: Option<Epoch>,
+    /// The format before the first entry of the log. `None` in formats 1 and 2, which `epoch` tells
+    /// apart.
+    pub format: Option<u32>,
+}
+
+impl Genesis {
+    /// Returns the state before the first entry of the log.
+    pub fn first_state(&self) -> StateMachine {
+        StateMachine::founded(self.epoch).at_least_in_format(self.format.unwrap_or(1))
+    }
 }
 
 /// The answer to a hello.

@@ -121,7 +121,13 @@ pub(crate) fn hard_state(rng: &mut Rng) -> HardState {
 
 pub(crate) fn genesis(rng: &mut Rng) -> Genesis {
     let cluster = ClusterId(rng.next_u64().max(1));
-    Genesis { cluster, membership: membership(rng), index: Index(number(rng)), epoch: None }
+    Genesis {
+        cluster,
+        membership: membership(rng),
+        index: Index(number(rng)),
+        epoch: None,
+        format: None,
+    }
 }
 
 fn queue(rng: &mut Rng) -> QueueName {

@@ -25,7 +25,7 @@ fn corrupt_saved_state(data: &Path, victim: &[u8]) {
     drop(store);
     let (mut store, rows) = StateStore::open_path(&data.join("state.redb"), &log.identity).unwrap();
     let mut machine = match rows.is_empty() {
-        true => StateMachine::founded(log.genesis.as_ref().unwrap().epoch),
+        true => log.genesis.as_ref().unwrap().first_state(),
         false => StateMachine::restore(rows.clone()).unwrap(),
     };
     let applied = machine.applied_index();

@@ -6,6 +6,7 @@
 use std::fs;
 use std::process::Command;
 
+use quorumd::wire::FORMAT;
 use serde_json::Value;
 
 use crate::harness::{Cluster, Node, Options, Process, is_root, quorumctl, wait_until};
@@ -32,10 +33,19 @@ fn formats(cluster: &Cluster) -> Vec<Value> {
 }
 
 #[test]
-fn rolling_upgrade_fails_no_write_and_loses_no_lease() {
+fn rolling_upgrade_from_format_1_fails_no_write_and_loses_no_lease() {
+    upgrade_from(1);
+}
+
+#[test]
+fn rolling_upgrade_from_format_2_fails_no_write_and_loses_no_lease() {
+    upgrade_from(2);
+}
+
+fn upgrade_from(old: u32) {
     let mut cluster = Cluster::prepare(&Options::default());
     for node in 0..3 {
-        cluster.nodes[node].format = 1;
+        cluster.nodes[node].format = old;
         cluster.run(node);
     }
     cluster.nodes.iter_mut().for_each(Node::until_ready);
@@ -48,21 +58,21 @@ fn rolling_upgrade_fails_no_write_and_loses_no_lease() {
     let held = wait_until("the lock is held", || token(&cluster));
 
     // One host returns to the old version, and is upgraded again.
-    for (node, format) in [(0, 2), (1, 2), (0, 1), (0, 2)] {
+    for (node, format) in [(0, FORMAT), (1, FORMAT), (0, old), (0, FORMAT)] {
         install(&mut cluster, node, format);
-        assert_eq!(formats(&cluster), [1, 1, 1], "written before all members can read it");
+        assert_eq!(formats(&cluster), [old; 3], "written before all members can read it");
     }
-    install(&mut cluster, 2, 2);
+    install(&mut cluster, 2, FORMAT);
     wait_until("the members write in the new format", || {
-        (formats(&cluster) == [2, 2, 2]).then_some(())
+        (formats(&cluster) == [FORMAT; 3]).then_some(())
     });
     assert_eq!(token(&cluster), Some(held), "the upgrade has ended a lease");
 
     assert_eq!(cluster.nodes[1].stop().code(), Some(0));
-    cluster.nodes[1].format = 1;
+    cluster.nodes[1].format = old;
     let (_, log) = cluster.run_until_refused(1);
     assert!(log.contains("install the version of the other members"), "{log}");
-    cluster.nodes[1].format = 2;
+    cluster.nodes[1].format = FORMAT;
     cluster.restart_node(1);
     cluster.until_states_agree();
 }
@@ -79,7 +89,7 @@ fn files_of_format_1_open_whole() {
         Command::new("tar").args(["xzf", "archive"]).current_dir(&data).status().unwrap().success()
     );
     cluster.restart_node(0);
-    wait_until("the format rises", || (formats(&cluster) == [2]).then_some(()));
+    wait_until("the format rises", || (formats(&cluster) == [FORMAT]).then_some(()));
     let node = &cluster.nodes[0];
     for (target, file) in [("/v1/kv?prefix=", "keys.json"), ("/v1/locks/stock", "lock.json")] {
         let mut before: Value =

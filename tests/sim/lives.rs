@@ -63,7 +63,7 @@ impl Cluster {
         let agree = known.iter().all(|genesis| genesis.is_some() && *genesis == known[0]);
         crate::ensure!(agree, "founded_once", "the founders know {known:?}");
         let genesis = known[0].as_ref().expect("all know it");
-        self.oracle = Oracle::new(genesis.epoch, &genesis.membership);
+        self.oracle = Oracle::new(genesis.first_state(), &genesis.membership);
     }
 
     /// Ends this cluster in the middle of its work. Returns the one that continues a night later,
@@ -106,8 +106,8 @@ impl Cluster {
         let host = &mut self.nodes[host];
         let start = EpochStart::draw(host.clock.now(self.now).wall, self.rng.next_u64());
         let log = host.recover(ClusterId(self.rng.next_u64() | 1), start);
-        let epoch = log.genesis.as_ref().and_then(|genesis| genesis.epoch);
-        self.oracle = Oracle::new(epoch, log.first_membership().expect("it has a cluster"));
+        let state = log.genesis.as_ref().expect("it has a cluster").first_state();
+        self.oracle = Oracle::new(state, log.first_membership().expect("it has a cluster"));
         let cut_off =
             (1..=log.cut.index.get()).map(|index| former.oracle.committed.entry(Index(index)));
         for entry in cut_off.flatten().chain(&log.entries) {

@@ -251,7 +251,7 @@ impl Node {
         finish_install(&mut raft_store, &mut log, &state_store).map_err(StartError::Storage)?;
         check(&log, meta.as_ref()).map_err(StartError::Storage)?;
         let machine = if rows.is_empty() {
-            StateMachine::founded(genesis.epoch)
+            genesis.first_state()
         } else {
             StateMachine::restore(rows).map_err(StartError::State)?
         };

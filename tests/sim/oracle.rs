@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd::base::{Epoch, Index, LeaseId, NodeId, Term};
+use quorumd::base::{Index, LeaseId, NodeId, Term};
 use quorumd::raft::{Body, Entry, Membership, Payload, Raft, Role};
 use quorumd::replica::Published;
+use quorumd::state::StateMachine;
 use quorumd::state::{Applied, LeaseChange};
 use quorumd::storage::LogBatch;
 use quorumd::wire::PeerMessage;
@@ -73,9 +74,9 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// Returns the oracle of a cluster whose log begins with this epoch and these members.
-    pub fn new(epoch: Option<Epoch>, members: &Membership) -> Self {
-        let mut oracle = Self { truth: StateAgrees::founded(epoch), ..Self::default() };
+    /// Returns the oracle of a cluster whose log begins with this state and these members.
+    pub fn new(state: StateMachine, members: &Membership) -> Self {
+        let mut oracle = Self { truth: StateAgrees::founded(state), ..Self::default() };
         oracle.configs.begin(Index(0), members);
         oracle
     }

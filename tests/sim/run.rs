@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorumd::base::{NodeId, Rng};
 use quorumd::raft::Role;
 use quorumd::state::{Bind, Condition, Operation, QueueKind};
+use quorumd::wire::FORMAT;
 
 use crate::cluster::Cluster;
 use crate::invariants::histories::Requested;
@@ -210,7 +211,8 @@ impl Cluster {
         report.count("adopted", self.workload.adopted);
         report.count("diverged", self.operator.diverged);
         let format = self.oracle.truth.machine().format();
-        report.count("formats raised", u64::from(format > 1 && self.upgrade != Upgrade::DONE));
+        report
+            .count("formats raised", u64::from(format == FORMAT && self.upgrade != Upgrade::DONE));
         report.count("backups restored", self.oracle.store.restored);
         report.count("majority wrong", u64::from(self.is_majority_wrong));
         let watchers = &self.workload.watchers;

@@ -1,8 +1,9 @@
 //! Simulates a rolling upgrade: from some moment on, each start of a process uses the next version,
-//! which can read one more format. Nodes of the old version stop if they find the new format
+//! which can read the newest format. Nodes of the old version stop if they find the new format
 //! (`Action::Fatal`), which fails the run.
 
 use quorumd::base::Rng;
+use quorumd::wire::FORMAT;
 
 use crate::cluster::{Cluster, SimEvent};
 
@@ -11,16 +12,22 @@ use crate::cluster::{Cluster, SimEvent};
 pub struct Upgrade {
     /// True time from which on processes start with the next version. `None`: all have it.
     begins: Option<u64>,
+    /// The newest format that the old version can read.
+    from: u32,
 }
 
 impl Upgrade {
     /// All hosts have the next version from their first start on.
-    pub const DONE: Self = Self { begins: None };
+    pub const DONE: Self = Self { begins: None, from: FORMAT };
 
     /// Draws whether a run has an upgrade. Draws from a copy, so that other runs do not change.
     pub fn draw(rng: &Rng) -> Self {
         let mut rng = rng.clone();
-        Self { begins: (rng.below(5) == 3).then(|| rng.below(5_000_000)) }
+        if rng.below(5) != 3 {
+            return Self::DONE;
+        }
+        let begins = Some(rng.below(5_000_000));
+        Self { begins, from: rng.between(1, u64::from(FORMAT) - 1) as u32 }
     }
 }
 
@@ -36,7 +43,8 @@ impl Cluster {
 
     /// Returns the newest format that a process can read if it starts now.
     pub(crate) fn readable_format(&self) -> u32 {
-        if self.upgrade.begins.is_none_or(|begins| self.now >= begins) { 2 } else { 1 }
+        let is_old = self.upgrade.begins.is_some_and(|begins| self.now < begins);
+        if is_old { self.upgrade.from } else { FORMAT }
     }
 
     /// Restarts a node with the next version, unless it runs that already.

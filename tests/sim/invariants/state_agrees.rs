@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorumd::base::{Epoch, Index, NodeId, Revision};
+use quorumd::base::{Index, NodeId, Revision};
 use quorumd::raft::{Entry, Payload};
 use quorumd::state::{
     Applied, Command, Event, EventKind, Operation, Record, RevisionEvents, Selection, StateMachine,
@@ -23,7 +23,7 @@ pub struct StateAgrees {
 
 impl Default for StateAgrees {
     fn default() -> Self {
-        Self::founded(None)
+        Self::founded(StateMachine::founded(None))
     }
 }
 
@@ -36,8 +36,7 @@ fn present(machine: &StateMachine) -> BTreeMap<Bytes, Record> {
 
 impl StateAgrees {
     /// Begins with the state of a new cluster.
-    pub fn founded(epoch: Option<Epoch>) -> Self {
-        let machine = StateMachine::founded(epoch);
+    pub fn founded(machine: StateMachine) -> Self {
         let digests = vec![(machine.digest(), machine.revision())];
         Self { machine, digests, events: BTreeMap::new() }
     }
