@@ -82,6 +82,8 @@ pub enum Mutation {
     /// The log is cut up to the applied index, even if the state is not saved that far
     /// (baidu/braft#461).
     LogCutBeyondSave,
+    /// A record of the log is written into a page of 4 KiB that contains durable records.
+    LogRecordsSharePage,
     /// After a restart, the members have the index at which the log was cut.
     MembersIndexFromCut,
     /// A new leader removes the entries that it does not know to be committed.
@@ -137,6 +139,10 @@ pub enum Mutation {
     /// A node serves its saved state before it has applied the entries that it knows to be
     /// committed.
     StartServesSavedState,
+    /// A start does not sync the log that a killed process has left in the page cache.
+    StartTrustsPageCache,
+    /// The head of `state.redb` is overwritten without a durable copy.
+    StateHeadNotCopied,
     /// The log is written without a sync (Jepsen on NATS 2.12.1).
     SyncSkipped,
     /// A restarted node removes the entries that it does not know to be committed.
@@ -193,6 +199,7 @@ impl Mutation {
         Mutation::LeaderCountsUnwritten,
         Mutation::LearnerCounts,
         Mutation::LogCutBeyondSave,
+        Mutation::LogRecordsSharePage,
         Mutation::MembersIndexFromCut,
         Mutation::NewLeaderDropsTail,
         Mutation::NewLeaderRestartsLeases,
@@ -218,6 +225,8 @@ impl Mutation {
         Mutation::SlotsOffByOne,
         Mutation::SnapshotTakesNewestConfig,
         Mutation::StartServesSavedState,
+        Mutation::StartTrustsPageCache,
+        Mutation::StateHeadNotCopied,
         Mutation::SyncSkipped,
         Mutation::TailForgottenAtRestart,
         Mutation::TruncateWithoutConflict,
