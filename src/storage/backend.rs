@@ -11,7 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{BackendError, Builder, Database, StorageBackend};
+use rustix::fs::{Advice, fadvise};
 
+use super::head_copy::{REDB_MAGIC, WithHeadCopy};
 use crate::storage::StorageError;
 
 /// A backend that notes length and first failure of its file.
@@ -45,9 +47,6 @@ pub(super) struct FileMonitor {
 /// The size of the cache that redb keeps for a file, in bytes.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 
-/// The first bytes of every complete redb file (`docs/design.md` of redb).
-const REDB_MAGIC: &[u8; 9] = b"redb\x1A\x0A\xA9\x0D\x0A";
-
 impl FileMonitor {
     /// Opens the database on `backend`, or creates it if `backend` is empty. Verifies all
     /// checksums, so that a damaged page is found now and not while the node runs. `marker` is a
@@ -58,20 +57,23 @@ impl FileMonitor {
         marker: &[u8],
     ) -> Result<(Database, FileMonitor), StorageError> {
         let io = |source| StorageError::Io { file, source };
-        let length = backend.len().map_err(io)?;
-        if length > 0 && is_unfinished(&*backend, length, marker).map_err(io)? {
-            backend.set_len(0).map_err(io)?;
-            backend.sync_data().map_err(io)?;
-        }
         let notes = Arc::new(FileNotes {
             bytes: AtomicU64::new(backend.len().map_err(io)?),
             first_failure: Mutex::new(None),
         });
         let monitor = FileMonitor { file, notes: Arc::clone(&notes) };
+        let failed = |error| monitor.error(redb::Error::Io(error));
+        let backend = WithHeadCopy::open(MonitoredBackend { inner: backend, notes });
+        let backend = backend.map_err(failed)?;
+        let length = backend.len().map_err(failed)?;
+        if length > 0 && is_unfinished(&backend, length, marker).map_err(failed)? {
+            backend.set_len(0).map_err(failed)?;
+            backend.sync_data().map_err(failed)?;
+        }
         let database = Builder::new()
             .set_cache_size(CACHE_BYTES)
             .set_check_integrity_on_open(true)
-            .create_with_backend(MonitoredBackend { inner: backend, notes })
+            .create_with_backend(backend)
             .map_err(|error| monitor.error(error))?;
         Ok((database, monitor))
     }
@@ -144,6 +146,17 @@ pub(super) fn open_file(
     let backend = FileBackend::new(handle)
         .map_err(|error| StorageError::Corrupt { file, what: error.to_string() })?;
     Ok(Box::new(backend))
+}
+
+/// Drops the clean pages of the file at `path` from the page cache. After a failed sync, Linux
+/// treats pages as clean although the disk lacks them, and no later sync writes them.
+pub(super) fn drop_cached_pages(
+    file: &'static str,
+    path: &std::path::Path,
+) -> Result<(), StorageError> {
+    let io = |source| StorageError::Io { file, source };
+    let handle = std::fs::OpenOptions::new().read(true).open(path).map_err(io)?;
+    fadvise(&handle, 0, None, Advice::DontNeed).map_err(|error| io(error.into()))
 }
 
 fn not_locked(file: &'static str, error: std::fs::TryLockError) -> StorageError {

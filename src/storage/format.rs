@@ -12,6 +12,10 @@ use crate::raft::Membership;
 use crate::storage::StorageError;
 use crate::wire::{WireError, decode_membership, encode_membership, open_bytes, seal_bytes};
 
+/// The unit in which the kernel writes a file, and the sector of most disks. A power cut during a
+/// write can garble the whole page, including the bytes that the write does not change.
+pub(super) const PAGE_BYTES: u64 = 4096;
+
 /// The table with the facts of `state.redb`. An ordinary save does not change it.
 pub(super) const FACTS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("facts");
 

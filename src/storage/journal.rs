@@ -11,6 +11,12 @@
 //!
 //! - **Records.** A record takes whole sectors of 512 bytes. The first byte of each sector tells if
 //!   a record begins there, so a start never mistakes a part of a value for a record.
+//! - **Pages.** A record begins a page of 4 KiB, and no other record is written into its last page.
+//!   So a power cut that garbles a page damages only the record that was being written. Files of
+//!   earlier versions have several records in a page, so a start looks at every sector.
+//! - **Packing.** Small records would leave most of their pages empty. From time to time a record
+//!   therefore repeats the bodies of the latest ones, and takes their place in the chain of
+//!   references. Their segments are then free. This needs no further write or sync.
 //! - **Start.** Each record names the record before it and the oldest one that is still needed. A
 //!   start finds the newest record and follows these references back. If a record is missing, the
 //!   file is refused.
@@ -31,20 +37,25 @@ use std::io;
 use redb::StorageBackend;
 
 use super::backend::is_full;
-use super::format::{check_format, encode_format};
+use super::format::{PAGE_BYTES, check_format, encode_format, marker};
 use crate::base::NodeId;
 use crate::base::mutation::{self, Mutation};
 use crate::storage::StorageError;
 
 pub(super) const FILE: &str = "raft.log";
 
-/// A disk writes this many bytes as a whole or not at all.
+/// The unit of a record's length, and the smallest part of a write that can reach a disk.
 const SECTOR_BYTES: usize = 512;
 /// The head has its own page, so that no write of a record changes it.
-const HEAD_BYTES: u64 = 4096;
+const HEAD_BYTES: u64 = PAGE_BYTES;
 pub(super) const SEGMENT_BYTES: u64 = 32 * 1024;
-/// One for records with odd numbers, one for the others.
-const SEGMENTS_MIN: usize = 2;
+/// At most this many records are packed into one. In one segment, they take a sector each.
+const PACKED_RECORDS_MAX: usize = 64;
+/// Records are packed when their bodies have this many bytes, so that they nearly fill a segment.
+const PACKED_BYTES: usize = 30 * 1024;
+/// The file does not shrink below this, because small records need eight segments again and again
+/// until they are packed.
+const KEPT_SEGMENTS_MIN: usize = 12;
 /// The file grows by at most 1 MiB at once, unless one record needs more, because a write must wait
 /// for the growth.
 const GROWTH_SEGMENTS_MAX: usize = 32;
@@ -60,7 +71,10 @@ const RECORD_HEAD_BYTES: usize = 4 + 4 + 4 + 8 + 8 + 8;
 
 /// The open journal. After an error the owner must not use it again.
 ///
-/// Invariant: a write never changes a record that the newest durable record needs.
+/// Invariants:
+/// - A write never touches a page with a record that the newest durable record needs.
+/// - The last two needed records lie in different segments, and no needed record follows them
+///   there. Earlier versions rely on this too when they continue the file.
 #[derive(Debug)]
 pub(super) struct Journal {
     backend: Box<dyn StorageBackend>,
@@ -81,10 +95,23 @@ pub(super) struct Journal {
     oldest: u64,
     /// The length of the file. It may be more than the segments take, never less.
     file_bytes: u64,
-    /// The newest record that the start has found, and its position. `None` after the first append.
-    found: Option<(u64, Record)>,
+    unpacked: Unpacked,
     /// True if the head has been written.
     is_made: bool,
+}
+
+/// The latest records, which the next record can replace.
+#[derive(Debug, Default)]
+struct Unpacked {
+    /// The number of the record before the first of them.
+    previous: u64,
+    count: usize,
+    /// Their bodies, one after the other.
+    bodies: Vec<u8>,
+    /// The length of their pages in bytes.
+    page_bytes: u64,
+    /// The segments that contain no other needed records.
+    segments: Vec<usize>,
 }
 
 /// One record: all of it becomes durable, or nothing.
@@ -121,9 +148,14 @@ impl Journal {
             next: 1,
             oldest: 1,
             file_bytes,
-            found: None,
+            unpacked: Unpacked::default(),
             is_made: false,
         };
+        if !mutation::active(Mutation::StartTrustsPageCache) {
+            // The previous process may have been killed before its sync. Its last record must reach
+            // the disk before a later one does, and before the space that it frees is reused.
+            journal.sync()?;
+        }
         let Some(node) = journal.read_head()? else {
             journal.node = fresh();
             return Ok((journal, Vec::new()));
@@ -143,26 +175,83 @@ impl Journal {
         self.next
     }
 
-    /// Appends a record, makes it durable, and returns how many bytes of the file it takes.
+    /// Appends a record, makes it durable, and returns the length of the sectors that `body` needs.
     /// `oldest` is the number of the oldest record that is still needed afterwards.
+    ///
+    /// A start may find the bodies of consecutive records joined, under the number of the last one.
     pub(super) fn append(&mut self, body: Vec<u8>, oldest: u64) -> Result<u64, StorageError> {
-        if let Some((offset, record)) = self.found.take() {
-            // The previous process may have been killed before its sync, or the sync has failed.
-            // The record may then be only in the page cache, but must reach the disk before any
-            // later record. After a failed sync, the system syncs only pages that are written
-            // again. So write the record again.
-            self.write(HEAD_BYTES + offset, &record.encode(self.node))?;
-            self.sync()?;
-        }
-        if self.file_bytes > self.end() {
-            self.backend.set_len(self.end()).map_err(write_failed)?;
-            self.file_bytes = self.end();
-        }
         assert!(oldest >= self.oldest, "record {oldest} is needed again, after {}", self.oldest);
+        self.truncate()?;
         let bytes = record_bytes(body.len());
+        let mut unpacked = std::mem::take(&mut self.unpacked);
+        if unpacked.count == 0 {
+            unpacked.previous = self.newest;
+        }
+        unpacked.count += 1;
+        unpacked.page_bytes += bytes.next_multiple_of(PAGE_BYTES);
+        let joined_bytes = unpacked.bodies.len() + body.len();
+        if unpacked.count < PACKED_RECORDS_MAX && joined_bytes < PACKED_BYTES {
+            unpacked.bodies.extend_from_slice(&body);
+            let offset = self.write_record(body, self.newest, oldest)?;
+            if offset.is_multiple_of(SEGMENT_BYTES) {
+                unpacked.segments.push((offset / SEGMENT_BYTES) as usize);
+            }
+            self.unpacked = unpacked;
+        } else if record_bytes(joined_bytes).next_multiple_of(SEGMENT_BYTES) < unpacked.page_bytes {
+            self.write_packed(unpacked, &body, oldest)?;
+        } else {
+            self.write_record(body, self.newest, oldest)?;
+        }
+        Ok(bytes)
+    }
+
+    /// Cuts off the segments that were dropped, or all that an interrupted creation has left.
+    fn truncate(&mut self) -> Result<(), StorageError> {
+        let length = if self.is_made { self.end() } else { 0 };
+        if self.file_bytes > length {
+            self.backend.set_len(length).map_err(write_failed)?;
+            self.file_bytes = length;
+            if !self.is_made {
+                // A garbled head is recognized only while the first record is intact.
+                self.sync()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes one record that replaces the `unpacked` ones and adds `body`, and frees their space.
+    fn write_packed(
+        &mut self,
+        unpacked: Unpacked,
+        body: &[u8],
+        oldest: u64,
+    ) -> Result<(), StorageError> {
+        let Unpacked { previous, mut bodies, segments, .. } = unpacked;
+        bodies.extend_from_slice(body);
+        // Neither this record nor the next may keep a segment of the replaced ones in use.
+        self.ends = [0; 2];
+        self.write_record(bodies, previous, oldest)?;
+        for segment in segments {
+            // A cut may have freed the segment earlier. It may then be gone, or have this record.
+            if let Some(newest) = self.segments.get_mut(segment)
+                && *newest != self.newest
+            {
+                *newest = 0;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the next record, makes it durable, and returns its position.
+    fn write_record(
+        &mut self,
+        body: Vec<u8>,
+        previous: u64,
+        oldest: u64,
+    ) -> Result<u64, StorageError> {
+        let (number, bytes) = (self.next, record_bytes(body.len()));
         let offset = self.find_space(bytes)?;
         let segments = u32::try_from(self.segments.len()).expect("no disk has so many segments");
-        let (number, previous) = (self.next, self.newest);
         let record = Record { segments, number, previous, oldest, body };
         self.write(HEAD_BYTES + offset, &record.encode(self.node))?;
         if !mutation::active(Mutation::SyncSkipped) {
@@ -179,7 +268,7 @@ impl Journal {
             self.sync()?;
             self.is_made = true;
         }
-        Ok(bytes)
+        Ok(offset)
     }
 
     /// Reads the record that begins at `offset`. Returns `None` if no complete record begins there.
@@ -196,10 +285,13 @@ impl Journal {
         Ok(Record::decode(self.node, &sectors))
     }
 
-    /// Finds room for a record of `bytes`: after the last but one record, otherwise in free
-    /// segments, otherwise in new ones.
+    /// Finds room for a record of `bytes`: in the page after the last but one record, otherwise in
+    /// free segments, otherwise in new ones.
     fn find_space(&mut self, bytes: u64) -> Result<u64, StorageError> {
-        let end = self.ends[0];
+        let mut end = self.ends[0].next_multiple_of(PAGE_BYTES);
+        if mutation::active(Mutation::LogRecordsSharePage) {
+            end = self.ends[0];
+        }
         if bytes <= end.next_multiple_of(SEGMENT_BYTES) - end {
             return Ok(end);
         }
@@ -221,7 +313,7 @@ impl Journal {
     /// Each cut frees nearly the whole file, which the same load then fills again. To spare it that
     /// growth, the file keeps what it needed before the last cuts.
     fn drop_free_segments(&mut self, wanted: usize) {
-        let useful = self.free_at_end().max(2 * (self.needed() + wanted));
+        let useful = self.free_at_end().max(2 * (self.needed() + wanted)).max(KEPT_SEGMENTS_MIN);
         let useful = self.needed_before_cut.into_iter().fold(useful, usize::max);
         if 2 * useful <= self.segments.len() {
             self.segments.truncate(useful);
@@ -242,7 +334,7 @@ impl Journal {
     /// the first free one.
     fn grow(&mut self, count: usize) -> Result<usize, StorageError> {
         let (first, length) = (self.free_at_end(), self.segments.len());
-        let added = length.clamp(SEGMENTS_MIN, GROWTH_SEGMENTS_MAX).max(first + count - length);
+        let added = length.clamp(1, GROWTH_SEGMENTS_MAX).max(first + count - length);
         // One large write would make the kernel cache the file in large pieces, each of which it
         // then walks through at every sync.
         let zeros = vec![0; SEGMENT_BYTES as usize];
@@ -271,7 +363,7 @@ impl Journal {
 
     /// Searches the whole file for records, and returns the positions of those that are needed.
     fn find_records(&mut self) -> Result<Vec<u64>, StorageError> {
-        let (mut all, mut found) = (BTreeMap::new(), None::<(u64, Record)>);
+        let (mut all, mut found) = (BTreeMap::new(), None::<Record>);
         let (mut offset, end) = (0, self.file_bytes.saturating_sub(HEAD_BYTES));
         while offset + SECTOR_BYTES as u64 <= end {
             let Some(record) = self.read(offset)? else {
@@ -280,12 +372,12 @@ impl Journal {
             };
             let bytes = record_bytes(record.body.len());
             all.entry(record.number).or_insert((record.previous, offset, bytes));
-            if found.as_ref().is_none_or(|(_, newest)| newest.number < record.number) {
-                found = Some((offset, record));
+            if found.as_ref().is_none_or(|newest| newest.number < record.number) {
+                found = Some(record);
             }
             offset += bytes;
         }
-        let Some((_, newest)) = &found else {
+        let Some(newest) = found else {
             return Err(corrupt("it has no records".to_owned()));
         };
         if end < u64::from(newest.segments) * SEGMENT_BYTES {
@@ -306,13 +398,12 @@ impl Journal {
             self.occupy(*number, *offset, *bytes);
         }
         (self.newest, self.next, self.oldest) = (newest.number, newest.number + 2, newest.oldest);
-        self.found = found;
         Ok(needed.into_iter().map(|(_, offset, _)| offset).collect())
     }
 
     /// Returns the node to which the file belongs. Returns `None` if the file is empty, or if a
     /// crash interrupted its creation. The head is written after the first record, and before the
-    /// second one, which begins the second segment.
+    /// second segment, which begins with the second record.
     fn read_head(&self) -> Result<Option<NodeId>, StorageError> {
         let sector = |start: u64| {
             let length = self.file_bytes.saturating_sub(start).min(SECTOR_BYTES as u64);
@@ -323,7 +414,10 @@ impl Journal {
             }
         };
         let (head, second) = (sector(0)?, sector(HEAD_BYTES + SEGMENT_BYTES)?);
-        if head.iter().chain(&second).all(|byte| *byte == 0) {
+        let is_blank = |sector: &[u8]| sector.iter().all(|byte| *byte == 0);
+        let is_garbled =
+            !head.starts_with(marker(FILE).as_bytes()) && begins_journal(&sector(HEAD_BYTES)?);
+        if is_blank(&second) && (is_blank(&head) || is_garbled) {
             return Ok(None);
         }
         check_format(FILE, head.get(..encode_format(FILE).len()).unwrap_or_default())?;
@@ -397,8 +491,14 @@ fn checksum(node: NodeId, content: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Returns the head: format and version, the node, and a checksum over both. The head is one
-/// sector, so a crash leaves all of it or nothing.
+/// Returns true if the record with number 1 begins in `sector`. Its checksum cannot be verified
+/// without the head.
+fn begins_journal(sector: &[u8]) -> bool {
+    let has_number_1 = || u64::from_le_bytes(array(&sector[1..], 12)) == 1;
+    sector.len() == SECTOR_BYTES && sector[0] == BEGINS && has_number_1()
+}
+
+/// Returns the head: format and version, the node, and a checksum over both.
 fn encode_head(node: NodeId) -> Vec<u8> {
     let mut head = encode_format(FILE);
     head.extend_from_slice(&node.0.to_le_bytes());

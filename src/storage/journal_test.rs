@@ -1,13 +1,17 @@
 //! Tests that the journal reuses its space, also over a long time and with crashes, and that it
 //! detects missing records.
 
+use redb::StorageBackend as _;
+
 use super::corruption_test::identity;
 use super::disk::Disk;
+use crate::base::mutation::Mutation;
 use crate::base::{Index, Rng, Term};
 use crate::raft::{Entry, HardState, Payload};
 use crate::storage::{Cut, LogBatch, RaftStore, RecoveredLog, StorageError};
 
 const SECTOR_BYTES: usize = 512;
+const PAGE_BYTES: usize = 4_096;
 
 fn open(disk: &Disk) -> Result<(RaftStore, RecoveredLog), StorageError> {
     RaftStore::create_or_open(disk.clone(), identity)
@@ -194,36 +198,144 @@ fn a_missing_record_is_refused_unless_it_is_the_newest() {
     }
 }
 
-/// A process is killed between a write and its sync, or the sync fails. The next process reads the
-/// record from the page cache. The test cuts the power at each point of that start. The record may
-/// be lost, but the file must never be refused because a newer record reached the disk before it.
+/// A process is killed between a write and its sync. The next process reads the record from the
+/// page cache. The test cuts the power at each point of that start. The record may be lost, but the
+/// file must never be refused because a newer record reached the disk before it, or reused the
+/// space that it frees by a cut or by packing.
 #[test]
 fn a_record_that_was_not_synced_is_made_durable_before_the_next() {
     let rng = &mut Rng::new(3);
-    let mut points = 0;
-    for at in 0.. {
-        let mut started = false;
-        for _ in 0..20 {
-            let disk = Disk::new();
-            let (mut store, _) = open(&disk).unwrap();
-            store.write(&append(vec![entry(1, vec![1; 900])])).unwrap();
-            // The write succeeds, and the sync fails.
-            disk.fail_after(1);
-            let failed = store.write(&append(vec![entry(2, vec![2; 900])]));
-            assert!(matches!(failed, Err(StorageError::Sync { .. })), "{failed:?}");
-            drop(store);
-            disk.power_off_after(at);
-            let opened = open(&disk).map(|(_, log)| log.entries.len()).ok();
-            let (_, log) = open(&disk.crash(rng)).unwrap_or_else(|e| panic!("change {at}: {e}"));
-            assert!(log.entries.len() >= opened.unwrap_or(1), "change {at}: a record is lost");
-            started = opened.is_some();
+    let disk = Disk::new();
+    let (mut store, _) = open(&disk).unwrap();
+    let (mut model, mut unsynced) = (Model::default(), 0);
+    for index in 1..=100 {
+        let mut batch = append(vec![entry(index, vec![index as u8; 900])]);
+        batch.cut = if index % 45 == 0 { cut(index - 1) } else { None };
+        let (durable, before) = (disk.content(), model.clone());
+        store.write(&batch).unwrap();
+        model.apply(&batch);
+        if disk.length() != durable.len() {
+            continue;
         }
-        points += 1;
-        if started {
-            break;
+        unsynced += 1;
+        let written = disk.content();
+        for at in (0..4).cycle().take(12) {
+            let killed = Disk::with_content(durable.clone());
+            for (page, content) in (0..).step_by(PAGE_BYTES).zip(written.chunks(PAGE_BYTES)) {
+                if !durable[page..].starts_with(content) {
+                    killed.write(page as u64, content).unwrap();
+                }
+            }
+            killed.power_off_after(at);
+            let started = open(&killed);
+            let (_, log) = open(&killed.crash(rng))
+                .unwrap_or_else(|error| panic!("entry {index}, change {at}: {error}"));
+            let found = Model::of(&log);
+            assert!(found == model || (started.is_err() && found == before), "entry {index}");
         }
     }
-    eprintln!("raft.log: {points} crash points of a start after a failed sync");
+    assert!(unsynced > 80, "only {unsynced} records");
+}
+
+/// Runs `change` on a copy of the file, with the power cut at each of its writes and syncs. Garbles
+/// each page of the interrupted write, and checks that the next start finds one of `allowed`.
+fn garble_each_page(content: &[u8], allowed: &[&Model], change: impl Fn(&Disk) -> bool) {
+    for at in 0.. {
+        let disk = Disk::with_content(content.to_vec());
+        disk.power_off_after(at);
+        if change(&disk) {
+            return;
+        }
+        for image in disk.garbled_images() {
+            let (_, log) = open(&image).unwrap_or_else(|error| panic!("change {at}: {error}"));
+            assert!(allowed.contains(&&Model::of(&log)), "change {at}: other content");
+        }
+    }
+}
+
+#[test]
+fn a_garbled_page_during_the_creation_leaves_a_file_that_opens() {
+    let empty = Model::default();
+    garble_each_page(&[], &[&empty], |disk| open(disk).is_ok());
+    // The creation is repeated after its head was garbled, and is interrupted again.
+    let disk = Disk::new();
+    let _store = open(&disk).unwrap();
+    let mut content = disk.content();
+    content[..PAGE_BYTES].fill(0xa5);
+    garble_each_page(&content, &[&empty], |disk| open(disk).is_ok());
+}
+
+/// Earlier versions wrote several records into a page, and the newest one may be acknowledged.
+#[test]
+fn a_garbled_page_after_an_upgrade_damages_no_record_of_the_earlier_version() {
+    let disk = Disk::new();
+    let (mut store, _) = open(&disk).unwrap();
+    let mut model = Model::default();
+    for index in 1..=20 {
+        let batch = append(vec![entry(index, vec![7; 300])]);
+        Mutation::LogRecordsSharePage.with(|| store.write(&batch)).unwrap();
+        model.apply(&batch);
+        let (next, mut after) = (append(vec![entry(index + 1, vec![8; 300])]), model.clone());
+        after.apply(&next);
+        garble_each_page(&disk.content(), &[&model, &after], |disk| {
+            open(disk).is_ok_and(|(mut store, _)| store.write(&next).is_ok())
+        });
+    }
+}
+
+/// Earlier versions write directly after the last but one record. They must overwrite nothing that
+/// is needed there, also after records were packed.
+#[test]
+fn an_earlier_version_can_continue_the_file_at_any_point() {
+    let disk = Disk::new();
+    let (mut store, _) = open(&disk).unwrap();
+    let mut model = Model::default();
+    for index in 1..=140 {
+        let batch = append(vec![entry(index, vec![7; 300])]);
+        store.write(&batch).unwrap();
+        model.apply(&batch);
+        let (copy, mut after) = (Disk::with_content(disk.content()), model.clone());
+        Mutation::LogRecordsSharePage.with(|| {
+            let (mut store, _) = open(&copy).unwrap();
+            for index in index + 1..index + 12 {
+                let batch = append(vec![entry(index, vec![8; 5_000])]);
+                store.write(&batch).unwrap();
+                after.apply(&batch);
+            }
+        });
+        assert_eq!(Model::of(&open(&copy).unwrap().1), after);
+    }
+}
+
+/// Runs long enough between two power cuts that records are packed, and their segments reused.
+#[test]
+fn a_garbled_page_during_any_write_damages_no_earlier_record() {
+    let rng = &mut Rng::new(4);
+    let disk = Disk::new();
+    let (mut store, _) = open(&disk).unwrap();
+    let mut model = Model::default();
+    for index in 1..=500 {
+        let bytes = if rng.chance(1, 60) { 20_000 } else { rng.below(900) as usize };
+        let mut batch = append(vec![entry(index, vec![index as u8; bytes])]);
+        if rng.chance(1, 70) {
+            batch.cut = cut(rng.between(model.cut, model.last()));
+        }
+        let before = disk.content();
+        store.write(&batch).unwrap();
+        let mut garbled = disk.content();
+        for (after, before) in garbled.chunks_mut(PAGE_BYTES).zip(before.chunks(PAGE_BYTES)) {
+            if after != before {
+                after.fill(0xa5);
+            }
+        }
+        if garbled.len() > before.len() {
+            garbled[before.len()..].fill(0xa5);
+        }
+        let (_, log) = open(&Disk::with_content(garbled))
+            .unwrap_or_else(|error| panic!("entry {index}: {error}"));
+        assert!(Model::of(&log) == model, "entry {index}: other content");
+        model.apply(&batch);
+    }
 }
 
 /// A crash interrupts a write. The node starts, and writes the same record to the same position,

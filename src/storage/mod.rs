@@ -11,6 +11,10 @@
 //! - A write is atomic: after a crash at any point the file contains all of it or nothing of it,
 //!   and all earlier writes. `crash_test.rs` simulates a crash at each write and sync, and again
 //!   during recovery.
+//! - A power cut may garble every page of 4 KiB that is being written. So no write touches a page
+//!   with the only copy of durable data (`journal.rs`, `head_copy.rs`).
+//! - A start syncs both files before it relies on them, because a killed process may have left
+//!   writes in the page cache.
 //! - Damage to the *last* record of `raft.log` looks like a write that a crash interrupted. The
 //!   next start undoes that record. Peers remember the highest term and entry that the node has
 //!   acknowledged ([`PeerMark`]), and so detect the rollback. After a clean stop the last record is
@@ -36,6 +40,7 @@
 mod backend;
 mod error;
 mod format;
+mod head_copy;
 mod install;
 mod journal;
 mod log_extent;
@@ -52,6 +57,8 @@ mod crash_test;
 #[cfg(test)]
 #[path = "../../tests/sim/disk.rs"]
 mod disk;
+#[cfg(test)]
+mod head_copy_test;
 #[cfg(test)]
 mod install_test;
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use redb::StorageBackend;
 
-use super::backend::{copy_in_memory, open_file};
+use super::backend::{copy_in_memory, drop_cached_pages, open_file};
 use super::format::{
     KEY_BOOT, KEY_CUT, KEY_EMPTIED, KEY_ENTRIES, KEY_GENESIS, KEY_HARD_STATE, KEY_IDENTITY,
     KEY_MARK, encode_boot, encode_cut, encode_identity, encode_mark, mark_key,
@@ -137,7 +137,9 @@ impl RaftStore {
         path: &std::path::Path,
         fresh: impl FnOnce() -> Identity,
     ) -> Result<(Self, RecoveredLog), StorageError> {
-        Self::open(open_file(FILE, path)?, fresh)
+        let backend = open_file(FILE, path)?;
+        drop_cached_pages(FILE, path)?;
+        Self::open(backend, fresh)
     }
 
     /// Copies `raft.log` at `path` into memory and opens the copy. The file does not change, and

@@ -38,7 +38,7 @@ fn append(first: u64, count: u64, commit: u64) -> LogBatch {
 }
 
 #[test]
-fn a_single_entry_costs_one_sector_and_one_sync() {
+fn a_single_entry_costs_one_page_and_one_sync() {
     let disk = Disk::new();
     let (mut store, _) = open(&disk).unwrap();
     let mut index = 1;
@@ -47,16 +47,17 @@ fn a_single_entry_costs_one_sector_and_one_sync() {
         index += 1;
     }
     let before = disk.counters();
-    for _ in 0..500 {
+    for _ in 0..4_000 {
         store.write(&append(index, 1, index - 1)).unwrap();
         index += 1;
     }
     let after = disk.counters();
-    let bytes = (after.bytes_written - before.bytes_written) / 500;
-    eprintln!("raft.log: {bytes} bytes written per commit of one entry of 310 bytes");
-    assert!(bytes <= 1_100, "{bytes} bytes per commit, including growth");
+    let bytes = (after.pages_written - before.pages_written) * 4_096 / 4_000;
+    eprintln!("raft.log: {bytes} bytes of pages written per commit of one entry of 310 bytes");
+    assert!(bytes <= 4_096 + 1_100, "{bytes} bytes per commit, including growth and packing");
+    assert!(disk.length() <= 4_500 * 750, "{} bytes for 4,500 entries", disk.length());
     let syncs = after.syncs - before.syncs;
-    assert!((500..510).contains(&syncs), "{syncs} syncs: one per write, and few for growth");
+    assert!((4_000..4_010).contains(&syncs), "{syncs} syncs: one per write, and few for growth");
     assert_eq!(store.file_bytes(), disk.content().len() as u64);
 }
 

@@ -1,5 +1,6 @@
 //! Tests that a daemon refuses a data directory that is missing, too old or not its own. It reports
-//! what to do. The other nodes continue, and no data is lost.
+//! what to do. The other nodes continue, and no data is lost. A directory that a power cut has
+//! left behind is not refused.
 
 use std::fs;
 use std::path::Path;
@@ -9,6 +10,8 @@ use crate::harness::{Cluster, Node, Options, quorumd, wait_until};
 /// The exit code if the data directory is in use or belongs to another node.
 const DATA_DIRECTORY: Option<i32> = Some(3);
 const FAILED: Option<i32> = Some(1);
+/// The sector of the disks whose power fails.
+const SECTOR_BYTES: usize = 4096;
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
@@ -178,4 +181,55 @@ fn new_node_is_not_ready_until_the_other_members_start() {
     }
     cluster.nodes.iter_mut().for_each(Node::until_ready);
     cluster.nodes[0].get("/v1/kv/x").expect(404);
+}
+
+/// Finds the sectors of `raft.log` that a write changes. Then returns the files to the moment
+/// before that write, with garbage in these sectors.
+#[test]
+fn a_power_cut_that_garbles_the_sector_of_a_log_write_loses_no_earlier_write() {
+    let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let [log, state] = ["raft.log", "state.redb"].map(|file| cluster.nodes[0].data.join(file));
+    let mut keys = Vec::new();
+    for writes in 1..=5 {
+        let node = &mut cluster.nodes[0];
+        for _ in 0..writes {
+            let key = format!("k{}", keys.len());
+            node.put(&key, &key).expect(201);
+            keys.push(key);
+        }
+        let (state_before, mut garbled) = (fs::read(&state).unwrap(), fs::read(&log).unwrap());
+        node.put("interrupted", "x").expect(201);
+        node.kill();
+        let written = fs::read(&log).unwrap();
+        assert!(written != garbled, "the write has not changed the log");
+        garbled.resize(written.len(), 0);
+        let sectors = garbled.chunks_mut(SECTOR_BYTES).zip(written.chunks(SECTOR_BYTES));
+        sectors.filter(|(before, after)| before != after).for_each(|(sector, _)| sector.fill(0xa5));
+        fs::write(&log, garbled).unwrap();
+        fs::write(&state, state_before).unwrap();
+
+        cluster.restart_node(0);
+        for key in &keys {
+            assert_eq!(&cluster.nodes[0].get(&format!("/v1/kv/{key}")).expect(200).text(), key);
+        }
+        cluster.nodes[0].get("/v1/kv/interrupted").expect(404);
+    }
+}
+
+/// Every save and every start writes the first sector of `state.redb`.
+#[test]
+fn a_power_cut_that_garbles_the_head_of_the_state_on_all_nodes_loses_no_write() {
+    let mut cluster = Cluster::start();
+    cluster.nodes[0].put("color", "blue").expect(201);
+    for node in &mut cluster.nodes {
+        node.kill();
+        let path = node.data.join("state.redb");
+        let mut content = fs::read(&path).unwrap();
+        content[..SECTOR_BYTES].fill(0xa5);
+        fs::write(path, content).unwrap();
+    }
+    (0..3).for_each(|node| cluster.run(node));
+    cluster.nodes.iter_mut().for_each(Node::until_ready);
+    assert_eq!(cluster.nodes[2].get("/v1/kv/color").expect(200).text(), "blue");
+    cluster.until_states_agree();
 }

@@ -7,7 +7,11 @@
 //! A write changes the live image and is remembered. `sync_data` makes all earlier writes durable.
 //! A crash returns the durable image with any subset of the remembered writes on top, each possibly
 //! torn between sectors of 512 bytes. Like a real disk with a cache, it keeps no order of writes
-//! without a sync. redb requires only that each sector is written completely or not at all.
+//! without a sync. A crash can also garble a whole page of 4 KiB that one of these writes touches,
+//! including the bytes that the write does not change, as on a disk with sectors of that size.
+//!
+//! A killed process loses nothing: the next process reads the unsynced writes from the page cache,
+//! and a later crash can still lose them.
 
 #![allow(dead_code, reason = "each of the programs that include this file uses a part of it")]
 
@@ -30,8 +34,8 @@ pub struct Disk {
 pub struct Counters {
     pub reads: u64,
     pub writes: u64,
-    /// Bytes in all writes.
-    pub bytes_written: u64,
+    /// Pages of 4 KiB that all writes have touched.
+    pub pages_written: u64,
     pub syncs: u64,
     /// Changes of the file's length.
     pub resizes: u64,
@@ -54,8 +58,9 @@ struct Inner {
     live: Image,
     durable: Image,
     unsynced: Vec<Change>,
-    /// True if an unsynced change failed. It is not in the live image, but may become durable.
-    write_failed: bool,
+    /// The positions in `unsynced` of the changes that failed. They are not in the live image, but
+    /// may become durable.
+    failed: Vec<usize>,
     counters: Counters,
     /// Number of writes, syncs and resizes.
     changes: u64,
@@ -65,7 +70,7 @@ struct Inner {
     full_from: Option<u64>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Change {
     Write { offset: usize, data: Vec<u8> },
     Resize(usize),
@@ -111,6 +116,11 @@ impl Disk {
     /// Returns the length as a running process sees it, in bytes.
     pub fn length(&self) -> usize {
         self.lock().live.length
+    }
+
+    /// Returns true if all changes are durable.
+    pub fn is_synced(&self) -> bool {
+        self.lock().unsynced.is_empty()
     }
 
     /// Returns the numbers of operations so far.
@@ -186,6 +196,7 @@ impl Disk {
         // Keeps the first writes, all but one, only one, all, or a random subset.
         let style = rng.below(5);
         let odd = rng.below(inner.unsynced.len().max(1) as u64) as usize;
+        let garbles = rng.chance(1, 2);
         for (number, change) in inner.unsynced.iter().enumerate() {
             let keep = match style {
                 0 => number < odd,
@@ -202,8 +213,53 @@ impl Disk {
                 }
                 Change::Resize(_) | Change::Write { .. } => {}
             }
+            if let Change::Write { offset, data } = change
+                && garbles
+                && rng.chance(1, 2)
+            {
+                image.garble(offset + rng.below(data.len() as u64) as usize, rng);
+            }
         }
         Self::with_image(image)
+    }
+
+    /// Returns a disk for each page that an unsynced write touches. It has all unsynced changes,
+    /// and garbage in this page.
+    pub fn garbled_images(&self) -> Vec<Disk> {
+        let inner = self.lock();
+        let (mut image, mut pages) = (inner.durable.clone(), Vec::new());
+        for change in &inner.unsynced {
+            match change {
+                Change::Resize(length) => image.resize(*length),
+                Change::Write { offset, data } => {
+                    image.write(*offset, data);
+                    pages.extend(Image::parts(*offset, data.len()).map(|(page, ..)| page));
+                }
+            }
+        }
+        let rng = &mut Rng::new(inner.changes);
+        let garbled = pages.into_iter().map(|page| {
+            let mut image = image.clone();
+            image.garble(page * PAGE_BYTES, rng);
+            Self::with_image(image)
+        });
+        garbled.collect()
+    }
+
+    /// Kills the process now and returns the disk that the next process finds, on which the
+    /// unsynced changes are still not durable. This disk fails from now on.
+    pub fn kill(&self) -> Disk {
+        let mut inner = self.lock();
+        inner.fault = Fault::Off;
+        let changes = inner.unsynced.iter().enumerate();
+        let made = changes.filter(|(number, _)| !inner.failed.contains(number));
+        let next = Inner {
+            live: inner.live.clone(),
+            durable: inner.durable.clone(),
+            unsynced: made.map(|(_, change)| change.clone()).collect(),
+            ..Inner::default()
+        };
+        Self { inner: Arc::new(Mutex::new(next)) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -240,6 +296,20 @@ impl Image {
             Arc::make_mut(last)[length % PAGE_BYTES..].fill(0);
         }
         self.length = length;
+    }
+
+    /// Replaces the page that contains `place` with zeros, ones or random bytes.
+    fn garble(&mut self, place: usize, rng: &mut Rng) {
+        let start = place - place % PAGE_BYTES;
+        let mut page = vec![0; self.length.saturating_sub(start).min(PAGE_BYTES)];
+        match rng.below(3) {
+            0 => {}
+            1 => page.fill(0xff),
+            _ => page.fill_with(|| rng.next_u64() as u8),
+        }
+        if !page.is_empty() {
+            self.write(start, &page);
+        }
     }
 
     /// Splits `offset..offset + length` at the pages. Returns the page, the position in it and the
@@ -291,6 +361,15 @@ impl Image {
 }
 
 impl Inner {
+    /// Remembers a change until the next sync, and returns its result.
+    fn remember(&mut self, change: Change, result: Result<(), Error>) -> Result<(), Error> {
+        if result.is_err() {
+            self.failed.push(self.unsynced.len());
+        }
+        self.unsynced.push(change);
+        result
+    }
+
     /// Counts a change. Returns an error if the change fails.
     fn change(&mut self) -> Result<(), Error> {
         let number = self.changes;
@@ -336,9 +415,7 @@ impl StorageBackend for Disk {
         if failed.is_ok() && inner.full && length > inner.live.length {
             return Err(ErrorKind::StorageFull.into());
         }
-        inner.unsynced.push(Change::Resize(length));
-        inner.write_failed |= failed.is_err();
-        failed?;
+        inner.remember(Change::Resize(length), failed)?;
         inner.counters.resizes += 1;
         inner.live.resize(length);
         Ok(())
@@ -350,7 +427,7 @@ impl StorageBackend for Disk {
         inner.change()?;
         inner.counters.syncs += 1;
         let changes = std::mem::take(&mut inner.unsynced);
-        let has_failed = std::mem::take(&mut inner.write_failed);
+        let has_failed = !std::mem::take(&mut inner.failed).is_empty();
         for change in &changes {
             match change {
                 Change::Resize(length) => inner.durable.resize(*length),
@@ -371,11 +448,9 @@ impl StorageBackend for Disk {
             return Err(ErrorKind::StorageFull.into());
         }
         // If the power fails during a write, a part of it may reach the disk.
-        inner.unsynced.push(Change::Write { offset, data: data.to_vec() });
-        inner.write_failed |= failed.is_err();
-        failed?;
+        inner.remember(Change::Write { offset, data: data.to_vec() }, failed)?;
         inner.counters.writes += 1;
-        inner.counters.bytes_written += data.len() as u64;
+        inner.counters.pages_written += Image::parts(offset, data.len()).count() as u64;
         inner.live.write(offset, data);
         Ok(())
     }

@@ -166,14 +166,14 @@ impl Node {
         inflight: Option<&LogBatch>,
         rng: &mut Rng,
     ) -> Result<(), StorageError> {
+        if !self.faulty_disk {
+            self.maybe_crash_while_opening(rng);
+        }
         let files = match self.open(&self.raft_disk, &self.state_disk) {
             Ok(files) => files,
             Err(StartError::Storage(error @ StorageError::Full { .. })) => return Err(error),
             Err(StartError::Storage(error)) if self.faulty_disk => {
-                self.raft_disk = self.raft_disk.crash(rng);
-                self.state_disk = self.state_disk.crash(rng);
-                self.raft_disk.set_full(self.full);
-                self.state_disk.set_full(self.full);
+                self.replace_disks(rng, Disk::crash);
                 self.faulty_disk = false;
                 return Err(error);
             }
@@ -321,15 +321,31 @@ impl Node {
         Some(process)
     }
 
-    /// Cuts the power. Returns the batch whose write was in progress.
+    /// Cuts the power, which also loses what a killed process has left in the page cache. Returns
+    /// the batch whose write was in progress.
     pub fn crash(&mut self, rng: &mut Rng) -> Option<LogBatch> {
-        let mut process = self.end_process()?;
+        self.interrupt(rng, Disk::crash)
+    }
+
+    /// Kills the process. Its unsynced writes stay in the page cache. Returns the batch whose write
+    /// was in progress.
+    pub fn kill(&mut self, rng: &mut Rng) -> Option<LogBatch> {
+        self.interrupt(rng, |disk, _| disk.kill())
+    }
+
+    /// Ends the process in the middle of its writes. `left` returns what remains of a disk.
+    fn interrupt(&mut self, rng: &mut Rng, left: fn(&Disk, &mut Rng) -> Disk) -> Option<LogBatch> {
+        let Some(mut process) = self.end_process() else {
+            self.replace_disks(rng, left);
+            return None;
+        };
         let inflight = process.writing.take().map(|(_, batch)| batch);
         if let Some(batch) = &inflight
             && let Some(store) = &mut process.raft_store
             && rng.chance(2, 3)
         {
-            self.raft_disk.power_off_after(rng.below(12));
+            // Most batches need one write and one sync, and those that grow the file need more.
+            self.raft_disk.power_off_after(if rng.chance(1, 2) { 1 } else { rng.below(12) });
             // The write fails at the moment the power fails, or has just become durable.
             let _ = store.write(batch);
         }
@@ -337,18 +353,37 @@ impl Node {
             && let Some(store) = &mut process.state_store
             && rng.chance(2, 3)
         {
-            self.state_disk.power_off_after(rng.below(16));
+            self.state_disk.power_off_after(rng.below(24));
             let _ = match &work {
                 StateWork::Save(changes) => store.save(changes),
                 StateWork::Snapshot(job) => process.open_snapshots.perform(store, job).map(|_| ()),
             };
         }
-        self.raft_disk = self.raft_disk.crash(rng);
-        self.state_disk = self.state_disk.crash(rng);
-        self.raft_disk.set_full(self.full);
-        self.state_disk.set_full(self.full);
+        self.replace_disks(rng, left);
         self.ended();
         inflight
+    }
+
+    fn replace_disks(&mut self, rng: &mut Rng, left: fn(&Disk, &mut Rng) -> Disk) {
+        for disk in [&mut self.raft_disk, &mut self.state_disk] {
+            *disk = left(disk, rng);
+            disk.set_full(self.full);
+        }
+    }
+
+    /// May cut the power while a start opens the files. This is most likely if a killed process has
+    /// left a write to the log in the page cache.
+    fn maybe_crash_while_opening(&mut self, rng: &mut Rng) {
+        match rng.below(if self.raft_disk.is_synced() { 6 } else { 1 }) {
+            0 if rng.chance(3, 4) => self.raft_disk.power_off_after(rng.below(3)),
+            1 | 2 => self.state_disk.power_off_after(rng.below(8)),
+            _ => return,
+        }
+        let identity = self.identity();
+        let opened = RaftStore::create_or_open(self.raft_disk.clone(), || identity.clone())
+            .map(|log| (log, StateStore::create_or_open(self.state_disk.clone(), &identity)));
+        self.replace_disks(rng, Disk::crash);
+        drop(opened);
     }
 
     /// Shuts the process down cleanly: it writes all batches that were handed to the disk, and
