@@ -387,13 +387,14 @@ impl Cluster {
         self.inflight.remove(&node);
     }
 
-    /// Crashes a process, which may lose unsynced writes. Half of the time its host reboots too.
+    /// Kills a process. Half of the time its host loses power, and with it the unsynced writes.
     pub fn crash(&mut self, node: usize) {
         let reboots = self.rng.chance(1, 2);
         self.log(|| format!("n{} crashes, its host reboots: {reboots}", self.nodes[node].id));
         self.fail_requests(node, reboots);
         self.installation_interrupted(node);
-        let inflight = self.nodes[node].crash(&mut self.rng);
+        let end = if reboots { Node::crash } else { Node::kill };
+        let inflight = end(&mut self.nodes[node], &mut self.rng);
         self.inflight.extend(inflight.map(|batch| (node, batch)));
         if reboots {
             self.nodes[node].clock.reboot(&mut self.rng);

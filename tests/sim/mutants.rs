@@ -41,6 +41,8 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::NewLeaderRestartsLeases, Lean::Failover),
     (Mutation::RestartEndsLeases, Lean::Leases),
     (Mutation::RestoreIgnoresBackup, Lean::Lives),
+    (Mutation::StartTrustsPageCache, Lean::Restarts),
+    (Mutation::StateHeadNotCopied, Lean::Restarts),
 ];
 
 /// Largest number of seeds that an everyday run tries for one error.
