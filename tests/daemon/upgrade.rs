@@ -4,12 +4,15 @@
 //! versions.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
+use quorumd::pki::Authority;
 use quorumd::wire::FORMAT;
 use serde_json::Value;
 
 use crate::harness::{Cluster, Node, Options, Process, is_root, quorumctl, wait_until};
+use crate::harness::{certify, has, in_namespaces, test_directory};
 use crate::http::{ask, get};
 use crate::workload::Load;
 
@@ -77,6 +80,12 @@ fn upgrade_from(old: u32) {
     cluster.until_states_agree();
 }
 
+fn unpack(archive: &[u8], directory: &Path) {
+    fs::write(directory.join("archive"), archive).unwrap();
+    let status = Command::new("tar").args(["xzf", "archive"]).current_dir(directory).status();
+    assert!(status.unwrap().success());
+}
+
 /// The archive has the data directory and a backup of a single node, written in format 1. Its saved
 /// state has a row of each kind, and its log a restore and a write after that.
 #[test]
@@ -84,10 +93,7 @@ fn files_of_format_1_open_whole() {
     let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
     let data = cluster.nodes[0].data.clone();
     fs::create_dir_all(&data).unwrap();
-    fs::write(data.join("archive"), include_bytes!("format_1.tar.gz")).unwrap();
-    assert!(
-        Command::new("tar").args(["xzf", "archive"]).current_dir(&data).status().unwrap().success()
-    );
+    unpack(include_bytes!("format_1.tar.gz"), &data);
     cluster.restart_node(0);
     wait_until("the format rises", || (formats(&cluster) == [FORMAT]).then_some(()));
     let node = &cluster.nodes[0];
@@ -107,4 +113,75 @@ fn files_of_format_1_open_whole() {
     }
     ask(&node.socket, "PUT /v1/backup", &[], &fs::read(data.join("backup")).unwrap()).expect(200);
     assert_eq!(node.get("/v1/kv/color").expect(200).text(), "blue");
+}
+
+#[test]
+fn a_cluster_of_format_1_opens_whole() {
+    open_released_cluster(include_bytes!("format_1_cluster.tar.gz"));
+}
+
+#[test]
+fn a_cluster_of_format_2_opens_whole() {
+    open_released_cluster(include_bytes!("format_2_cluster.tar.gz"));
+}
+
+/// The archive has the configurations and data directories of three nodes of a released version, a
+/// backup, and the responses of that version by their targets. The logs name the ports of the
+/// members, so the nodes run in a network namespace.
+fn open_released_cluster(archive: &[u8]) {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+    let (directory, authority) = (test_directory(), Authority::create("dev").unwrap());
+    unpack(archive, directory.path());
+    let nodes = ["n1", "n2", "n3"].map(|name| {
+        let mut node = Node::new(name, &directory.path().join(name));
+        (node.config, node.socket) =
+            (node.home.join("quorumd.yaml"), node.home.join("quorumd.sock"));
+        fs::create_dir(node.home.join("tls")).unwrap();
+        certify(&authority, name, &node.home.join("tls"), "");
+        node.run();
+        node
+    });
+    let mut cluster = Cluster { nodes: nodes.into(), authority, network: None, directory };
+    cluster.nodes.iter_mut().for_each(Node::until_ready);
+    wait_until("the format rises", || (formats(&cluster) == [FORMAT; 3]).then_some(()));
+    let read = |file: &str| fs::read(cluster.directory.path().join(file)).unwrap();
+    let responses: Value = serde_json::from_slice(&read("answers.json")).unwrap();
+    let targets = responses.as_object().unwrap().iter().filter(|(name, _)| name.starts_with('/'));
+    for (target, before) in targets {
+        for node in &cluster.nodes {
+            assert_contains(&node.get(target).expect(200).json(), before, target);
+        }
+    }
+    let (node, all_keys) = (&cluster.nodes[0], "/v1/kv?prefix=&limit=10000");
+    let revision = |key: &str| node.get(key).expect(200).number("quorumd-mod-revision");
+    let past = node.get(&format!("/v1/kv/h/changed?revision={}", revision("/v1/kv/h/mark")));
+    assert_eq!(past.expect(200).text(), responses["past revision"][1]);
+
+    node.put("h/changed", "after the backup").expect(200);
+    ask(&node.socket, "PUT /v1/backup", &[], &read("backup")).expect(200);
+    let values = |list: &Value| -> Vec<[Value; 3]> {
+        let keys = list["keys"].as_array().unwrap().iter();
+        keys.map(|key| ["key", "value", "value_base64"].map(|field| key[field].clone())).collect()
+    };
+    assert!(values(&node.get(all_keys).expect(200).json()) == values(&responses[all_keys]));
+    cluster.until_states_agree();
+}
+
+/// Checks that `now` equals `before`, except that its objects may have more fields.
+fn assert_contains(now: &Value, before: &Value, path: &str) {
+    match (now, before) {
+        (Value::Object(_), Value::Object(fields)) => {
+            for (name, before) in fields {
+                assert_contains(&now[name], before, &format!("{path} {name}"));
+            }
+        }
+        (Value::Array(now), Value::Array(before)) => {
+            assert_eq!(now.len(), before.len(), "{path}");
+            now.iter().zip(before).for_each(|(now, before)| assert_contains(now, before, path));
+        }
+        _ => assert_eq!(now, before, "{path}"),
+    }
 }
