@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
 use self::progress::Progress;
+use super::confirm::ask_to_continue;
 use super::exit::{FAILED, Failure, SUCCESS, USAGE};
 use super::node::size;
 use super::output::{escaped, table, time_text};
@@ -147,9 +148,7 @@ impl Restore {
                 return Err(Failure::new(USAGE, why));
             }
             let summary = inspect(&self.file).await?;
-            if !confirm(session, &summary).await? {
-                return Err(Failure::new(FAILED, "nothing was changed"));
-            }
+            confirm(session, &summary).await?;
         } else if !is_stdin {
             // Refuse a damaged file before the daemon has to do anything.
             inspect(&self.file).await?;
@@ -165,24 +164,20 @@ impl Restore {
 }
 
 /// Says what a restore changes, and asks if that is wanted.
-async fn confirm(session: &Session, summary: &Summary) -> Result<bool, Failure> {
+async fn confirm(session: &Session, summary: &Summary) -> Result<(), Failure> {
     let status = session.client.status().await?;
-    let question = format!(
+    writeln!(
+        io::stderr(),
         "This replaces all keys of the cluster {}, now at revision {}, with {} keys that the \
          cluster {} had on {}.\nLocks, leases, keys attached to leases, members and access rules \
-         stay as they are.\nContinue? [y/N] ",
+         stay as they are.",
         escaped(status.cluster.as_bytes()),
         status.revision,
         summary.keys,
         escaped(summary.cluster.as_bytes()),
         summary.time,
-    );
-    let mut terminal = io::stderr().lock();
-    terminal.write_all(question.as_bytes())?;
-    terminal.flush()?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    )?;
+    ask_to_continue()
 }
 
 async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure> {

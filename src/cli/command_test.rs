@@ -153,7 +153,7 @@ fn commands_send_the_expected_requests() {
     }
     assert_eq!(run_line("delete --prefix=", deleted), (Vec::new(), USAGE), "nothing is sent");
     let (sent_requests, status) =
-        run_line("lock l --release 7", || Reply::json(200, r#"{"token":7,"revision":9}"#));
+        run_line("lock l --release 7 --yes", || Reply::json(200, r#"{"token":7,"revision":9}"#));
     assert_eq!((sent_requests, status), (vec!["DELETE /v1/locks/l?token=7".to_owned()], SUCCESS));
 }
 

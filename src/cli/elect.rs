@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 
+use super::confirm::confirm_takeover;
 use super::exit::{Failure, SUCCESS};
 use super::history::history_page;
 use super::output::{bytes_of, escaped, place_line, print_note};
@@ -62,6 +63,9 @@ pub(super) struct Elect {
     #[arg(long, value_name = "TOKEN", requires = "name")]
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
     resign: Option<u64>,
+    /// Do not ask on a terminal before --resign
+    #[arg(long, requires = "resign")]
+    yes: bool,
     #[command(flatten)]
     run: CommandOptions,
     #[command(flatten)]
@@ -91,6 +95,9 @@ impl Elect {
             return observe(session, &name).await.map_err(Failure::into_read_failure);
         }
         if let Some(token) = self.resign {
+            if !self.yes {
+                confirm_takeover(&format!("resigning token {token}"))?;
+            }
             let answer = session.client.resign(&name, token, &WriteOptions::default()).await?;
             session.output.print(&answer, format!("revision {}", answer.revision))?;
             return Ok(SUCCESS);

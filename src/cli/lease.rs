@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
+use super::confirm::confirm_takeover;
 use super::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
 use super::output::{escaped, table};
 use super::session::{Session, WriteArgs, duration};
@@ -72,6 +73,9 @@ Examples:
     Revoke {
         /// Id of the lease
         id: HexId,
+        /// Do not ask on a terminal
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         write_args: WriteArgs,
     },
@@ -101,7 +105,10 @@ impl LeaseCommand {
                 session.output.print(&answer, list_table(&answer.leases))?;
                 Ok(SUCCESS)
             }
-            Self::Revoke { id, write_args } => {
+            Self::Revoke { id, yes, write_args } => {
+                if !yes {
+                    confirm_takeover(&format!("revoking lease {id}"))?;
+                }
                 let answer = session.client.revoke_lease(id, &write_args.options()).await?;
                 session.output.print(&answer, format!("revision {}", answer.revision))?;
                 Ok(SUCCESS)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::confirm::confirm_takeover;
 use super::exit::{Failure, SUCCESS};
 use super::history::history_page;
 use super::output::{bytes_of, escaped, place_line};
@@ -54,6 +55,9 @@ pub(super) struct Lock {
     #[arg(conflicts_with_all = ["command", "unit", "as_unit"])]
     #[arg(conflicts_with_all = ["wait", "slots", "shared", "ttl", "info"])]
     release: Option<u64>,
+    /// Do not ask on a terminal before --release
+    #[arg(long, requires = "release")]
+    yes: bool,
     #[command(flatten)]
     run: CommandOptions,
     #[command(flatten)]
@@ -74,6 +78,9 @@ impl Lock {
             return history(session, &name).await.map_err(Failure::into_read_failure);
         }
         if let Some(token) = self.release {
+            if !self.yes {
+                confirm_takeover(&format!("releasing token {token}"))?;
+            }
             let options = WriteOptions::default();
             let answer = session.client.release_lock(&name, token, &options).await?;
             session.output.print(&answer, format!("revision {}", answer.revision))?;

@@ -4,10 +4,10 @@
 //! based on. The daemon rejects the request if somebody else has changed the members meanwhile.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::{Args, Subcommand};
 
+use super::confirm::{ask_to_continue, has_terminal};
 use super::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use super::output::{Output, print_note, table};
 use super::session::Session;
@@ -196,16 +196,7 @@ fn confirm_few_voters(
         _ => return Ok(()),
     };
     print_note(&format!("warning: this leaves {consequence}, nobody can write or hold a lock"));
-    if how.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Ok(());
-    }
-    write!(io::stderr(), "Continue? [y/N] ")?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    match answer.trim() {
-        "y" | "Y" | "yes" => Ok(()),
-        _ => Err(Failure::new(FAILED, "nothing was changed")),
-    }
+    if how.yes || !has_terminal() { Ok(()) } else { ask_to_continue() }
 }
 
 /// Returns the members to have after `command`, which changes some of the present members.

@@ -13,6 +13,7 @@ mod barrier;
 mod ca;
 mod cluster;
 mod command;
+mod confirm;
 mod diagnosis;
 mod elect;
 mod exit;

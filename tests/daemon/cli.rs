@@ -10,8 +10,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::{Cluster, Options, Process, quorumctl, signal, test_directory};
-use crate::harness::{wait_for, wait_until};
-use crate::http::{Stream, get, put};
+use crate::harness::{has, wait_for, wait_until};
+use crate::http::{Stream, get, post, put};
+use crate::join::messages::on_terminal;
 
 /// Runs a command until it ends. Returns its exit status, its output and its errors.
 pub fn run(command: &mut Command) -> (Option<i32>, String, String) {
@@ -296,4 +297,43 @@ fn an_election_has_one_leader_and_observers() {
     assert_eq!(output.status.code(), Some(0));
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("leading "), "{output:?}");
     put(one, "/v1/kv/after", "x").expect(201);
+}
+
+#[test]
+fn a_forced_takeover_asks_first_on_a_terminal_only() {
+    if !has(&["script"]) {
+        return;
+    }
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let (node, socket) = (&cluster.nodes[0], cluster.socket(0));
+    for (target, command) in [
+        ("/v1/locks/job", "lock job --release TOKEN"),
+        ("/v1/elections/job", "elect job --resign TOKEN"),
+        ("/v1/locks/job", "lease revoke LEASE"),
+    ] {
+        let acquire = || {
+            let lease = expect_success(socket, &["lease", "grant", "--ttl", "1h"]);
+            let body = format!(r#"{{"lease": "{}", "wait": "0s"}}"#, lease.trim());
+            let token = post(socket, target, &body).expect(200).json()["token"].to_string();
+            command.replace("TOKEN", &token).replace("LEASE", lease.trim())
+        };
+        let is_held = || {
+            let view = get(socket, target).expect(200).json();
+            view["leader"].is_object() || view["holders"][0].is_object()
+        };
+        let line = format!("quorumctl {}", acquire());
+        for keys in ["n\n", "\n", "\x04", "y\n"] {
+            let (succeeded, shown) = on_terminal(node, &line, "Continue? [y/N]", keys);
+            assert!(shown.contains("two holders at once until"), "{shown}");
+            assert_eq!((succeeded, is_held()), (keys == "y\n", keys != "y\n"), "{shown}");
+        }
+
+        let line = format!("quorumctl {} --yes", acquire());
+        let (succeeded, shown) = on_terminal(node, &line, "revision", "");
+        assert!(succeeded && shown.starts_with("revision") && !is_held(), "{shown}");
+
+        let (code, out, err) = run(quorumctl(socket).args(acquire().split(' ')));
+        assert!(code == Some(0) && out.starts_with("revision") && !is_held(), "{out}{err}");
+        assert_eq!(err, "", "a script gets no warning");
+    }
 }

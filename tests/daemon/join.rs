@@ -3,7 +3,7 @@
 
 pub mod hosts;
 mod hung_disk;
-mod messages;
+pub mod messages;
 mod recoveries;
 
 use std::fs;

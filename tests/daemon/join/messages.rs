@@ -12,7 +12,7 @@ use crate::join::hosts::{Hosts, configure, problem, said, until_problem};
 
 /// Runs one of our programs on a terminal, and types `keys` after it has shown `question`. Returns
 /// whether it succeeded, and all that the terminal showed.
-fn on_terminal(node: &Node, line: &str, question: &str, keys: &str) -> (bool, String) {
+pub fn on_terminal(node: &Node, line: &str, question: &str, keys: &str) -> (bool, String) {
     let (name, arguments) = line.split_once(' ').unwrap();
     let screen = node.home.join("screen");
     let mut command = Command::new("script");
