@@ -10,6 +10,11 @@ pub const RESERVED_START: &[u8] = b"_a";
 /// The smallest key after all reserved keys.
 pub const RESERVED_END: &[u8] = b"_{";
 
+/// The prefix of the keys in which `quorumctl once` records the runs of its jobs.
+pub const JOB_KEY_PREFIX: &str = "quorumd-once/";
+/// The key in which `quorumctl reboot` records the reboot slots.
+pub const REBOOT_KEY: &str = "quorumd-reboot";
+
 /// Returns true if a key belongs to the daemon: it begins with `_` and a lowercase letter. In
 /// format 1 no other key begins with `_`.
 pub fn is_reserved(key: &[u8]) -> bool {

@@ -31,7 +31,7 @@ pub(crate) struct Reboot {
 }
 
 impl Reboots {
-    pub(crate) const KEY: &str = "quorumd-reboot";
+    pub(crate) const KEY: &str = crate::base::REBOOT_KEY;
 
     /// Forgets the waiting hosts that have stopped asking.
     pub(crate) fn forget_silent(&mut self, now_ms: u64) {

@@ -416,7 +416,8 @@ impl From<(Refusal, Vec<Place>)> for ApiError {
                 }
                 Limit::RestoreLeasedKeys => {
                     let max = limits::RESTORE_LEASED_KEYS_MAX;
-                    Self::too_large("the number of keys that are attached to leases", max, "keys")
+                    let what = "the number of keys that are attached to leases or record jobs";
+                    Self::too_large(what, max, "keys")
                 }
                 Limit::TxnDeletes => {
                     let max = limits::ENTRY_CHANGES_MAX;
