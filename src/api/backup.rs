@@ -4,12 +4,15 @@
 //! many entries of the log: each block of the backup is one entry, and only the last entry changes
 //! the keys. So the whole backup has been read and checked before that.
 
+mod activity;
+
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
+use jiff::Timestamp;
 
 use crate::base::{Epoch, Revision, Span, WallMillis, limits};
 use crate::host::RequiredRight;
@@ -19,7 +22,7 @@ use crate::os::{millis_since_1970, random_u64};
 use crate::replica::RequestError;
 use crate::state::{
     BackupRecord, EpochStart, IdempotencyKey, Operation, Outcome, RangeContent, RangeQuery, Record,
-    Selection,
+    Refusal, Selection,
 };
 use crate::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
 
@@ -191,8 +194,8 @@ impl Upload {
         }
     }
 
-    /// Submits all keys, and returns their number and the new epoch. If this fails, nothing has
-    /// changed.
+    /// Submits all keys, and returns their number and the new epoch. If this fails, nothing was
+    /// restored.
     async fn stage(&mut self, id: u64, timeout: Span) -> Result<(u64, Option<Epoch>), ApiError> {
         let BackupBlock::Header(header) = self.next().await? else {
             unreachable!("the header is the first block");
@@ -240,10 +243,27 @@ impl Upload {
     }
 
     async fn add_keys(&mut self, id: u64, timeout: Span) -> Result<(), ApiError> {
-        while let BackupBlock::Records { records } = self.next().await? {
+        let mut newer_jobs = Vec::new();
+        while let BackupBlock::Records { mut records } = self.next().await? {
+            newer_jobs.extend(self.prepare_activity_records(&mut records));
             self.submit(Operation::RestoreKeys { id, records }, timeout).await?;
         }
+        // These runs have happened, so their records are right even if the restore fails after all.
+        for put in newer_jobs {
+            self.submit(put, timeout).await?;
+        }
         Ok(())
+    }
+
+    /// Returns the writes for the jobs of which the block knows a later run than the cluster.
+    fn prepare_activity_records(&self, records: &mut [BackupRecord]) -> Vec<Operation> {
+        if self.context.node.view().machine.format() < 3 {
+            return Vec::new();
+        }
+        records.iter_mut().for_each(activity::forget_reboots);
+        let now = Timestamp::now();
+        let newer = |it| activity::newer_job_record(it, &self.context.node.view().machine, now);
+        records.iter().filter_map(newer).collect()
     }
 
     async fn submit(&self, operation: Operation, timeout: Span) -> Result<(), ApiError> {
@@ -255,7 +275,11 @@ impl Upload {
             }
             error => error.into(),
         })?;
-        self.context.accepted_outcome(outcome).map(drop)
+        match outcome {
+            // A job has just run in this cluster, so its record is now newer than the backup's.
+            Outcome::Refused(Refusal::PreconditionFailed { .. }) => Ok(()),
+            outcome => self.context.accepted_outcome(outcome).map(drop),
+        }
     }
 
     /// Returns the next block of the backup. The last block is returned only if nothing follows.

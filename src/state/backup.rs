@@ -5,6 +5,10 @@
 //! contain keys that are neither reserved nor attached to a lease, and only such keys are replaced.
 //! So a restore never ends a lease, moves a lock or changes a member.
 //!
+//! From format 3 on, the *activity records* stay too: the keys that say which jobs have run and
+//! which hosts reboot. A restore cannot undo a run or a reboot, so it must not forget one. A backup
+//! only supplies the activity records that the cluster lacks.
+//!
 //! The keys of a backup are a part of the state from the first entry on. So restarts and snapshots
 //! keep them, and need no code for that. Their revision lies far ahead of the store's revision.
 //! When the restore finishes, the store jumps to this revision, as `etcdutl snapshot restore
@@ -18,7 +22,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Epoch, RESERVED_END, RESERVED_START, Revision, WallMillis, is_reserved, limits};
+use crate::base::{
+    Epoch, JOB_KEY_PREFIX, REBOOT_KEY, RESERVED_END, RESERVED_START, Revision, WallMillis,
+    is_reserved, limits,
+};
 use crate::state::{BackupRecord, Limit, Outcome, Refusal, Selection, StateMachine};
 
 use super::digest::{Digest, restore_hash};
@@ -143,7 +150,8 @@ impl StateMachine {
         let is_complete =
             |staged: &mut Staged| staged.restore.id == id && staged.keys.len() as u64 == keys;
         let leased: usize = self.leases.all().map(|lease| lease.keys.len()).sum();
-        if leased > limits::RESTORE_LEASED_KEYS_MAX {
+        let records = self.kept_activity_records().take(limits::RESTORE_LEASED_KEYS_MAX + 1);
+        if leased + records.count() > limits::RESTORE_LEASED_KEYS_MAX {
             return Refusal::TooLarge(Limit::RestoreLeasedKeys).into();
         }
         let Some(mut staged) = self.staged.take_if(is_complete) else {
@@ -152,7 +160,7 @@ impl StateMachine {
         let revision = staged.restore.revision;
         let kept = self.kept_versions();
         for (key, version) in &kept {
-            // If a key of the backup is attached to a lease now, the present value wins.
+            // If the backup has this key too, the current value wins.
             if staged.keys.replace(key.clone(), version.clone()) {
                 self.unsaved.drop_version(key, revision);
             }
@@ -173,12 +181,26 @@ impl StateMachine {
         let reserved = self.keys.selected(&reserved).map(|(key, _)| key);
         let leased = self.leases.all().flat_map(|lease| &lease.keys);
         let keys = reserved.chain(leased.filter(|key| !is_reserved(key)));
+        let keys = keys.chain(self.kept_activity_records());
         let newest = |key: &Bytes| {
             let (key, history) = self.keys.history(key).expect("a key that was found exists");
             let newest = history.newest();
             newest.content.is_some().then(|| (key.clone(), newest.clone()))
         };
         keys.filter_map(newest).collect()
+    }
+
+    /// Returns the keys of the activity records that a restore keeps, except those that it keeps
+    /// because of their lease.
+    fn kept_activity_records(&self) -> impl Iterator<Item = &Bytes> {
+        static RECORDS: [Selection; 2] = [
+            Selection::Prefix(Bytes::from_static(JOB_KEY_PREFIX.as_bytes())),
+            Selection::Key(Bytes::from_static(REBOOT_KEY.as_bytes())),
+        ];
+        let selections = RECORDS.iter().filter(|_| self.format >= 3);
+        selections.flat_map(|selection| self.keys.selected(selection)).filter_map(
+            |(key, history)| history.newest().content.as_ref()?.lease.is_none().then_some(key),
+        )
     }
 
     /// Gives up an abandoned restore. Also gives a restore up just before the store reaches its

@@ -6,7 +6,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::cli::{expect_failure, expect_success, run};
-use crate::harness::{Cluster, Process, has, program, quorumctl, signal};
+use crate::harness::{Cluster, Options, Process, has, program, quorumctl, signal};
 use crate::started::until;
 
 /// Schedules with a single due time, so that none passes during a test.
@@ -56,6 +56,13 @@ impl<'a> Job<'a> {
         page.lines().skip(1).map(|line| line.rsplit("  ").next().unwrap().to_owned()).collect()
     }
 
+    /// Saves a backup of the cluster, and returns its path.
+    fn save(&self, name: &str) -> String {
+        let path = self.directory.path().join(name).display().to_string();
+        expect_success(self.cluster.socket(0), &["backup", "save", &path]);
+        path
+    }
+
     fn until_waiting(&self, count: usize) {
         let lock = format!("quorumd-once/{}", self.name);
         until("the other starts wait", || {
@@ -63,6 +70,10 @@ impl<'a> Job<'a> {
             page.matches("waiting:").count() == count
         });
     }
+}
+
+fn restore(cluster: &Cluster, backup: &str) {
+    expect_success(cluster.socket(0), &["backup", "restore", "--yes", backup]);
 }
 
 fn status(mut process: Process) -> i32 {
@@ -137,19 +148,46 @@ fn starts_during_a_long_run_neither_overlap_nor_pile_up() {
 }
 
 #[test]
-fn a_restored_backup_doubles_nothing_that_must_run_at_most_once() {
+fn a_restored_backup_repeats_and_skips_no_run() {
     let cluster = Cluster::start();
-    let job = Job::new(&cluster, "invoices");
-    let backup = job.directory.path().join("backup").display().to_string();
-    let on_all = |schedule| job.on_all(&[schedule, "--at-most-once"], "true");
-    on_all(FIRST);
-    expect_success(cluster.socket(0), &["backup", "save", &backup]);
-    on_all(SECOND);
-    expect_success(cluster.socket(0), &["backup", "restore", "--yes", &backup]);
-    assert_eq!(on_all(SECOND), [0, 0, 1]);
-    assert_eq!(on_all(THIRD), [0; 3]);
-    assert_eq!(job.history(), ["ok", "skipped", "ok"]);
-    assert_eq!(job.log().len(), 3);
+    let jobs = ["--at-most-once", "--at-least-once"].map(|it| (Job::new(&cluster, &it[2..]), it));
+    let run_all = |schedule: &str| {
+        for (job, guarantee) in &jobs {
+            assert_eq!(job.on_all(&[schedule, guarantee], "true"), [0; 3], "{guarantee}");
+        }
+    };
+    let without_job = jobs[0].0.save("without_job");
+    run_all(FIRST);
+    let after_first = jobs[0].0.save("after_first");
+    run_all(SECOND);
+    for backup in [without_job, after_first] {
+        restore(&cluster, &backup);
+        run_all(SECOND);
+        assert!(jobs.iter().all(|(job, _)| job.log().len() == 2), "a job ran again");
+    }
+    // This due time is within minutes of the last run, and the record shows that it has not run.
+    run_all(&format!("--calendar={}", jiff::Timestamp::now().strftime("%F %T")));
+    for (job, _) in &jobs {
+        assert_eq!(job.history(), ["ok"; 3]);
+    }
+}
+
+#[test]
+fn a_new_cluster_takes_the_latest_runs_from_backups() {
+    let single = || Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let (old, new) = (single(), single());
+    let (before, after) = (Job::new(&old, "invoices"), Job::new(&new, "invoices"));
+    let [first, second] = [FIRST, SECOND].map(|schedule| {
+        assert_eq!(status(before.start(0, &[schedule], "true")), 0);
+        before.save(&schedule[2..])
+    });
+    for (backup, schedule) in [(&first, FIRST), (&second, SECOND), (&first, SECOND)] {
+        restore(&new, backup);
+        assert_eq!(status(after.start(0, &[schedule], "true")), 0);
+        assert_eq!(after.log(), [""; 0], "after {backup}");
+    }
+    assert_eq!(status(after.start(0, &[THIRD], "true")), 0);
+    assert_eq!(after.log().len(), 1);
 }
 
 #[test]

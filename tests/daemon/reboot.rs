@@ -87,6 +87,27 @@ fn a_voter_that_hangs_keeps_the_other_voters_up() {
     assert!(expect_failure(cluster.socket(leader), &BEGIN_NOW, 4).contains("majority"));
 }
 
+#[test]
+fn a_restored_backup_neither_takes_nor_returns_a_slot() {
+    let single = || Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let (old, new, directory) = (single(), single(), tempfile::tempdir().unwrap());
+    let [idle, busy] = ["idle", "busy"].map(|it| directory.path().join(it).display().to_string());
+    let list_after = |socket, backup: &str| {
+        expect_success(socket, &["backup", "restore", "--yes", backup]);
+        expect_success(socket, &["reboot", "list"])
+    };
+    let socket = old.socket(0);
+    expect_success(socket, &["backup", "save", &idle]);
+    expect_success(socket, &BEGIN_NOW);
+    expect_success(socket, &["reboot", "slots", "0"]);
+    expect_success(socket, &["backup", "save", &busy]);
+    assert!(list_after(socket, &idle).contains("rebooting"));
+    expect_success(socket, &["reboot", "finish", "--same-boot"]);
+    assert!(!list_after(socket, &busy).contains("rebooting"));
+    assert!(!list_after(new.socket(0), &busy).contains("rebooting"));
+    assert!(expect_failure(new.socket(0), &BEGIN_NOW, 4).contains("has no slots"));
+}
+
 struct FleetLock {
     base_url: String,
     _process: Process,

@@ -56,7 +56,11 @@ impl Restorer {
             self.sent = Some(sent + 1);
             let numbers = sent * KEYS_IN_PART..(sent + 1) * KEYS_IN_PART;
             let records = numbers.map(|number| BackupRecord {
-                key: format!("r{number}").into(),
+                key: match number {
+                    1 => "quorumd-once/job".into(),
+                    4 => "quorumd-reboot".into(),
+                    _ => format!("r{number}").into(),
+                },
                 value: format!("backup {id}").into(),
             });
             return Some(Operation::RestoreKeys { id, records: records.collect() });
@@ -86,6 +90,7 @@ impl StagedKeys {
         operation: &Operation,
         outcome: &Outcome,
         present: &mut BTreeMap<Bytes, Record>,
+        format: u32,
     ) -> bool {
         let is_done = matches!(outcome, Outcome::Done { .. });
         match operation {
@@ -107,7 +112,10 @@ impl StagedKeys {
                     "restore {id} of {keys} keys is {outcome:?}, should be {expected}"
                 );
                 let Outcome::Done { revision } = *outcome else { return false };
-                present.retain(|key, record| record.lease.is_some() || key.starts_with(b"_"));
+                present.retain(|key, record| {
+                    let is_activity = key.starts_with(b"quorumd-once/") || key == "quorumd-reboot";
+                    record.lease.is_some() || key.starts_with(b"_") || (is_activity && format >= 3)
+                });
                 for (key, value) in std::mem::take(self).keys {
                     let record = Record {
                         key: key.clone(),

@@ -13,14 +13,12 @@ use super::history::show_history;
 use super::job::Job;
 use super::runs::{Guarantee, RUNS_MAX};
 use super::schedule::Schedule;
+use crate::base::JOB_KEY_PREFIX;
 use crate::cli::diagnosis::doctor::output_of;
 use crate::cli::exit::{FAILED, Failure, USAGE};
 use crate::cli::json_key::JsonKey;
 use crate::cli::session::{Session, duration};
 use crate::cli::under_hold::Program;
-
-/// The beginning of the names of a job's key and lock.
-const PREFIX: &[u8] = b"quorumd-once/";
 
 #[derive(Args, Debug)]
 #[command(group = one_of("when", ["every", "calendar", "timer", "history"]))]
@@ -89,7 +87,7 @@ impl Once {
         if self.name.is_empty() {
             return Err(Failure::new(USAGE, "the name of the job is empty"));
         }
-        let name = [PREFIX, self.name.as_bytes()].concat().into();
+        let name = [JOB_KEY_PREFIX.as_bytes(), self.name.as_bytes()].concat().into();
         let key = JsonKey { client: &session.client, name };
         if self.history {
             return show_history(session, &key).await.map_err(Failure::into_read_failure);

@@ -115,6 +115,8 @@ impl Job<'_> {
         let status = self.status_from(lock.revision).await?;
         check_holder(&lock, token, started)?;
         let store = Store { cluster: status.cluster_id, epoch: status.epoch };
+        // A restored key has version 1. A key with a later version has outlived every restore.
+        let is_kept = client.get(&self.key.name).await?.is_some_and(|record| record.version > 1);
         let change = |runs: &mut Runs| {
             // An earlier attempt may have written without getting an answer.
             if let Some(own) =
@@ -126,7 +128,8 @@ impl Job<'_> {
             // `called` is the later one if the clock was corrected during the wait.
             let dues = [called.min(started), started].map(|at| self.schedule.last_due(at, &zone));
             let [Some(started_for), Some(due)] = dues else { return Ok(None) };
-            let forgotten_until = runs.store.and_then(|old| forgotten_until(old, store, &lock));
+            let written_in = runs.store.filter(|old| !is_kept || old.cluster != store.cluster);
+            let forgotten_until = written_in.and_then(|old| forgotten_until(old, store, &lock));
             let moment = Moment { now: started, started_for, due, forgotten_until };
             let (due, state) = match runs.decide(&moment, self.guarantee) {
                 Decision::Done => return Ok(None),

@@ -15,7 +15,7 @@ pub(super) const RUNS_MAX: u8 = 30;
 pub(super) struct Runs {
     /// The zone in which all hosts read the schedule, whatever their own one is.
     pub(super) time_zone: Option<String>,
-    /// Where this value was written. In another store, it has come from a backup.
+    /// Where this value was written. In another store, it may have come from a backup.
     pub(super) store: Option<Store>,
     /// The run that began last is the first.
     pub(super) runs: Vec<Run>,

@@ -75,7 +75,12 @@ impl StoreModel {
             );
         } else {
             self.check_effects(entry, command, applied, events, machine.format());
-            if self.staged.follow(&command.operation, &applied.outcome, &mut self.keys) {
+            if self.staged.follow(
+                &command.operation,
+                &applied.outcome,
+                &mut self.keys,
+                machine.format(),
+            ) {
                 self.restored += 1;
                 self.check_restored(machine);
             } else if matches!(command.operation, Operation::StartEpoch { .. }) {
