@@ -80,7 +80,9 @@ impl Model {
                     self.entries.retain(|entry| entry.index > cut.index);
                     self.cut = cut.clone();
                 }
-                self.marks.extend(batch.marks.iter().map(|mark| (mark.node, *mark)));
+                if !batch.marks.is_empty() {
+                    self.marks = batch.marks.iter().map(|mark| (mark.node, *mark)).collect();
+                }
             }
         }
     }
@@ -132,6 +134,7 @@ fn steps() -> Vec<Step> {
         last_term: Term(1),
         last_index: Index(4),
     };
+    let dropped = PeerMark { node: NodeId(8), ..mark };
     vec![
         Step::Genesis(samples::genesis(rng)),
         appended(run_of(1, 1, 1, 310), 1, 0),
@@ -140,6 +143,11 @@ fn steps() -> Vec<Step> {
         appended(run_of(3, 4, 2, 310), 2, 2),
         // Appends without a change of the term.
         appended(run_of(7, 8, 2, 310), 2, 6),
+        Step::Write(LogBatch {
+            marks: vec![dropped, mark],
+            must_sync: true,
+            ..LogBatch::default()
+        }),
         Step::Write(LogBatch { marks: vec![mark], must_sync: true, ..LogBatch::default() }),
         // Appends many entries in one write.
         appended(run_of(15, 400, 2, 310), 2, 14),

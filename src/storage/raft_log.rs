@@ -44,7 +44,7 @@ pub struct LogBatch {
     /// The new point after which the log begins. If it is beyond the last entry, the log loses all
     /// entries, and the next append follows this point.
     pub cut: Option<Cut>,
-    /// Newer marks of peers.
+    /// The marks of all peers, which replace the stored ones. Empty if they have not changed.
     pub marks: Vec<PeerMark>,
     /// True if the batch must be durable when `write` returns. Otherwise a batch that only contains
     /// a newer commit index waits for the next write. Losing it is harmless (see `HardState`).
@@ -65,7 +65,9 @@ impl LogBatch {
         self.hard_state = next.hard_state.or(self.hard_state);
         self.entries.extend(next.entries);
         self.cut = next.cut.or(self.cut.take());
-        self.marks.extend(next.marks);
+        if !next.marks.is_empty() {
+            self.marks = next.marks;
+        }
         self.must_sync |= next.must_sync;
     }
 }
@@ -276,6 +278,14 @@ impl RaftStore {
             changed.insert(KEY_CUT.to_vec(), encode_cut(KEY_CUT, cut));
         }
         changed.extend(batch.marks.iter().map(|mark| (mark_key(mark.node), encode_mark(mark))));
+        let is_dropped =
+            |key: &Vec<u8>| key.first() == Some(&KEY_MARK) && !changed.contains_key(key);
+        if !batch.marks.is_empty()
+            && self.facts.extract_if(.., |key, _| is_dropped(key)).count() > 0
+        {
+            // Only a record that contains all facts can remove some.
+            self.bytes_until_facts = 0;
+        }
         self.facts.extend(changed.clone());
 
         let entry_bytes: usize = batch.entries.iter().flatten().map(Entry::size_bytes).sum();
