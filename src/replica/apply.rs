@@ -42,7 +42,8 @@ impl Replica {
                     }
                 }
                 Payload::Membership(membership) => {
-                    view.machine.change_members(entry.index, entry.term);
+                    view.machine
+                        .change_members(entry.index, entry.term, |it| membership.contains(it));
                     changed = Some((entry.index, membership));
                 }
             }

@@ -398,7 +398,9 @@ impl Replica {
         match message {
             PeerMessage::Digest(report) => self.receive_digest(from, report),
             PeerMessage::UnfitToLead => self.receive_unfit_report(now, from),
-            PeerMessage::Forward { commands } => self.receive_forwarded(from, &commands),
+            PeerMessage::Forward { commands, applied } => {
+                self.receive_forwarded(from, &commands, applied);
+            }
             PeerMessage::ForwardRefused { requests, reason } => {
                 if reason == ForwardRefusal::NotLeader {
                     self.pause_forwarding(now);

@@ -196,7 +196,9 @@ fn apply(machine: &mut StateMachine, entry: &Entry) -> Result<(), RecoverError> 
                 .map_err(|error| RecoverError::Entry { index: entry.index, error })?;
             machine.apply(entry.index, entry.term, stamp, &command);
         }
-        Payload::Membership(_) => machine.change_members(entry.index, entry.term),
+        Payload::Membership(members) => {
+            machine.change_members(entry.index, entry.term, |node| members.contains(node));
+        }
         Payload::Empty => machine.skip(entry.index, entry.term),
     }
     Ok(())

@@ -81,6 +81,9 @@ mod own_membership;
 mod promises;
 mod reads;
 mod recover;
+mod removed_requests;
+#[cfg(test)]
+mod removed_requests_test;
 mod requests;
 mod reservations;
 #[cfg(test)]
@@ -94,6 +97,7 @@ mod scenario_test;
 mod script_hosts_test;
 #[cfg(test)]
 mod script_test;
+mod snapshot_confirmation;
 mod snapshot_job;
 mod snapshot_receiver;
 mod snapshot_sender;

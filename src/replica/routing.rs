@@ -4,7 +4,7 @@
 use std::sync::PoisonError;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Instant, NodeId, ReadContext, Sequence, Span, WallMillis, limits};
+use crate::base::{Index, Instant, NodeId, ReadContext, Sequence, Span, WallMillis, limits};
 use crate::raft::{Body, Payload, ProposeError, Raft, Role};
 use crate::replica::admission::Pressure;
 use crate::replica::core::{CAUGHT_UP, Leadership, NEVER};
@@ -110,7 +110,7 @@ impl Replica {
             }
             let commands = self.requests.take_queued(usize::MAX, now.instant);
             let node = self.node;
-            self.receive_forwarded(node, &commands);
+            self.receive_forwarded(node, &commands, self.forwarded_index());
             self.append_accepted(now);
             return;
         }
@@ -123,14 +123,20 @@ impl Replica {
             if commands.is_empty() {
                 break;
             }
-            self.send(leader, PeerMessage::Forward { commands });
+            self.send(leader, PeerMessage::Forward { commands, applied: self.forwarded_index() });
         }
     }
 
     /// Checks requests from a peer or from this node. Accepted ones wait to be appended. Rejected
     /// ones are certainly not applied, because nothing of them is in the log.
-    pub(super) fn receive_forwarded(&mut self, from: NodeId, commands: &[ForwardedCommand]) {
-        if !self.leadership.leads {
+    pub(super) fn receive_forwarded(
+        &mut self,
+        from: NodeId,
+        commands: &[ForwardedCommand],
+        applied: Index,
+    ) {
+        self.return_outdated_requests();
+        if !self.leadership.leads || !self.detects_duplicates(from, applied) {
             let all = commands.iter().map(|c| (c.sequence, c.attempt)).collect();
             self.refuse(from, all, ForwardRefusal::NotLeader);
             return;
@@ -202,7 +208,12 @@ impl Replica {
         }
     }
 
-    fn refuse(&mut self, to: NodeId, requests: Vec<(Sequence, u32)>, reason: ForwardRefusal) {
+    pub(super) fn refuse(
+        &mut self,
+        to: NodeId,
+        requests: Vec<(Sequence, u32)>,
+        reason: ForwardRefusal,
+    ) {
         if requests.is_empty() {
             return;
         }

@@ -553,7 +553,7 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
             format!("has digest {:016x} at {}", report.digest, report.index)
         }
         PeerMessage::UnfitToLead => "unfit to lead".to_owned(),
-        PeerMessage::Forward { commands } => {
+        PeerMessage::Forward { commands, .. } => {
             let describe = |forwarded: &crate::wire::ForwardedCommand| {
                 let command = decode_command(&forwarded.command).expect("it was encoded here");
                 format!("{} (attempt {})", describe_command(&command), forwarded.attempt)

@@ -148,8 +148,8 @@ pub(super) fn row_hash(key: &RowKey, row: &Row) -> Option<u64> {
         }
         (RowKey::Lease(_), Row::Lease(lease)) => Some(lease_hash(lease)),
         (RowKey::Queue(queue), Row::Queue { slots }) => Some(queue_hash(queue, *slots)),
-        (RowKey::AppliedRequests(node), Row::AppliedRequests { boot, floor, applied }) => {
-            let sum = requests_hash(*node, *boot, *floor);
+        (RowKey::AppliedRequests(node), Row::AppliedRequests { boot, floor, applied, since }) => {
+            let sum = requests_hash(*node, *boot, *floor).wrapping_add(since_hash(*node, *since));
             Some(applied.iter().fold(sum, |sum, sequence| {
                 sum.wrapping_add(sequence_hash(*node, *boot, *sequence))
             }))
@@ -259,6 +259,11 @@ pub(super) fn requests_hash(node: NodeId, boot: Boot, floor: Sequence) -> u64 {
 /// Returns the part of the hash of an `AppliedRequests` row that belongs to one applied sequence.
 pub(super) fn sequence_hash(node: NodeId, boot: Boot, sequence: Sequence) -> u64 {
     Hash::new(5).word(node.get()).word(boot.get()).word(sequence.get()).end()
+}
+
+/// Returns the part of the hash of an `AppliedRequests` row that format 3 has added.
+pub(super) fn since_hash(node: NodeId, since: Index) -> u64 {
+    if since == Index(0) { 0 } else { Hash::new(4).word(node.get()).word(since.get()).end() }
 }
 
 /// Returns the hash of a restore that has begun.

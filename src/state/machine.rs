@@ -176,10 +176,13 @@ impl StateMachine {
     }
 
     /// Marks an entry that changes the members as applied.
-    pub fn change_members(&mut self, index: Index, term: Term) {
+    pub fn change_members(&mut self, index: Index, term: Term, is_member: impl Fn(NodeId) -> bool) {
         self.skip(index, term);
         if self.format >= 2 {
             self.members_index = index;
+        }
+        if self.format >= 3 {
+            self.forget_removed_nodes(is_member);
         }
     }
 

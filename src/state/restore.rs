@@ -222,12 +222,15 @@ impl StateMachine {
                 let queue = Queue::new(name.kind, slots);
                 self.queues.insert(name, queue);
             }
-            (RowKey::AppliedRequests(node), Row::AppliedRequests { boot, floor, applied }) => {
+            (
+                RowKey::AppliedRequests(node),
+                Row::AppliedRequests { boot, floor, applied, since },
+            ) => {
                 if applied.first().is_some_and(|first| *first < floor) {
                     return Err(RestoreError::AppliedRequests(node));
                 }
                 if !mutation::active(Mutation::DedupeForgottenAtRestart) {
-                    self.requests.insert(node, AppliedRequests { boot, floor, applied });
+                    self.requests.insert(node, AppliedRequests { boot, floor, applied, since });
                 }
             }
             (RowKey::Version(key, revision), Row::Tombstone { author }) => {

@@ -168,12 +168,15 @@ fn changed(row: &Row) -> Vec<Row> {
             metas.into_iter().map(Row::Meta).collect()
         }
         Row::Queue { slots } => vec![Row::Queue { slots: 0 }, Row::Queue { slots: slots + 1 }],
-        Row::AppliedRequests { boot, floor, applied } => vec![
-            Row::AppliedRequests { boot: boot.next(), floor, applied: applied.clone() },
-            Row::AppliedRequests { boot, floor: floor.previous(), applied: applied.clone() },
-            Row::AppliedRequests { boot, floor: Sequence(99), applied: applied.clone() },
-            Row::AppliedRequests { boot, floor, applied: applied.into_iter().skip(1).collect() },
-        ],
+        Row::AppliedRequests { boot, floor, applied, since } => [
+            (boot.next(), floor, applied.clone(), since),
+            (boot, floor.previous(), applied.clone(), since),
+            (boot, Sequence(99), applied.clone(), since),
+            (boot, floor, applied.clone(), since.next()),
+            (boot, floor, applied.into_iter().skip(1).collect(), since),
+        ]
+        .map(|(boot, floor, applied, since)| Row::AppliedRequests { boot, floor, applied, since })
+        .into(),
         Row::Tombstone { .. } => vec![Row::Tombstone { author: Some(STRANGER) }],
         Row::Version { value, create_revision, version, lease, author } => {
             let row = |create_revision, version, lease| Row::Version {

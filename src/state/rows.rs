@@ -61,6 +61,8 @@ pub enum Row {
         floor: Sequence,
         /// The applied requests that are not below the floor.
         applied: BTreeSet<Sequence>,
+        /// The row knows nothing about the entries up to this index. Zero before format 3.
+        since: Index,
     },
     /// A tombstone: the key was deleted at this revision.
     Tombstone {
@@ -195,6 +197,7 @@ fn requests_row(requests: &AppliedRequests) -> Row {
         boot: requests.boot,
         floor: requests.floor,
         applied: requests.applied.clone(),
+        since: requests.since,
     }
 }
 

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::codec::{codes, message};
-use crate::base::{LeaseId, Sequence, Span, limits};
+use crate::base::{Index, LeaseId, Sequence, Span, limits};
 use crate::raft::Message;
 use crate::wire::{DigestReport, MembersAnswer, MembersRequest, SnapshotMessage};
 
@@ -19,6 +19,8 @@ pub enum PeerMessage {
     Forward {
         /// The commands, in the order in which the sender received them.
         commands: Vec<ForwardedCommand>,
+        /// The last entry that the sender has applied. Zero before format 3.
+        applied: Index,
     },
     /// The receiver of a `Forward` did not append these requests. This attempt certainly did not
     /// apply them.

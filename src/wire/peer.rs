@@ -50,7 +50,7 @@ macro_rules! frames {
 
 frames! {
     0x10 Raft(message),
-    0x11 Forward { 1 commands: 0..=limits::PENDING_REQUESTS_MAX },
+    0x11 Forward { 1 commands: 0..=limits::PENDING_REQUESTS_MAX, 2 applied },
     0x12 ForwardRefused { 1 requests: 0..=limits::PENDING_REQUESTS_MAX, 3 reason },
     0x13 Keepalive(message),
     0x14 KeepaliveAnswer(message),

@@ -146,7 +146,7 @@ one_of! {
         2 Lease(0),
         3 Meta(0),
         4 Queue(slots: 1..=limits::SLOTS_MAX),
-        5 AppliedRequests { 1 boot, 2 floor, 3 applied: 0..=limits::DEDUPE_WINDOW_MAX },
+        5 AppliedRequests { 1 boot, 2 floor, 3 applied: 0..=limits::DEDUPE_WINDOW_MAX, 4 since },
         6 Tombstone { 1 author },
         7 Version {
             1 value: 0..=limits::STORED_VALUE_BYTES_MAX,

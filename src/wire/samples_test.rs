@@ -437,8 +437,12 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
                 .filter(|n| *n >= floor)
                 .map(Sequence)
                 .collect();
-            let row =
-                Row::AppliedRequests { boot: Boot(number(rng)), floor: Sequence(floor), applied };
+            let row = Row::AppliedRequests {
+                boot: Boot(number(rng)),
+                floor: Sequence(floor),
+                applied,
+                since: Index(0),
+            };
             (RowKey::AppliedRequests(NodeId(number(rng))), row)
         }
         5 => (version_key(rng), Row::Tombstone { author: None }),
@@ -711,6 +715,7 @@ pub(crate) fn peer_message(rng: &mut Rng) -> PeerMessage {
                 attempt: rng.next_u64() as u32,
                 command: encode_command(&command(rng)),
             }),
+            applied: Index(0),
         },
         1 => PeerMessage::ForwardRefused {
             requests: several(rng, 4, |rng| (Sequence(number(rng)), rng.next_u64() as u32)),

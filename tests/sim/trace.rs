@@ -84,7 +84,7 @@ pub fn brief(message: &PeerMessage) -> String {
         }
         PeerMessage::Digest(report) => format!("digest {report:?}"),
         PeerMessage::UnfitToLead => "unfit to lead".to_owned(),
-        PeerMessage::Forward { commands } => {
+        PeerMessage::Forward { commands, .. } => {
             let all: Vec<String> =
                 commands.iter().map(|c| format!("{}#{}", c.sequence, c.attempt)).collect();
             format!("forward {}", all.join(" "))

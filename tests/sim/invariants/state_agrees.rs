@@ -58,7 +58,9 @@ impl StateAgrees {
                 }
                 applied = Some((command, done));
             }
-            Payload::Membership(_) => self.machine.change_members(entry.index, entry.term),
+            Payload::Membership(members) => {
+                self.machine.change_members(entry.index, entry.term, |node| members.contains(node));
+            }
             Payload::Empty => self.machine.skip(entry.index, entry.term),
         }
         self.digests.push((self.machine.digest(), self.machine.revision()));
