@@ -1,18 +1,21 @@
 //! Compares the digests of the members' states, and stops this node if its state is wrong.
 //!
-//! After each entry whose index is a multiple of
-//! [`Options::digest_every`](crate::replica::Options), every voter sends the digest of its state to
-//! all members. Each member compares the digests with its own. If a quorum of the voters has one
-//! digest and this node has another, this node has *diverged*: it transfers leadership if it leads,
-//! and then stops. It never starts again with this state (`node/diverged_file.rs`), so an operator
-//! has to replace the member.
+//! The leader starts a comparison by sending the digest of its state to all members. Each voter
+//! then sends its own digest at the same index to all members. The leader does that after each
+//! entry whose index is a multiple of [`Options::digest_every`](crate::replica::Options), and within
+//! seconds after any other entry. A comparison writes nothing to a disk or to the log. Before format
+//! 3, the voters only send their digests at those multiples, without waiting for the leader.
+//!
+//! If a quorum of the voters has one digest and this node has another, this node has *diverged*: it
+//! transfers leadership if it leads, and then stops. It never starts again with this state
+//! (`node/diverged_file.rs`), so an operator has to replace the member.
 //!
 //! If no quorum has the same digest, nobody can tell which state is right. Then no member stops,
 //! and all log an error.
 //!
-//! A lost message does no harm, because the members compare again at the next such index.
+//! A lost message does no harm, because the leader repeats the comparison even in an idle cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::base::{Index, Instant, NodeId, Span};
 use crate::replica::{Action, Replica};
@@ -21,6 +24,14 @@ use crate::wire::{DigestReport, PeerMessage};
 
 /// The number of digests that are remembered for each node.
 const DIGESTS_KEPT: usize = 16;
+/// The number of entries by which this node may be ahead of a comparison and still take part.
+const RECENT_KEPT: usize = 4_096;
+/// The time between two comparisons while the state changes.
+const COMPARE_INTERVAL: Span = Span::from_secs(2);
+/// The time between two comparisons of the same state.
+const REPEAT_INTERVAL: Span = Span::from_secs(10);
+/// The time for which a voter's different digest counts as a dispute after its last report.
+const DISPUTE_AGE_MAX: Span = Span::from_secs(10);
 /// The minimum time between two errors in the log about voters whose states differ.
 const LOG_INTERVAL: Span = Span::from_secs(60);
 
@@ -47,9 +58,18 @@ pub struct Divergence {
 /// Invariants:
 /// - `known` contains the newest digests of this node and of each voter, at most `DIGESTS_KEPT` of
 ///   each. So the reports of one voter cannot displace the reports of another.
+/// - `recent` has consecutive indexes, and ends at the applied index.
 #[derive(Debug, Default)]
 pub(super) struct Digests {
     known: BTreeMap<NodeId, BTreeMap<Index, u64>>,
+    /// The time of the last report of each voter in `known`.
+    reported_at: BTreeMap<NodeId, Instant>,
+    /// This node's digests after its last entries. The leader may choose any of them.
+    recent: VecDeque<DigestReport>,
+    /// The indexes of the leader's comparisons in which this node has yet to take part.
+    requested: BTreeSet<Index>,
+    /// The index and the time of the last comparison that this node started.
+    started: Option<(Index, Instant)>,
     /// True if a digest arrived since the last comparison.
     is_new: bool,
     agreed: Index,
@@ -77,20 +97,45 @@ impl Digests {
     fn digest(&self, node: NodeId, index: Index) -> Option<u64> {
         self.known.get(&node)?.get(&index).copied()
     }
+
+    fn note_recent(&mut self, report: DigestReport) {
+        if self.recent.len() == RECENT_KEPT {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(report);
+    }
+
+    /// Removes the next requested index that is applied, and returns this node's digest there.
+    fn take_requested(&mut self) -> Option<DigestReport> {
+        let (first, last) = (self.recent.front()?.index, self.recent.back()?.index);
+        self.requested.retain(|&index| index >= first);
+        let index = *self.requested.first().filter(|&&index| index <= last)?;
+        self.requested.remove(&index);
+        self.recent.get(index.since(first) as usize).copied()
+    }
+}
+
+fn report_of(machine: &StateMachine) -> DigestReport {
+    DigestReport { index: machine.applied_index(), digest: machine.digest() }
 }
 
 impl Replica {
-    /// Notes the digest if the members compare their states after the entry that was just applied.
-    /// A voter also sends it to the other members.
+    /// Notes the digest after the entry that was just applied.
     pub(super) fn note_digest(&mut self, machine: &StateMachine) {
-        let index = machine.applied_index();
-        if !index.get().is_multiple_of(self.options.digest_every.max(1)) {
-            return;
+        let report = report_of(machine);
+        self.digests.note_recent(report);
+        let is_due = report.index.get().is_multiple_of(self.options.digest_every.max(1));
+        if is_due && (self.leadership.leads || machine.format() < 3) {
+            self.report_digest(report);
         }
-        let report = DigestReport { index, digest: machine.digest() };
+    }
+
+    /// Enters this node's digest into a comparison. A voter also sends it to the other members.
+    fn report_digest(&mut self, report: DigestReport) {
         self.digests.note(self.node, report);
         let membership = self.raft.membership();
         self.digests.known.retain(|&node, _| node == self.node || membership.contains(node));
+        self.digests.reported_at.retain(|&node, _| membership.contains(node));
         if membership.is_voter(self.node) {
             let mut others: Vec<NodeId> = membership.members().keys().copied().collect();
             others.retain(|&other| other != self.node);
@@ -102,17 +147,70 @@ impl Replica {
 
     /// Handles the digest of another voter.
     pub(super) fn receive_digest(&mut self, from: NodeId, report: DigestReport) {
-        if self.raft.membership().is_voter(from) {
-            self.digests.note(from, report);
+        if !self.raft.membership().is_voter(from) {
+            return;
+        }
+        self.digests.note(from, report);
+        self.digests.reported_at.insert(from, self.now);
+        if self.raft.leader() == Some(from) && self.format.present >= 3 {
+            self.digests.requested.insert(report.index);
+            if self.digests.requested.len() > DIGESTS_KEPT {
+                self.digests.requested.pop_first();
+            }
         }
     }
 
-    /// Compares the digests if new ones have arrived. If this node has diverged, stops it, but a
-    /// leader first gets an election timeout to transfer its leadership.
-    pub(super) fn stop_if_diverged(&mut self, now: Instant) {
+    /// Starts a comparison of the current state, unless one was started within `interval`.
+    pub(super) fn start_comparison(&mut self, now: Instant, interval: Span) {
+        if self.digests.started.is_none_or(|(_, at)| now.since(at) >= interval) {
+            let report = report_of(&self.view().machine);
+            self.digests.started = Some((report.index, now));
+            self.report_digest(report);
+        }
+    }
+
+    /// Takes part in the leader's comparisons, or starts one if this node leads. This needs no
+    /// deadline, because a leader is polled with every heartbeat.
+    fn exchange_digests(&mut self, now: Instant) {
+        let current = report_of(&self.view().machine);
+        if self.digests.recent.is_empty() {
+            self.digests.note_recent(current);
+        }
+        while let Some(report) = self.digests.take_requested() {
+            self.report_digest(report);
+        }
+        if self.leadership.leads && self.format.present >= 3 {
+            let is_idle = self.digests.started.is_some_and(|(index, _)| index == current.index);
+            self.start_comparison(now, if is_idle { REPEAT_INTERVAL } else { COMPARE_INTERVAL });
+        }
+    }
+
+    /// Returns true if a voter has recently reported another state, and no quorum has confirmed
+    /// this node's state since.
+    pub(super) fn is_state_disputed(&self, now: Instant) -> bool {
+        let digests = &self.digests;
+        let own = digests.known.get(&self.node).into_iter().flatten();
+        let mut undecided = own.filter(|(index, _)| **index > digests.agreed);
+        undecided.any(|(&index, &own)| {
+            digests.reported_at.iter().any(|(&voter, &at)| {
+                now.since(at) < DISPUTE_AGE_MAX
+                    && digests.digest(voter, index).is_some_and(|digest| digest != own)
+            })
+        })
+    }
+
+    /// Compares the digests if new ones have arrived.
+    pub(super) fn compare_new_digests(&mut self, now: Instant) {
         if std::mem::take(&mut self.digests.is_new) && self.digests.found.is_none() {
             self.compare_digests(now);
         }
+    }
+
+    /// Exchanges and compares digests. If this node has diverged, stops it, but a leader first gets
+    /// an election timeout to transfer its leadership.
+    pub(super) fn stop_if_diverged(&mut self, now: Instant) {
+        self.exchange_digests(now);
+        self.compare_new_digests(now);
         if let Some((divergence, deadline)) = self.digests.found
             && !self.stopped
             && (!self.leadership.leads || now >= deadline)

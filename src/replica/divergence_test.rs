@@ -4,6 +4,7 @@
 //! state in which one entry had another effect, with counters and a digest that match that state.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
@@ -59,8 +60,11 @@ fn machine(third: &str) -> StateMachine {
 
 /// Starts a cluster in which the nodes `diverged` have diverged, each in its own way.
 fn cluster(size: u64, learners: &[u64], diverged: &[u64]) -> Cluster {
-    let options = Options { digest_every: EVERY, ..Options::default() };
-    let mut cluster = Cluster::with(size, &options);
+    cluster_with(&Options { digest_every: EVERY, ..Options::default() }, size, learners, diverged)
+}
+
+fn cluster_with(options: &Options, size: u64, learners: &[u64], diverged: &[u64]) -> Cluster {
+    let mut cluster = Cluster::with(size, options);
     for node in (1..=size).map(NodeId) {
         let log = old_log(node, size, learners);
         let is_diverged = diverged.contains(&node.get());
@@ -211,4 +215,152 @@ fn irrelevant_digests_are_ignored() {
     }
     write_until_compared(&mut cluster, leader);
     assert!(stopped(&cluster).is_empty());
+}
+
+/// Starts a cluster that has raised its format to `format`, and soon cuts its log. No digest has
+/// arrived yet, and none does until the test sets `lose`. Returns the cluster and its leader.
+fn uncompared(format: u32, size: u64, learners: &[u64], diverged: &[u64]) -> (Cluster, NodeId) {
+    let options = Options {
+        format,
+        log_retained_entries: 12,
+        cut_entries_min: 1,
+        save_after_entries: 4,
+        ..Options::default()
+    };
+    let mut cluster = cluster_with(&options, size, learners, diverged);
+    cluster.checks_senders = true;
+    cluster.lose = |message| matches!(message, PeerMessage::Digest(_));
+    let leader = cluster.elect();
+    assert_eq!(cluster.replicas[&leader].status().format, format);
+    (cluster, leader)
+}
+
+/// Like [`uncompared`], and the leader is the one node that has diverged.
+fn uncompared_leader(format: u32, size: u64, learners: &[u64]) -> (Cluster, NodeId) {
+    let (_, leader) = uncompared(format, size, learners, &[]);
+    let (cluster, elected) = uncompared(format, size, learners, &[leader.get()]);
+    assert_eq!(elected, leader, "the election does not depend on the state");
+    (cluster, leader)
+}
+
+/// Makes a member miss more entries than the log keeps. Then all messages arrive again.
+fn leave_behind(cluster: &mut Cluster, leader: NodeId, member: NodeId) {
+    cluster.isolate(member);
+    write_until_compared(cluster, leader);
+    cluster.advance(Span::from_secs(2));
+    write_until_compared(cluster, leader);
+    cluster.heal();
+    cluster.lose = |_| false;
+}
+
+fn is_right(cluster: &Cluster, node: NodeId) -> bool {
+    cluster.value(node, "old3").as_deref() == Some(b"right")
+}
+
+#[test]
+fn diverged_member_of_a_quiet_cluster_stops_within_seconds_of_a_write() {
+    for learners in [&[][..], &[4]] {
+        let (mut cluster, leader) = uncompared(3, 4, learners, &[4]);
+        cluster.lose = |_| false;
+        cluster.submit(leader, put("k", "v"), TIMEOUT);
+        cluster.advance(Span::from_secs(3));
+        assert_eq!(stopped(&cluster), [4]);
+    }
+}
+
+#[test]
+fn idle_cluster_repeats_a_lost_comparison() {
+    let (mut cluster, leader) = uncompared_leader(3, 3, &[]);
+    cluster.lose = |_| false;
+    cluster.advance(Span::from_secs(12));
+    assert_eq!(stopped(&cluster), [leader.get()]);
+}
+
+#[test]
+fn idle_comparisons_write_nothing_and_send_little() {
+    static SENT: AtomicU64 = AtomicU64::new(0);
+    for (format, per_minute) in [(2, 0), (3, 6)] {
+        let (mut cluster, leader) = uncompared(format, 5, &[4, 5], &[]);
+        cluster.advance(TIMEOUT);
+        cluster.lose = |message| {
+            SENT.fetch_add(matches!(message, PeerMessage::Digest(_)).into(), Ordering::Relaxed);
+            false
+        };
+        let writes = |cluster: &Cluster| cluster.replicas[&leader].writes;
+        let before = writes(&cluster);
+        cluster.advance(Span::from_secs(60));
+        assert_eq!(
+            SENT.swap(0, Ordering::Relaxed),
+            per_minute * 3 * 4,
+            "from 3 voters to 4 others"
+        );
+        assert_eq!(writes(&cluster), before);
+    }
+}
+
+#[test]
+fn diverged_leader_passes_its_state_to_no_learner() {
+    for (format, is_protected) in [(2, false), (3, true)] {
+        let (mut cluster, leader) = uncompared_leader(format, 4, &[4]);
+        leave_behind(&mut cluster, leader, NodeId(4));
+        cluster.advance(Span::from_secs(10));
+        assert!(cluster.installed.contains_key(&NodeId(4)));
+        assert_eq!(is_right(&cluster, NodeId(4)), is_protected, "in format {format}");
+    }
+}
+
+/// A copy of the leader's state would outvote the only voter that is right.
+#[test]
+fn disputed_snapshot_waits_until_the_operator_stops_a_node() {
+    let (mut cluster, leader) = uncompared_leader(3, 3, &[]);
+    let behind = cluster.node_other_than(leader);
+    leave_behind(&mut cluster, leader, behind);
+    cluster.advance(Span::from_secs(30));
+    assert!(cluster.installed.is_empty() && stopped(&cluster).is_empty());
+    let write = cluster.submit(leader, put("k", "v"), TIMEOUT);
+    cluster.settle();
+    assert!(matches!(cluster.answer(leader, write), Some(Ok(_))), "the cluster still works");
+    cluster.paused.insert(leader);
+    cluster.advance(Span::from_secs(15));
+    assert!(cluster.installed.contains_key(&behind) && is_right(&cluster, behind));
+}
+
+#[test]
+fn voter_gets_an_unconfirmed_snapshot_if_the_third_voter_is_dead_or_cannot_write() {
+    for is_dead in [true, false] {
+        let (mut cluster, leader) = uncompared(3, 3, &[], &[]);
+        let behind = cluster.node_other_than(leader);
+        let third = NodeId(6 - leader.get() - behind.get());
+        leave_behind(&mut cluster, leader, behind);
+        if is_dead {
+            cluster.paused.insert(third);
+        } else {
+            cluster.event(third, Event::Disk { full: true });
+            cluster.lose = |message| matches!(message, PeerMessage::Digest(_));
+        }
+        let write = cluster.submit(leader, put("k", "v"), TIMEOUT);
+        cluster.advance(Span::from_secs(3));
+        assert!(matches!(cluster.answer(leader, write), Some(Ok(_))));
+    }
+}
+
+#[test]
+fn voter_gets_no_unconfirmed_snapshot_while_the_cluster_commits_without_it() {
+    let (mut cluster, leader) = uncompared_leader(3, 3, &[]);
+    let behind = cluster.node_other_than(leader);
+    leave_behind(&mut cluster, leader, behind);
+    cluster.lose = |message| matches!(message, PeerMessage::Digest(_));
+    for _ in 0..20 {
+        cluster.submit(leader, put("k", "v"), TIMEOUT);
+        cluster.advance(Span::from_millis(500));
+    }
+    assert!(cluster.installed.is_empty());
+}
+
+#[test]
+fn single_voter_confirms_its_own_snapshot() {
+    let (mut cluster, leader) = uncompared(3, 2, &[2], &[]);
+    leave_behind(&mut cluster, leader, NodeId(2));
+    cluster.advance(Span::from_secs(1));
+    assert!(cluster.installed.contains_key(&NodeId(2)));
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::base::{Boot, Index, Instant, NodeId, Span, limits};
 use crate::replica::requests::first_number;
+use crate::replica::snapshot_confirmation::HeldOffer;
 use crate::replica::{SnapshotJob, SnapshotPhase, SnapshotStatus};
 use crate::wire::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal};
 
@@ -58,7 +59,9 @@ pub(super) struct Sender {
 #[derive(Debug)]
 struct Outgoing {
     id: u64,
-    /// `None` until the snapshot is open.
+    /// Set while the open snapshot waits for its confirmation.
+    held: Option<HeldOffer>,
+    /// `None` until the snapshot is open and confirmed.
     offer: Option<SnapshotOffer>,
     /// True if the member has answered the offer.
     accepted: bool,
@@ -82,6 +85,7 @@ impl Outgoing {
     fn new(id: u64, now: Instant) -> Self {
         Self {
             id,
+            held: None,
             offer: None,
             accepted: false,
             after: None,
@@ -148,7 +152,19 @@ impl Sender {
         self.active.iter().find(|(_, out)| out.id == id).map(|(&to, _)| to)
     }
 
-    /// Handles that a snapshot was opened. Without an offer it cannot be sent, and has failed.
+    /// Keeps an open snapshot until its confirmation.
+    pub(super) fn hold(&mut self, to: NodeId, held: HeldOffer) {
+        if let Some(out) = self.active.get_mut(&to) {
+            out.held = Some(held);
+        }
+    }
+
+    /// Removes and returns the snapshots that wait for their confirmation.
+    pub(super) fn take_held(&mut self) -> Vec<(NodeId, HeldOffer)> {
+        self.active.iter_mut().filter_map(|(&to, out)| Some((to, out.held.take()?))).collect()
+    }
+
+    /// Offers a snapshot that is open and confirmed. Without an offer it cannot be sent, and has failed.
     pub(super) fn opened(
         &mut self,
         to: NodeId,
@@ -337,7 +353,14 @@ impl Sender {
             index: out.offer.as_ref().map_or(Index(0), |offer| offer.start.index),
             rows: out.offer.as_ref().map_or(0, |offer| offer.rows),
             rows_done: out.rows_kept - out.window.iter().map(|c| c.rows.len() as u64).sum::<u64>(),
-            ..blank(to, SnapshotPhase::Transferring)
+            ..blank(
+                to,
+                if out.held.is_some() {
+                    SnapshotPhase::Waiting
+                } else {
+                    SnapshotPhase::Transferring
+                },
+            )
         });
         waiting.chain(resting).chain(active).collect()
     }

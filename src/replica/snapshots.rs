@@ -1,9 +1,9 @@
 //! Sends the whole state as a snapshot to members that lag behind the start of the leader's log,
 //! and installs received snapshots.
 //!
-//! The leader's side is in `snapshot_sender.rs`, the receiver's side in `snapshot_receiver.rs`, and
-//! the work on `state.redb` in `snapshot_job.rs`. This file connects them with the core, the view
-//! and waiting callers.
+//! The leader's side is in `snapshot_confirmation.rs` and `snapshot_sender.rs`, the receiver's side
+//! in `snapshot_receiver.rs`, and the work on `state.redb` in `snapshot_job.rs`. This file connects
+//! them with the core, the view and waiting callers.
 //!
 //! While a snapshot arrives, the own state is not saved, because all rows of the snapshot are in
 //! one transaction on `state.redb`. A complete snapshot is installed only if this node's log does
@@ -49,7 +49,8 @@ pub enum SnapshotPhase {
     Installing,
     /// Chunks are being sent.
     Transferring,
-    /// The snapshot has not started, because other members are served first.
+    /// The snapshot has not started, because other members are served first, or because the voters
+    /// have not confirmed the leader's state yet.
     Waiting,
 }
 
@@ -71,6 +72,7 @@ impl Replica {
 
     /// Performs the due steps of all transfers, and starts the install of a complete snapshot.
     pub(super) fn advance_snapshots(&mut self, now: Instant) {
+        self.confirm_snapshots(now);
         let steps = self.sender.advance(self.options.snapshot_bytes_per_second, now);
         self.perform_steps(now, steps);
         self.receiver.forget_idle(now);
@@ -146,12 +148,13 @@ impl Replica {
             SnapshotDone::Installed { id, result } => self.install_finished(now, id, result),
             SnapshotDone::Opened { id, opened } => {
                 let Some(to) = self.sender.member(id) else { return };
-                let offer = opened.and_then(|(meta, rows)| self.offer(id, &meta, rows));
-                if let Some(offer) = &offer {
+                if let Some(offer) = opened.and_then(|(meta, rows)| self.offer(id, &meta, rows)) {
                     self.raft.snapshot_started(to, offer.start.index);
+                    self.hold_offer(now, to, offer);
+                } else {
+                    let steps = self.sender.opened(to, None, now);
+                    self.perform_steps(now, steps);
                 }
-                let steps = self.sender.opened(to, offer, now);
-                self.perform_steps(now, steps);
             }
             SnapshotDone::Read { id, chunk } => {
                 let Some(to) = self.sender.member(id) else { return };
@@ -175,7 +178,7 @@ impl Replica {
         Some(SnapshotOffer { term, id, start, digest, epoch, rows })
     }
 
-    fn perform_steps(&mut self, now: Instant, steps: impl IntoIterator<Item = Step>) {
+    pub(super) fn perform_steps(&mut self, now: Instant, steps: impl IntoIterator<Item = Step>) {
         for step in steps {
             match step {
                 Step::Ended(to) => self.raft.snapshot_ended(now, to),
@@ -230,7 +233,7 @@ impl Replica {
             std::mem::replace(&mut view.machine, machine)
         };
         self.leases_replaced(now, &former);
-        self.answer_skipped_requests();
+        self.answer_skipped_requests(former.applied_index());
         self.members_applied(now, index, &membership);
         let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         let queues = former.queue_names().chain(view.machine.queue_names());
@@ -284,13 +287,17 @@ impl Replica {
 
     /// Answers this node's requests that were applied by entries which it never received. Their
     /// effects are in the state. Their outcomes are known only for requests with an idempotency
-    /// key.
-    fn answer_skipped_requests(&mut self) {
+    /// key. This node had applied the log up to `applied` before the snapshot.
+    fn answer_skipped_requests(&mut self, applied: Index) {
         let (node, boot) = (self.node, self.boot);
         let answers: Vec<_> = {
             let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-            let is_finished =
-                |sequence| view.machine.is_finished(RequestId { node, boot, sequence });
+            // A skipped entry may have removed this node. Then the state no longer knows which of
+            // the requests were applied, and none of them may be sent again.
+            let is_forgotten = view.machine.remembers_requests_since(node) > applied;
+            let is_finished = |sequence| {
+                is_forgotten || view.machine.is_finished(RequestId { node, boot, sequence })
+            };
             let skipped = self.requests.finish_skipped(is_finished);
             let outcome = |command: &bytes::Bytes| {
                 let outcome = view.machine.repeated_outcome(&decode_command(command).ok()?)?;
@@ -300,12 +307,14 @@ impl Replica {
             };
             let answer = |command| outcome(command).ok_or(RequestError::OutcomeUnknown);
             for (_, command) in skipped.iter().filter(|(ticket, _)| ticket.is_none()) {
-                // Perhaps only some of these leases were revoked, and nobody else revokes the
-                // others.
-                if let Ok(command) = decode_command(command)
-                    && let Operation::RevokeLeases { leases, .. } = &command.operation
-                    && leases.len() > 1
-                {
+                let Ok(command) = decode_command(command) else { continue };
+                // Perhaps only some of several leases were revoked, and nobody else revokes the
+                // others. The node's own operations do no harm if they are repeated.
+                let has_parts = matches!(
+                    &command.operation,
+                    Operation::RevokeLeases { leases, .. } if leases.len() > 1
+                );
+                if has_parts || is_forgotten {
                     self.requests.submit_own(command.operation, self.now);
                 }
             }

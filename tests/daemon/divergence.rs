@@ -10,12 +10,9 @@ use quorumd::state::{RestoreError, Row, RowChange, RowKey, StateMachine};
 use quorumd::storage::{Identity, RaftStore, StateStore};
 use quorumd::wire::decode_stamped;
 
+use crate::cli::expect_success;
 use crate::harness::{Cluster, quorumctl, wait_until};
 use crate::http::get;
-use crate::workload::Load;
-
-/// More entries than the nodes apply between two comparisons of their states.
-const ENTRIES: u64 = 1_100;
 
 /// Changes the value of the key `victim` in the saved state of a stopped node, and adjusts the
 /// digest. The state looks as if a bit had flipped in memory before it was saved.
@@ -70,27 +67,15 @@ fn diverged_node_stops_and_is_replaced() {
     let others = cluster.others(diverged_node);
     cluster.nodes[diverged_node].stop();
     corrupt_saved_state(&cluster.nodes[diverged_node].data, b"victim");
-    cluster.restart_node(diverged_node);
-    let socket = cluster.socket(diverged_node).to_owned();
-    let local = "/v1/kv/victim?consistency=local";
-    assert_eq!(get(&socket, local).text(), "wrong", "the difference is not detected yet");
-
-    let load = Load::start(others.map(|node| cluster.socket(node).to_owned()).to_vec(), 4);
-    load.until_more(ENTRIES);
-    // With this exit code, systemd does not start the daemon again.
+    cluster.run(diverged_node);
+    // Nobody writes. With this exit code, systemd does not start the daemon again.
     assert_eq!(cluster.nodes[diverged_node].until_ended().code(), Some(3));
-    load.until_more(100);
-    let results = load.end();
-    assert_eq!(
-        (results.unavailable, results.unknown),
-        (0, 0),
-        "a write through another node failed"
-    );
+    cluster.nodes[others[0]].put("after", "x").expect(201);
     for attempt in 0..2 {
         let (code, said) = cluster.run_until_refused(diverged_node);
         assert_eq!(code, Some(3), "attempt {attempt}: {said}");
         let last = said.lines().last().unwrap();
-        for part in ["state of this node is wrong", "log entry 1024", "move the data directory"] {
+        for part in ["state of this node is wrong", "after log entry", "move the data directory"] {
             assert!(last.contains(part), "{part:?} is missing: {last}");
         }
     }
@@ -98,7 +83,43 @@ fn diverged_node_stops_and_is_replaced() {
         assert_eq!(get(cluster.socket(node), "/v1/kv/victim").text(), "right");
     }
     replace(&mut cluster, diverged_node);
-    assert_eq!(get(&socket, local).text(), "right");
+    assert_eq!(local_value(&cluster, diverged_node), "right");
+}
+
+#[test]
+fn diverged_leader_does_not_outvote_the_right_voter_by_a_snapshot() {
+    let mut cluster = crate::snapshot::cluster("32MiB");
+    cluster.nodes[0].put("victim", "right").expect(201);
+    cluster.until_states_agree();
+    let right = cluster.leader();
+    let [wrong, behind] = cluster.others(right);
+    cluster.nodes[behind].stop();
+    cluster.nodes[wrong].stop();
+    corrupt_saved_state(&cluster.nodes[wrong].data, b"victim");
+    cluster.restart_node(wrong);
+    let transfer = ["members", "transfer-leader", &cluster.nodes[wrong].name];
+    expect_success(cluster.socket(wrong), &transfer);
+    crate::snapshot::write_values(&cluster, wrong, 0..300, "meanwhile");
+    cluster.run(behind);
+    let installed =
+        |cluster: &Cluster| cluster.nodes[behind].log().contains("from the leader was installed");
+    wait_until("the leader decides about the snapshot", || {
+        let is_refused = cluster.nodes[wrong].log().contains("this member gets no snapshot");
+        (is_refused || installed(&cluster)).then_some(())
+    });
+    assert!(!installed(&cluster), "the wrong state has spread");
+
+    // The only other voter is dead now, so nobody can confirm the right state.
+    cluster.nodes[wrong].kill();
+    cluster.nodes[behind].until_ready();
+    assert!(installed(&cluster));
+    assert_eq!(local_value(&cluster, behind), "right");
+    cluster.run(wrong);
+    assert_eq!(cluster.nodes[wrong].until_ended().code(), Some(3));
+}
+
+fn local_value(cluster: &Cluster, node: usize) -> String {
+    get(cluster.socket(node), "/v1/kv/victim?consistency=local").text()
 }
 
 /// Moves the data of a node away, starts it, and replaces the member with the command that its

@@ -8,7 +8,7 @@ use crate::harness::{Cluster, Options, wait_until};
 use crate::http::{Stream, get};
 
 /// Starts a cluster that keeps only thirty entries of its log.
-fn cluster(rate: &str) -> Cluster {
+pub fn cluster(rate: &str) -> Cluster {
     let mut cluster = Cluster::prepare(&Options::default());
     for node in &cluster.nodes {
         let text = fs::read_to_string(&node.config).unwrap();
@@ -27,7 +27,7 @@ fn cluster(rate: &str) -> Cluster {
 
 /// Writes once for each number, to fifty keys. After enough writes, the leader's log no longer
 /// contains the entries that a stopped member lacks.
-fn write_values(cluster: &Cluster, node: usize, numbers: std::ops::Range<u32>, value: &str) {
+pub fn write_values(cluster: &Cluster, node: usize, numbers: std::ops::Range<u32>, value: &str) {
     for number in numbers {
         let answer = cluster.nodes[node].put(&format!("w/{}", number % 50), value);
         assert!(matches!(answer.status, 200 | 201), "{}", answer.text());

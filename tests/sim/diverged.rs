@@ -13,7 +13,11 @@ use quorumd::state::Outcome;
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::disks::StateWork;
+use crate::upgrades::Upgrade;
 use crate::workload::read;
+
+/// Microseconds after which the operator decides a dispute that the voters cannot decide.
+const OPERATOR_DELAY: u64 = 5_000_000;
 
 /// Tells whether the state of one host is correct.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,6 +26,8 @@ pub struct StateHealth {
     pub applies_wrongly: bool,
     /// True if the state may differ from that of the others.
     pub may_differ: bool,
+    /// True if the state differed from that of the others at the last poll.
+    pub differs: bool,
     /// True until the first poll of a process that may have started from a wrong saved state. The
     /// entries that it applied at the start have wrong events, even if they led to the right state.
     pub may_have_wrong_events: bool,
@@ -92,37 +98,59 @@ impl Cluster {
         let is_wrong = !self.oracle.truth.agrees(index, digest);
         let was_wrong = std::mem::replace(&mut self.nodes[node].state.may_differ, is_wrong);
         self.has_wrong_digests |= was_wrong && !is_wrong;
+        let id = self.nodes[node].id;
+        // A voter may be needed for the majority. A state that has become right again is confirmed,
+        // although an earlier save of it was wrong. Older formats confirm nothing.
+        let may_receive = self.oracle.configs.newest().is_voter(id)
+            || self.has_wrong_digests
+            || self.upgrade != Upgrade::DONE;
+        crate::ensure!(
+            was_wrong || !is_wrong || may_receive,
+            "snapshot_confirmed",
+            "n{id} has no vote, and installs a wrong state at {index}"
+        );
     }
 
     /// Ends a process that has found that its state is wrong. The operator replaces it later.
     pub(crate) fn has_diverged(&mut self, node: usize, divergence: &Divergence) {
-        let host = &mut self.nodes[node];
+        let host = &self.nodes[node];
         crate::ensure!(
             host.state.may_differ,
             "no_false_divergence",
             "n{} stops, but its state was never wrong: {divergence}",
             host.id
         );
-        host.state.has_stopped = true;
         self.operator.diverged += 1;
         self.log(|| format!("n{} has diverged: {divergence:?}", self.nodes[node].id));
+        self.retire(node);
+    }
+
+    /// Stops a host for good, and lets the operator replace it.
+    fn retire(&mut self, node: usize) {
+        self.nodes[node].state.has_stopped = true;
         self.stop(node);
         let after = 1_000 + self.rng.below(1_000_000);
         self.plan(after, SimEvent::Replace(node));
     }
 
     /// Notes which checks are impossible because of members with a wrong state. Lock holders are
-    /// not checked while a leader with a wrong state expires leases.
+    /// not checked once a leader has had wrong leases. Wrong keys alone are no excuse.
     pub(crate) fn watch_wrong_hosts(&mut self, node: usize) {
         if self.has_wrong_host() {
             let is_right =
                 |voter| self.nodes.iter().any(|host| host.id == voter && !host.state.may_differ);
             self.is_majority_wrong = !self.oracle.configs.newest().is_quorum(is_right);
         }
-        let host = &self.nodes[node];
-        let Some(process) = &host.process else { return };
-        let leads = process.replica.raft().role() == Role::Leader;
-        self.oracle.holders.is_disabled |= leads && host.state.may_differ;
+        let host = &mut self.nodes[node];
+        let Some(process) = host.process.as_ref().filter(|_| host.state.may_differ) else { return };
+        let (machine, truth) = (&read(&process.view).machine, &self.oracle.truth);
+        let differs = !truth.agrees(machine.applied_index(), machine.digest());
+        self.has_wrong_digests |= std::mem::replace(&mut host.state.differs, differs) && !differs;
+        if differs && process.replica.raft().role() == Role::Leader {
+            let is_level = machine.applied_index() == truth.machine().applied_index();
+            let has_right_leases = is_level && machine.leases().eq(truth.machine().leases());
+            self.oracle.holders.is_disabled |= !has_right_leases;
+        }
     }
 
     /// Handles an answer from a node whose state may be wrong. The client ignores the answer and
@@ -135,21 +163,36 @@ impl Cluster {
         }
     }
 
-    /// Writes until each member with a wrong state has stopped and was replaced.
+    /// Waits until each member with a wrong state has stopped and was replaced.
     pub(crate) fn heal_diverged(&mut self) {
+        let operator_decides_at = self.now + OPERATOR_DELAY;
         for _ in 0..100 {
             let wrong = self.nodes.iter().position(|host| host.state.may_differ);
             let Some(node) = wrong.filter(|_| !self.is_majority_wrong) else { return };
+            let has_stopped = self.nodes[node].state.has_stopped;
             if self.is_state_correct(node) {
                 let boot = self.nodes[node].boot;
                 self.plan(0, SimEvent::Stop { node, boot });
-            } else if !self.nodes[node].state.has_stopped {
+            } else if !has_stopped && self.oracle.truth.machine().format() < 3 {
                 self.write_filler(node);
+            } else if !has_stopped && self.now >= operator_decides_at && self.is_undecidable() {
+                self.retire(node);
             }
             self.run_until(self.now + 500_000);
         }
         let states: Vec<_> = self.nodes.iter().map(|host| (host.id, host.state)).collect();
         panic!("invariant divergence_found does not hold: still wrong: {states:?}");
+    }
+
+    /// Returns true if the right voters are no quorum without those that wait for a snapshot.
+    fn is_undecidable(&self) -> bool {
+        let leader = self.leader().and_then(|leader| self.nodes[leader].process.as_ref());
+        let Some(leader) = leader else { return false };
+        let snapshots = leader.replica.status().snapshots;
+        !self.oracle.configs.newest().is_quorum(|voter| {
+            self.nodes.iter().any(|host| host.id == voter && !host.state.may_differ)
+                && !snapshots.iter().any(|it| it.outgoing && it.member == voter)
+        })
     }
 
     fn is_state_correct(&self, node: usize) -> bool {
@@ -159,7 +202,7 @@ impl Cluster {
         applied > Index(0) && self.oracle.truth.agrees(applied, view.machine.digest())
     }
 
-    /// Writes keys, because members compare their states only at certain indexes.
+    /// Writes keys, because before format 3 members compare their states only at certain indexes.
     fn write_filler(&mut self, doubted: usize) {
         let other = (0..self.nodes.len())
             .find(|&node| node != doubted && self.nodes[node].runs() && !self.nodes[node].blank());
