@@ -3,12 +3,16 @@
 //! `peer/` checks certificates. It asks this file only after the names in the certificate, in the
 //! hello and in the configuration agree.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::base::{ClusterId, Index, NodeId, Term};
 use crate::raft::{Member, Membership};
 use crate::storage::PeerMark;
 use crate::wire::{Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass};
+
+/// The number of removed nodes whose marks are kept. An operator may add a removed node again, and
+/// an old copy of its data directory is then still refused.
+const REMOVED_MARKS_MAX: usize = 32;
 
 /// The knowledge about this node and its peers that is needed to answer a hello.
 ///
@@ -16,7 +20,8 @@ use crate::wire::{Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal
 ///
 /// Invariants:
 /// - The boot and the term of a mark never decrease, and within a term its last entry does not
-///   either. A mark is kept even after the peer was removed.
+///   either. Only the marks of removed nodes are dropped, and never of the last `REMOVED_MARKS_MAX`
+///   of them.
 /// - The claim contains only what is durable on this node.
 #[derive(Debug)]
 pub struct KnownPeers {
@@ -30,6 +35,11 @@ pub struct KnownPeers {
     known: BTreeMap<NodeId, Member>,
     marks: BTreeMap<NodeId, PeerMark>,
     marks_changed: bool,
+    /// The removed nodes that still have a mark, in the order of their removal.
+    removed: VecDeque<NodeId>,
+    /// The newest configuration that an accepted peer has claimed. While this node lacks it, an
+    /// unknown peer may be a new member.
+    claimed_index: Index,
     /// The format in which the members write. All nodes that connect must be able to read it.
     format: u32,
     /// The newest format that each peer can read, as it has claimed last.
@@ -51,6 +61,8 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: BTreeMap::new(),
             marks_changed: false,
+            removed: VecDeque::new(),
+            claimed_index: Index(0),
             format: 1,
             readable: BTreeMap::new(),
         }
@@ -79,6 +91,8 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: marks.into_iter().map(|mark| (mark.node, mark)).collect(),
             marks_changed: false,
+            removed: VecDeque::new(),
+            claimed_index: Index(0),
             format,
             readable: BTreeMap::new(),
         };
@@ -227,6 +241,24 @@ impl KnownPeers {
             self.known.entry(*node).or_insert_with(|| member.clone());
         }
         (self.committed_index, self.committed) = (index, committed);
+        if self.committed_index >= self.claimed_index && index > Index(0) {
+            self.forget_removed_nodes();
+        }
+    }
+
+    fn forget_removed_nodes(&mut self) {
+        self.removed.retain(|node| !self.known.contains_key(node));
+        let is_new = |node| !self.known.contains_key(&node) && !self.removed.contains(&node);
+        let mut new: Vec<&PeerMark> = self.marks.values().filter(|it| is_new(it.node)).collect();
+        // After a start, only the marks tell which node was seen last.
+        new.sort_by_key(|mark| (mark.term, mark.last_index));
+        self.removed.extend(new.into_iter().map(|mark| mark.node));
+        let excess = self.removed.len().saturating_sub(REMOVED_MARKS_MAX);
+        for node in self.removed.drain(..excess) {
+            self.marks.remove(&node);
+            self.readable.remove(&node);
+            self.marks_changed = true;
+        }
     }
 
     /// Sets the term, and the term and index of the last entry, that are durable on this node.
@@ -256,7 +288,8 @@ impl KnownPeers {
     /// term may still replace that entry.
     pub fn mark_claim(&mut self, claim: &Claim) {
         self.readable.insert(claim.node, claim.format);
-        let ClaimedState::Member { term, .. } = claim.state else { return };
+        let ClaimedState::Member { term, membership, .. } = claim.state else { return };
+        self.claimed_index = self.claimed_index.max(membership);
         let (last_term, last_index) = (Term(0), Index(0));
         let (node, boot) = (claim.node, claim.boot);
         self.raise_mark(PeerMark { node, boot, term, last_term, last_index });
@@ -303,7 +336,7 @@ impl KnownPeers {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
-    use super::KnownPeers;
+    use super::{KnownPeers, REMOVED_MARKS_MAX};
     use crate::base::{Boot, ClusterId, Index, NodeId, Term};
     use crate::raft::{Member, Membership};
     use crate::wire::{Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass};
@@ -415,6 +448,39 @@ mod tests {
         let (committed, known) = (known_peers.committed.clone(), known_peers.known.clone());
         known_peers.set_members((Index(11), committed), known);
         assert_eq!(known_peers.answer_hello(&newer), removed);
+    }
+
+    #[test]
+    fn only_the_last_removed_nodes_keep_their_marks() {
+        let mut known_peers = known_peers();
+        let (committed, members) = (known_peers.committed.clone(), known_peers.known.clone());
+        known_peers.mark_claim(&claim(2, 5, 1, (1, 1)));
+        for (index, node) in (11..).zip((100..200).rev()) {
+            known_peers.mark_claim(&claim(node, 5, 1, (1, 1)));
+            known_peers.set_members((Index(index), committed.clone()), members.clone());
+        }
+        let kept: Vec<u64> =
+            known_peers.take_changed_marks().iter().map(|mark| mark.node.get()).collect();
+        assert_eq!(kept, Vec::from_iter([2].into_iter().chain((100..).take(REMOVED_MARKS_MAX))));
+        assert_eq!(known_peers.readable.len(), kept.len());
+        let answer = |name, node, index| {
+            known_peers.answer_hello(&hello_with_configuration(name, node, index))
+        };
+        assert_eq!(answer("n199", 199, 11), HelloAnswer::Refused(HelloRefusal::Removed));
+        let rolled_back = HelloAnswer::Refused(HelloRefusal::RolledBack);
+        assert_eq!(answer("n2", 2, 11), rolled_back);
+        assert_eq!(answer("n100", 100, 500), rolled_back, "it was added again");
+    }
+
+    #[test]
+    fn members_that_this_node_does_not_know_yet_keep_their_marks() {
+        let mut known_peers = known_peers();
+        for node in 100..200 {
+            known_peers.mark_claim(&hello_with_configuration("new", node, 500).claim);
+        }
+        let (committed, members) = (known_peers.committed.clone(), known_peers.known.clone());
+        known_peers.set_members((Index(11), committed), members);
+        assert_eq!(known_peers.take_changed_marks().len(), 100);
     }
 
     #[test]

@@ -52,6 +52,9 @@ pub(super) struct Members {
     catching_up: BTreeMap<NodeId, CatchUp>,
     /// The goal that an operator forces: it is completed even if no quorum of its voters responds.
     forced: Option<Goal>,
+    /// The configuration under which this leader has accepted the requests that wait to be
+    /// appended.
+    pub(super) accepted_under: Index,
 }
 
 #[derive(Debug)]

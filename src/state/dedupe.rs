@@ -4,16 +4,22 @@
 //! changes nothing and answers `Duplicate`, because its node gets the outcome of the first. An
 //! idempotency key finds a caller's own retry, which gets the stored outcome. The callers and
 //! `replica/` decide when to retry.
+//!
+//! From format 3 on, a change of the members drops the records of all nodes that are not members.
+//! Such a node may still resend a request that was applied, even after it was added again. So the
+//! leader appends a node's requests only if the node has applied the log up to the start of its
+//! record ([`StateMachine::remembers_requests_since`]). The node then knows the outcome of all its
+//! earlier entries, and does not send them again.
 
 use std::collections::BTreeSet;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Boot, NodeId, RequestId, Sequence, WallMillis, limits};
+use crate::base::{Boot, Index, NodeId, RequestId, Sequence, WallMillis, limits};
 use crate::state::{
     Command, IdempotencyKey, Outcome, Refusal, Remembered, Row, RowKey, StateMachine,
 };
 
-use super::digest::{Digest, idempotency_hash, requests_hash, sequence_hash};
+use super::digest::{Digest, idempotency_hash, requests_hash, sequence_hash, since_hash};
 use super::fingerprint::fingerprint;
 use super::idempotency::{is_overdue, outcome_bytes};
 
@@ -25,9 +31,19 @@ pub(super) struct AppliedRequests {
     pub(super) boot: Boot,
     pub(super) floor: Sequence,
     pub(super) applied: BTreeSet<Sequence>,
+    /// The record knows nothing about the entries up to this index. Zero before format 3.
+    pub(super) since: Index,
 }
 
 impl AppliedRequests {
+    fn subtract_from(self, node: NodeId, digest: &mut Digest) {
+        digest.subtract(requests_hash(node, self.boot, self.floor));
+        digest.subtract(since_hash(node, self.since));
+        for sequence in self.applied {
+            digest.subtract(sequence_hash(node, self.boot, sequence));
+        }
+    }
+
     /// Forgets the requests below the floor. Also forgets the oldest ones of a node that does not
     /// raise its floor for too long.
     fn raise_floor(&mut self, node: NodeId, floor: Sequence, digest: &mut Digest) {
@@ -97,14 +113,33 @@ impl StateMachine {
     /// Starts the record of a new boot, and drops the one of the former boot: its requests are
     /// stale now.
     fn start_boot(&mut self, node: NodeId, boot: Boot) {
-        let requests = AppliedRequests { boot, floor: Sequence(0), applied: BTreeSet::new() };
+        let since = self.remembers_requests_since(node);
+        let requests =
+            AppliedRequests { boot, floor: Sequence(0), applied: BTreeSet::new(), since };
         self.digest.add(requests_hash(node, boot, requests.floor));
+        self.digest.add(since_hash(node, since));
         if let Some(former) = self.requests.insert(node, requests) {
             assert!(former.boot < boot, "boot {boot} of {node} follows {}", former.boot);
-            self.digest.subtract(requests_hash(node, former.boot, former.floor));
-            for sequence in former.applied {
-                self.digest.subtract(sequence_hash(node, former.boot, sequence));
-            }
+            former.subtract_from(node, &mut self.digest);
+        }
+    }
+
+    /// Drops the records of the nodes that are not members.
+    pub(super) fn forget_removed_nodes(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        for (node, requests) in self.requests.extract_if(.., |&node, _| !is_member(node)) {
+            requests.subtract_from(node, &mut self.digest);
+            self.unsaved_requests.remove(&node);
+            self.unsaved.remove(RowKey::AppliedRequests(node));
+        }
+    }
+
+    /// Returns the index after which all applied requests of the node are remembered. A request
+    /// that was applied at or before this index may be applied again if it is appended again.
+    pub fn remembers_requests_since(&self, node: NodeId) -> Index {
+        match self.requests.get(&node) {
+            Some(requests) => requests.since,
+            None if self.format >= 3 => self.members_index,
+            None => Index(0),
         }
     }
 
