@@ -115,6 +115,7 @@ pub const LAYERS: &[Layer] = &[
     impure(
         "cli",
         &[
+            "base::JOB_KEY_PREFIX",
             "base::is_reserved",
             "wire::Backup*",
             "os",
