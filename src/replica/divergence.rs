@@ -2,9 +2,9 @@
 //!
 //! The leader starts a comparison by sending the digest of its state to all members. Each voter
 //! then sends its own digest at the same index to all members. The leader does that after each
-//! entry whose index is a multiple of [`Options::digest_every`](crate::replica::Options), and within
-//! seconds after any other entry. A comparison writes nothing to a disk or to the log. Before format
-//! 3, the voters only send their digests at those multiples, without waiting for the leader.
+//! entry whose index is a multiple of [`Options::digest_every`](crate::replica::Options), and
+//! within seconds after any other entry. A comparison writes nothing to a disk or to the log.
+//! Before format 3, each voter sends its digest at those multiples only, without being asked.
 //!
 //! If a quorum of the voters has one digest and this node has another, this node has *diverged*: it
 //! transfers leadership if it leads, and then stops. It never starts again with this state

@@ -164,7 +164,7 @@ impl Sender {
         self.active.iter_mut().filter_map(|(&to, out)| Some((to, out.held.take()?))).collect()
     }
 
-    /// Offers a snapshot that is open and confirmed. Without an offer it cannot be sent, and has failed.
+    /// Offers a snapshot that is open and confirmed. Without an offer, the snapshot has failed.
     pub(super) fn opened(
         &mut self,
         to: NodeId,
