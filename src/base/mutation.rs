@@ -57,6 +57,8 @@ pub enum Mutation {
     /// A heartbeat sends the leader's whole commit index to a follower that may hold other entries
     /// there (Raft paper, figure 2).
     HeartbeatCommitsUnmatched,
+    /// Heartbeats, votes and keepalives wait behind appends and forwarded commands on a slow link.
+    HeartbeatsWaitForAppends,
     /// The times of a hold are those of the log's clock, which lags after a night without a leader.
     HoldTimedByLogClock,
     /// A retry with the same idempotency key is executed again.
@@ -189,6 +191,7 @@ impl Mutation {
         Mutation::FoundersAskOnlyFirst,
         Mutation::FoundingRepeatsNumbers,
         Mutation::HeartbeatCommitsUnmatched,
+        Mutation::HeartbeatsWaitForAppends,
         Mutation::HoldTimedByLogClock,
         Mutation::IdempotencyKeyIgnored,
         Mutation::InstallKeepsLog,

@@ -38,6 +38,7 @@ mod command;
 mod entry;
 mod error;
 mod forward;
+mod fragment;
 mod frame;
 mod hello;
 mod join;
@@ -70,6 +71,10 @@ pub use entry::{
 pub use error::WireError;
 pub use forward::{
     ForwardRefusal, ForwardedCommand, KeepaliveAnswer, KeepaliveRequest, PeerMessage,
+};
+pub use fragment::{
+    FRAGMENTS_FORMAT, LinkDecoder, LinkFrame, encode_fragment_into, encode_receipt_into,
+    encode_receipt_request_into,
 };
 pub use frame::{
     FrameDecoder, decode_hello, decode_hello_answer, encode_frame, encode_frame_into, encode_hello,
