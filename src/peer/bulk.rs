@@ -1,7 +1,7 @@
 //! The second connection to a peer, which carries the parts of snapshots.
 //!
-//! A large snapshot must not delay heartbeats, so it has a connection of its own. The sender dials
-//! it when the first part is sent. It exists only beside a link, which has already proved that both
+//! A large snapshot must not delay other messages, so it has a connection of its own, which is
+//! dialed for the first part. It exists only beside a link, which has already proved that both
 //! nodes are members. Its start and end are not reported: the sender of a snapshot waits for
 //! acknowledgements, and sends again if none arrive.
 
@@ -40,7 +40,7 @@ async fn dial_and_send(shared: &Shared, peer: &Peer) -> Result<(), PeerError> {
     let opened = hello::open_connection(shared, peer).await?;
     let mut dialed = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk).await?;
     tracing::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
-    dialed.connection.carry(&peer.bulk, &shared.inbound).await
+    dialed.connection.carry(&peer.bulk, shared).await
 }
 
 /// Receives on a connection that the peer has dialed for snapshots. Ends it with the link, and when
@@ -51,11 +51,11 @@ pub(super) async fn receive(shared: &Shared, peer: &Peer, accepted: Accepted) {
     if !peer.is_linked() {
         return;
     }
-    // Nothing is sent but the answer to the hello.
+    // Nothing is sent but the answer to the hello, and receipts.
     let empty = Outbox::new(0);
     tokio::select! {
         // The dialer reports why the connection ended.
-        _ = connection.carry(&empty, &shared.inbound) => {}
+        _ = connection.carry(&empty, shared) => {}
         () = link_ended => {}
         () = verified.tls.changed() => {}
         () = sleep(shared.options.connection_age_max) => {}

@@ -1,19 +1,23 @@
 //! [`Connection`]: a TLS connection that carries frames in both directions.
 //!
-//! `link.rs` decides which connection is used.
+//! `link.rs` decides which connection is used, and `framer.rs` what is written next.
 
 use std::io;
+use std::sync::Mutex;
+use std::time::Instant;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio_rustls::TlsStream;
 
 use crate::base::NodeId;
+use crate::peer::framer::Framer;
+use crate::peer::links::{Shared, lock};
 use crate::peer::outbox::Outbox;
 use crate::peer::{Inbound, PeerError, PeerFault};
-use crate::wire::{FrameDecoder, PeerMessage};
+use crate::wire::{LinkDecoder, LinkFrame, PeerMessage};
 
 /// A write buffer that has grown beyond this size is freed after use.
 const WRITE_BUFFER_BYTES_KEPT: usize = 512 * 1024;
@@ -26,68 +30,93 @@ const READ_BYTES_MIN: usize = 8 * 1024;
 
 /// A connection after the hello.
 ///
-/// - A frame leaves the outbox when it enters `unsent`, so it is written on one connection only.
+/// - A message leaves the outbox when it enters `unsent`, so its last byte is written on one
+///   connection only.
 /// - Dropping the future of [`Connection::carry`] loses nothing: partly read and partly written
 ///   frames stay in the two buffers.
 pub(super) struct Connection {
-    node: NodeId,
-    reader: ReadHalf<TlsStream<TcpStream>>,
+    receiving: Receiving,
     writer: WriteHalf<TlsStream<TcpStream>>,
-    decoder: FrameDecoder,
-    /// Received bytes that are not decoded yet.
-    received: BytesMut,
     /// Encoded frames that are not written yet.
     unsent: BytesMut,
+    flow: Flow,
+}
+
+/// The receiving half of a connection.
+struct Receiving {
+    node: NodeId,
+    reader: ReadHalf<TlsStream<TcpStream>>,
+    decoder: LinkDecoder,
+    /// Received bytes that are not decoded yet.
+    received: BytesMut,
+}
+
+/// What the two halves of a connection share.
+struct Flow {
+    framer: Mutex<Framer>,
+    /// Holds a permit if a receipt, or a request for one, has arrived since the writer last looked.
+    changed: Notify,
 }
 
 impl Connection {
-    /// Creates a connection with `node`. `received` are the bytes after the hello or its answer,
-    /// and `unsent` is written before anything else.
+    /// Creates a connection with `node`. `format` is the newest one that both nodes can read.
+    /// `received` are the bytes after the hello or its answer, and `unsent` is written before
+    /// anything else.
     pub(super) fn new(
         node: NodeId,
+        format: u32,
         stream: TlsStream<TcpStream>,
         received: BytesMut,
         unsent: BytesMut,
     ) -> Self {
         let (reader, writer) = split(stream);
-        Self { node, reader, writer, decoder: FrameDecoder::new(), received, unsent }
+        let receiving = Receiving { node, reader, decoder: LinkDecoder::default(), received };
+        let framer = Mutex::new(Framer::new(format, Instant::now()));
+        Self { receiving, writer, unsent, flow: Flow { framer, changed: Notify::new() } }
     }
 
-    /// Sends the messages of `outbox`, and passes received messages to `inbound`. Returns `Ok` when
+    /// Sends the messages of `outbox`, and passes received messages to the node. Returns `Ok` when
     /// the outbox is closed and everything was written.
     pub(super) async fn carry(
         &mut self,
         outbox: &Outbox,
-        inbound: &mpsc::Sender<Inbound>,
+        shared: &Shared,
     ) -> Result<(), PeerError> {
-        let Self { node, reader, writer, decoder, received, unsent } = self;
+        let Self { receiving, writer, unsent, flow } = self;
         tokio::select! {
             biased;
-            ended = receive(*node, reader, decoder, received, inbound) => {
-                ended.and(Err(PeerError::Closed))
-            }
-            written = write(writer, unsent, outbox) => Ok(written?),
+            ended = receiving.run(flow, &shared.inbound) => ended.and(Err(PeerError::Closed)),
+            written = write(writer, unsent, flow, outbox, shared) => Ok(written?),
+        }
+    }
+
+    /// Leaves the message of which only some fragments were sent to the next connection.
+    pub(super) fn put_back_unfinished(&mut self, outbox: &Outbox) {
+        if let Some(message) = lock(&self.flow.framer).take_unfinished() {
+            outbox.put_back(message);
         }
     }
 
     /// Writes the rest, closes the connection, and receives until the peer has closed it too.
     /// Returns `Ok` if no frame was lost in either direction.
     pub(super) async fn finish(mut self, inbound: &mpsc::Sender<Inbound>) -> Result<(), PeerError> {
-        let Self { node, reader, writer, decoder, received, unsent } = &mut self;
+        let Self { receiving, writer, unsent, flow } = &mut self;
         let closing = async {
             writer.write_all_buf(unsent).await?;
             Ok(writer.shutdown().await?)
         };
-        tokio::try_join!(closing, receive(*node, reader, decoder, received, inbound)).map(|_| ())
+        tokio::try_join!(closing, receiving.run(flow, inbound)).map(|_| ())
     }
 }
 
-/// Writes `unsent`, and then the messages of the outbox until it is closed. All waiting messages
-/// are written at once.
+/// Writes `unsent`, and then the messages of the outbox until it is closed. All frames that may be
+/// sent are written at once.
 async fn write(
     writer: &mut WriteHalf<TlsStream<TcpStream>>,
     unsent: &mut BytesMut,
+    flow: &Flow,
     outbox: &Outbox,
+    shared: &Shared,
 ) -> io::Result<()> {
     loop {
         // The capacity shrinks with each written byte.
@@ -97,44 +126,66 @@ async fn write(
         if is_large {
             *unsent = BytesMut::new();
         }
-        if !outbox.take_frames(unsent).await {
-            return Ok(());
+        loop {
+            let (is_closed, share) = (outbox.is_closed(), shared.window_share());
+            lock(&flow.framer).fill(unsent, outbox, share, Instant::now());
+            if !unsent.is_empty() {
+                break;
+            }
+            if is_closed {
+                return Ok(());
+            }
+            tokio::select! {
+                () = outbox.changed() => {}
+                () = flow.changed.notified() => {}
+            }
         }
     }
 }
 
-/// Passes received messages from `node` to `inbound`. Returns `Ok` when the peer has closed the
-/// connection properly.
-///
-/// Waits while the channel is full, so that TCP slows down this peer and no other. Discards
-/// messages after the node has stopped, so that its last messages can still be written.
-async fn receive(
-    node: NodeId,
-    reader: &mut ReadHalf<TlsStream<TcpStream>>,
-    decoder: &mut FrameDecoder,
-    received: &mut BytesMut,
-    inbound: &mpsc::Sender<Inbound>,
-) -> Result<(), PeerError> {
-    loop {
+impl Receiving {
+    /// Passes received messages to `inbound`. Returns `Ok` when the peer has closed the connection
+    /// properly.
+    ///
+    /// Waits while the channel is full, which slows down this peer and no other. Discards messages
+    /// after the node has stopped, so that its last messages can still be written.
+    async fn run(&mut self, flow: &Flow, inbound: &mpsc::Sender<Inbound>) -> Result<(), PeerError> {
         loop {
             // The place is reserved first, so that no decoded message can be lost.
             let place = inbound.reserve().await.ok();
-            let Some(frame) = decoder.next(received) else { break };
-            let message = frame.map_err(PeerFault::Frame)?;
-            if let PeerMessage::Raft(inner) = &message
-                && inner.from != node
-            {
-                return Err(PeerFault::SenderForged.into());
+            match self.decoder.next(&mut self.received).map_err(PeerFault::Frame)? {
+                Some(LinkFrame::Message(message)) => {
+                    if let PeerMessage::Raft(inner) = &message
+                        && inner.from != self.node
+                    {
+                        return Err(PeerFault::SenderForged.into());
+                    }
+                    if let Some(place) = place {
+                        place.send(Inbound::Message { from: self.node, message });
+                    }
+                }
+                Some(LinkFrame::Receipt { share }) => {
+                    lock(&flow.framer).receipt(share, Instant::now()).map_err(PeerFault::Frame)?;
+                    flow.changed.notify_one();
+                }
+                Some(LinkFrame::ReceiptRequest) => {
+                    lock(&flow.framer).receipt_requested();
+                    flow.changed.notify_one();
+                }
+                None => {
+                    drop(place);
+                    if self.read().await? == 0 {
+                        return Ok(());
+                    }
+                }
             }
-            if let Some(place) = place {
-                place.send(Inbound::Message { from: node, message });
-            }
         }
-        if received.capacity() - received.len() < READ_BYTES_MIN {
-            received.reserve(READ_BYTES);
+    }
+
+    async fn read(&mut self) -> io::Result<usize> {
+        if self.received.capacity() - self.received.len() < READ_BYTES_MIN {
+            self.received.reserve(READ_BYTES);
         }
-        if reader.read_buf(received).await? == 0 {
-            return Ok(());
-        }
+        self.reader.read_buf(&mut self.received).await
     }
 }

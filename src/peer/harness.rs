@@ -15,10 +15,10 @@ use tokio::time::{Instant, timeout};
 use crate::base::{Boot, ClusterId, Index, NodeId, ReadContext, Term};
 use crate::peer::{Inbound, Links, Options, PeerAuth, PeerError, Target};
 use crate::pki::{Authority, Credentials, LiveTls, TlsConfigs, Validity};
-use crate::raft::{Body, Message};
+use crate::raft::{Body, Entry, Message, Payload};
 use crate::wire::{
-    Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass, PeerMessage, SnapshotChunk,
-    SnapshotMessage, StoredRow,
+    Claim, ClaimedState, FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass, PeerMessage,
+    SnapshotChunk, SnapshotMessage, StoredRow,
 };
 
 /// Longest time that a test waits for an expected event.
@@ -76,7 +76,7 @@ pub(super) fn claim(node: NodeId) -> Claim {
         last_index: Index(1),
         membership: Index(0),
     };
-    Claim { node, boot: Boot(1), format: 1, state }
+    Claim { node, boot: Boot(1), format: FORMAT, state }
 }
 
 pub(super) fn node(number: u64) -> NodeId {
@@ -188,6 +188,15 @@ pub(super) fn hello(name: &str, number: u64) -> Hello {
 pub(super) fn message(from: u64, number: u64) -> PeerMessage {
     let body = Body::ReadRequest { context: ReadContext(number) };
     PeerMessage::Raft(Message { from: node(from), to: node(9), term: Term(1), body })
+}
+
+/// Returns alpha's append of the entry after `number`, with a command of this many bytes.
+pub(super) fn append(number: u64, bytes: usize) -> PeerMessage {
+    let payload = Payload::Command(Bytes::from(vec![7; bytes]));
+    let entries = vec![Entry { term: Term(1), index: Index(number + 1), payload }];
+    let (prev_index, prev_term) = (Index(number), Term(1));
+    let body = Body::AppendRequest { prev_index, prev_term, entries, commit: Index(0) };
+    PeerMessage::Raft(Message { from: node(1), to: node(2), term: Term(1), body })
 }
 
 /// Returns a part of a snapshot that carries a number.

@@ -149,8 +149,17 @@ pub(super) async fn exchange_hello(
         // first one.
         return Err(PeerFault::HelloRefused(HelloRefusal::Incarnation).into());
     }
-    let connection = Connection::new(node, stream, received, BytesMut::new());
+    let connection =
+        Connection::new(node, format(&hello, &answer), stream, received, BytesMut::new());
     Ok(Accepted { connection, verified })
+}
+
+/// Returns the newest format that both sides of a connection can read.
+fn format(hello: &Hello, answer: &HelloAnswer) -> u32 {
+    match answer {
+        HelloAnswer::Accepted { claim } => claim.format.min(hello.claim.format),
+        _ => 1,
+    }
 }
 
 /// The dialer's side: performs the TLS handshake and checks the server's identity.
@@ -231,8 +240,9 @@ async fn receive_hello(
     };
     let encoded = encode_hello_answer(&answer);
     if matches!(answer, HelloAnswer::Accepted { .. }) && hello.class != LinkClass::Bootstrap {
+        let format = format(&hello, &answer);
         let (node, name) = (hello.claim.node, hello.name);
-        let connection = Connection::new(node, stream, buffer, encoded.into());
+        let connection = Connection::new(node, format, stream, buffer, encoded.into());
         let accepted = Accepted { connection, verified };
         return Ok(Some(match hello.class {
             LinkClass::Bulk => Received::Bulk { node, name, accepted },

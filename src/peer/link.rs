@@ -141,7 +141,7 @@ async fn carry_frames(
         newest = loop {
             tokio::select! {
                 biased;
-                ended = connection.carry(&peer.outbox, &shared.inbound) => {
+                ended = connection.carry(&peer.outbox, shared) => {
                     ended?;
                     // The outbox is closed. Nobody needs to know whether the peer received the
                     // last messages.
@@ -172,6 +172,7 @@ async fn carry_frames(
             }
         };
         tracing::debug!(peer = %peer.name, "a new connection replaces the old one");
+        connection.put_back_unfinished(&peer.outbox);
         shared.spawn(finish_replaced(Arc::clone(shared), Arc::clone(peer), connection));
     }
 }

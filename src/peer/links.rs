@@ -16,7 +16,7 @@ use crate::base::{NodeId, limits};
 use crate::peer::hello::Accepted;
 use crate::peer::outbox::Outbox;
 use crate::peer::refusals::RefusalLog;
-use crate::peer::{JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener};
+use crate::peer::{JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener, window};
 use crate::pki::LiveTls;
 use crate::wire::PeerMessage;
 
@@ -336,6 +336,11 @@ impl Shared {
         };
         // If the channel is full, the connection is closed, and the peer dials again.
         let _ = peer.accepted.try_send(connection);
+    }
+
+    /// Returns the smallest window of each connection of this node.
+    pub(super) fn window_share(&self) -> usize {
+        window::share_among(lock(&self.peers).len())
     }
 
     /// Returns the peer with this id and name.

@@ -4,7 +4,7 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener as TokioListener, TcpStream};
 use tokio::time::timeout;
@@ -12,13 +12,12 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::base::limits::PEER_QUEUE_FRAMES_MAX;
-use crate::base::{Index, Term};
-use crate::peer::harness::{Cluster, DEADLINE, chunk, claim, exchange, hello, message, node};
+use crate::peer::harness::{
+    Cluster, DEADLINE, append, chunk, claim, exchange, hello, message, node,
+};
 use crate::peer::{Inbound, PeerError, Target, introduce};
-use crate::raft::{Body, Entry, Message, Payload};
 use crate::wire::{
-    FrameDecoder, HelloAnswer, HelloRefusal, LinkClass, PeerMessage, encode_hello_answer,
-    read_hello,
+    Claim, FrameDecoder, HelloAnswer, HelloRefusal, LinkClass, encode_hello_answer, read_hello,
 };
 
 #[tokio::test]
@@ -39,8 +38,19 @@ async fn frames_go_both_ways_in_order() {
     assert!(!alpha.links.send(node(7), message(1, 1)), "node 7 is not a target");
 }
 
-/// Accepts a connection in beta's name without running a node. Returns the class in its hello, and
-/// the open connection.
+#[tokio::test]
+async fn an_urgent_message_overtakes_appends_which_keep_their_order() {
+    let (alpha, mut beta) = Cluster::new().pair().await;
+    let appends = [append(0, 1_500_000), append(1, 10), append(2, 300_000)];
+    assert!(appends.iter().all(|append| alpha.links.send(node(2), append.clone())));
+    assert!(alpha.links.send(node(2), message(1, 7)));
+    for expected in [message(1, 7)].into_iter().chain(appends) {
+        assert!(beta.until_message().await == (node(1), expected));
+    }
+}
+
+/// Accepts a connection in beta's name, as a daemon of format 2 would. Returns the class in its
+/// hello, and the open connection.
 async fn accept_as_beta(
     cluster: &Cluster,
     listener: &TokioListener,
@@ -55,7 +65,7 @@ async fn accept_as_beta(
         }
         assert_ne!(stream.read_buf(&mut buffer).await.unwrap(), 0, "no hello");
     };
-    let answer = HelloAnswer::Accepted { claim: claim(node(2)) };
+    let answer = HelloAnswer::Accepted { claim: Claim { format: 2, ..claim(node(2)) } };
     stream.write_all(&encode_hello_answer(&answer)).await.unwrap();
     stream.flush().await.unwrap();
     (hello.class, stream)
@@ -214,14 +224,7 @@ async fn a_slow_receiver_slows_its_senders_and_loses_no_message() {
     alpha.until_up("beta").await;
     // Beta's node reads nothing, so alpha's queue must become full and refuse a message. The kernel
     // ends a connection that carries nothing for five seconds, so large messages fill the buffers.
-    let payload = Bytes::from(vec![7; 8 * 1024]);
-    let message = |number| {
-        let payload = Payload::Command(payload.clone());
-        let entries = vec![Entry { term: Term(1), index: Index(number + 1), payload }];
-        let (prev_index, prev_term) = (Index(number), Term(1));
-        let body = Body::AppendRequest { prev_index, prev_term, entries, commit: Index(0) };
-        PeerMessage::Raft(Message { from: node(1), to: node(2), term: Term(1), body })
-    };
+    let message = |number| append(number, 8 * 1024);
     let deadline = Instant::now() + DEADLINE;
     let mut sent = 0;
     while alpha.links.send(node(2), message(sent)) {

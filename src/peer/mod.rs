@@ -43,6 +43,19 @@
 //! twice, the leader could append the first copy and refuse the second, and a refusal means "not
 //! applied".
 //!
+//! # Urgent and bulky messages
+//!
+//! Leases and leadership must not depend on how much clients write. So heartbeats, votes,
+//! keepalives and all other messages overtake the *bulky* ones (`PeerMessage::is_bulky`):
+//!
+//! - The outbox has a queue for each kind (`outbox.rs`).
+//! - A large message is sent in fragments, and urgent messages pass between them (`framer.rs`).
+//! - The peer sends receipts, and only a window of bulky bytes is without one. The window shrinks
+//!   when receipts are late, which keeps the queues of the kernel and of routers short
+//!   (`window.rs`).
+//!
+//! A peer that cannot read format 3 gets whole messages, without a window.
+//!
 //! # Detecting the loss of a peer
 //!
 //! When a process ends, its connections close. The peers dial it again at once. If that fails, they
@@ -76,13 +89,14 @@
 //!   it writes the queued messages, and ends. It also ends when a peer that is no target
 //!   disconnects.
 //! - **Bulk**, in the task of each link: dials a second connection when there are parts of a
-//!   snapshot to send, so that they never delay a heartbeat.
+//!   snapshot to send, so that they never delay an append.
 //! - **Replaced connection**: is written and read to its end, for two seconds at most.
 //!
 //! # Channels
 //!
-//! - **Outbox**, from [`Links::send`] to a link. Bound: `PEER_QUEUE_FRAMES_MAX`. Full, or without
-//!   a connection: `send` returns false, and consensus sends again. Closed: the target was removed.
+//! - **Outbox**, from [`Links::send`] to a link. Bound: `PEER_QUEUE_FRAMES_MAX` of each kind. Full,
+//!   or without a connection: `send` returns false, and consensus sends again. Closed: the target
+//!   was removed.
 //! - **Bulk outbox**, the same for the second connection. Bound: `PEER_BULK_QUEUE_FRAMES_MAX`.
 //! - **Inbound**, from links to `node/`. Bound: the caller's. Full: the connection is not read
 //!   until there is space, and TCP slows that peer down. Closed: the node has stopped, and links
@@ -96,6 +110,7 @@
 mod bulk;
 mod connection;
 mod error;
+mod framer;
 mod hello;
 mod jitter;
 mod join;
@@ -110,6 +125,7 @@ mod renewal;
 #[cfg(test)]
 mod renewal_test;
 mod socket;
+mod window;
 
 #[cfg(test)]
 mod harness;

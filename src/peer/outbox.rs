@@ -1,23 +1,20 @@
-//! The queue of messages to one peer. It drops messages when it is full.
+//! The queues of messages to one peer: one for urgent messages, and one for bulky ones. A full
+//! queue drops messages.
 //!
-//! `connection.rs` decides when the messages are written. Consensus sends lost messages again.
+//! `framer.rs` decides when the messages are written. Consensus sends lost messages again.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bytes::BytesMut;
 use tokio::sync::Notify;
 
-use crate::wire::{PeerMessage, encode_frame_into};
+use crate::wire::PeerMessage;
 
-/// Frames are gathered up to this many bytes before they are written.
-const WRITE_BYTES: usize = 256 * 1024;
-
-/// The queue between [`super::Links::send`], which any thread may call, and one connection, the
+/// The queues between [`super::Links::send`], which any thread may call, and one connection, the
 /// only reader.
 ///
 /// - A closed outbox is never opened again.
-/// - The queue is never longer than its bound.
+/// - Each queue has its own bound, so bulky messages never take the space of urgent ones.
 pub(super) struct Outbox {
     state: Mutex<State>,
     frames_max: usize,
@@ -25,50 +22,68 @@ pub(super) struct Outbox {
     changed: Notify,
 }
 
+#[derive(Default)]
 struct State {
-    queue: VecDeque<PeerMessage>,
+    urgent: VecDeque<PeerMessage>,
+    bulky: VecDeque<PeerMessage>,
     is_closed: bool,
     dropped: u64,
 }
 
+impl State {
+    fn len(&self) -> usize {
+        self.urgent.len() + self.bulky.len()
+    }
+}
+
 impl Outbox {
-    /// Returns an empty outbox that holds at most `frames_max` messages.
+    /// Returns an empty outbox that accepts at most `frames_max` messages into each queue.
     pub(super) fn new(frames_max: usize) -> Self {
-        let state = State { queue: VecDeque::new(), is_closed: false, dropped: 0 };
-        Self { state: Mutex::new(state), frames_max, changed: Notify::new() }
+        Self { state: Mutex::default(), frames_max, changed: Notify::new() }
     }
 
     /// Queues a message. Returns false if the message was dropped.
     pub(super) fn push(&self, message: PeerMessage) -> bool {
         let mut state = self.lock();
-        if state.is_closed || state.queue.len() >= self.frames_max {
-            state.dropped += 1;
+        let State { urgent, bulky, is_closed, dropped } = &mut *state;
+        let queue = if message.is_bulky() { bulky } else { urgent };
+        if *is_closed || queue.len() >= self.frames_max {
+            *dropped += 1;
             return false;
         }
-        state.queue.push_back(message);
+        queue.push_back(message);
         drop(state);
         self.changed.notify_one();
         true
     }
 
-    /// Waits until there are messages, and appends their frames to `buffer`, until it is large
-    /// enough for one write. Returns false once the outbox is closed and empty. If the future is
-    /// dropped, no message has been taken.
-    pub(super) async fn take_frames(&self, buffer: &mut BytesMut) -> bool {
-        self.filled().await;
-        let mut state = self.lock();
-        let is_open = !state.queue.is_empty();
-        while buffer.len() < WRITE_BYTES
-            && let Some(message) = state.queue.pop_front()
-        {
-            encode_frame_into(&message, buffer);
-        }
-        is_open
+    /// Removes the oldest urgent message.
+    pub(super) fn take_urgent(&self) -> Option<PeerMessage> {
+        self.lock().urgent.pop_front()
+    }
+
+    /// Removes the oldest bulky message.
+    pub(super) fn take_bulky(&self) -> Option<PeerMessage> {
+        self.lock().bulky.pop_front()
+    }
+
+    /// Returns the bulky message that was taken last to the front of its queue.
+    pub(super) fn put_back(&self, message: PeerMessage) {
+        self.lock().bulky.push_front(message);
+    }
+
+    /// Waits until a message was queued or the outbox was closed. May return early.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
     }
 
     /// Waits until there are messages, or until the outbox is closed.
     pub(super) async fn filled(&self) {
-        self.wait_until(|state| !state.queue.is_empty() || state.is_closed).await;
+        self.wait_until(|state| state.len() > 0 || state.is_closed).await;
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.lock().is_closed
     }
 
     /// Waits until the outbox is closed.
@@ -86,8 +101,9 @@ impl Outbox {
     /// Drops the queued messages, because their connection has ended.
     pub(super) fn clear(&self) {
         let mut state = self.lock();
-        state.dropped += state.queue.len() as u64;
-        state.queue.clear();
+        state.dropped += state.len() as u64;
+        state.urgent.clear();
+        state.bulky.clear();
     }
 
     /// Accepts no more messages. The queued ones can still be taken.
@@ -99,7 +115,7 @@ impl Outbox {
     /// Returns the number of queued messages, and the number of messages dropped so far.
     pub(super) fn counts(&self) -> (usize, u64) {
         let state = self.lock();
-        (state.queue.len(), state.dropped)
+        (state.len(), state.dropped)
     }
 
     /// Locks the state. A panic elsewhere cannot damage it, so a poisoned lock is used as it is.
@@ -110,22 +126,13 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
-
     use super::Outbox;
     use crate::base::limits::PEER_QUEUE_FRAMES_MAX;
-    use crate::wire::{FrameDecoder, KeepaliveRequest, PeerMessage};
+    use crate::peer::harness::append;
+    use crate::wire::{KeepaliveRequest, PeerMessage};
 
     fn message(context: u64) -> PeerMessage {
         PeerMessage::Keepalive(KeepaliveRequest { context, leases: Vec::new() })
-    }
-
-    /// Takes all queued messages, and returns them.
-    async fn take(outbox: &Outbox) -> Vec<PeerMessage> {
-        let mut buffer = BytesMut::new();
-        assert!(outbox.take_frames(&mut buffer).await);
-        let mut decoder = FrameDecoder::new();
-        std::iter::from_fn(|| decoder.next(&mut buffer).map(Result::unwrap)).collect()
     }
 
     #[tokio::test]
@@ -142,7 +149,13 @@ mod tests {
         outbox.close();
         assert!(!outbox.push(message(8)), "a closed queue must refuse messages");
         outbox.closed().await;
-        assert_eq!(take(&outbox).await, [message(7)]);
-        assert!(!outbox.take_frames(&mut BytesMut::new()).await);
+        assert_eq!([outbox.take_urgent(), outbox.take_urgent()], [Some(message(7)), None]);
+    }
+
+    #[test]
+    fn bulky_messages_leave_space_for_urgent_ones() {
+        let outbox = Outbox::new(1);
+        assert!(outbox.push(append(0, 10)) && !outbox.push(append(1, 10)));
+        assert!(outbox.push(message(7)));
     }
 }

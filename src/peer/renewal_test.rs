@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::peer::harness::{Cluster, DEADLINE, Node, credentials, exchange, message, node};
+use crate::peer::harness::{Cluster, DEADLINE, Node, append, credentials, exchange, message, node};
 use crate::peer::{Inbound, Options, PeerError, PeerFault};
 use crate::pki::{Authority, Credentials};
 use crate::raft::Body;
@@ -80,6 +80,22 @@ async fn under_load(alpha: &Node, beta: &mut Node, done: impl Fn() -> bool) {
             Ok(event) => panic!("a renewal was reported: {event:?}"),
             Err(_) => tokio::task::yield_now().await,
         }
+    }
+}
+
+#[tokio::test]
+async fn a_message_whose_fragments_a_renewal_interrupts_arrives_once() {
+    let cluster = Cluster::new();
+    let (alpha, mut beta) = pair(&cluster, &cluster.authority, Duration::from_millis(200)).await;
+    let hellos = hellos(&alpha, &beta);
+    let (enough, deadline) = (hellos() + 5, Instant::now() + DEADLINE);
+    for number in 0.. {
+        assert!(alpha.links.send(node(2), append(number, 1_500_000)));
+        assert!(beta.until_message().await == (node(1), append(number, 1_500_000)), "{number}");
+        if hellos() >= enough {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the link was not renewed");
     }
 }
 

@@ -20,7 +20,7 @@ use crate::wire::{Hello, HelloAnswer, JoinAnswer, JoinRequest, PeerMessage, Wire
 
 pub(super) const HEAD_BYTES: usize = 4 + 1 + 4;
 
-// The kinds of frames that are not a [`PeerMessage`].
+// The kinds of frames that are not a [`PeerMessage`]. `fragment.rs` has three more.
 const HELLO: u8 = 0x01;
 const HELLO_ANSWER: u8 = 0x02;
 const JOIN_REQUEST: u8 = 0x03;
