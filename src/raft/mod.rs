@@ -128,6 +128,7 @@ pub use invariants::check;
 pub use membership::{Goal, Member, Membership, MembershipError};
 pub use message::{AppendRejection, Body, Campaign, Message};
 pub use options::Options;
+pub(crate) use progress::transfer_time;
 pub use read::ReadError;
 pub use ready::{HardState, PersistToken, ReadState, Ready};
 pub use restored::{RestoreError, Restored};

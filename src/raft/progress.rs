@@ -15,7 +15,7 @@ const CATCH_UP_PATIENCE: Span = Span::from_secs(60);
 
 /// Returns the time that the slowest supported link, of 1 Mbit/s, needs for an append. Until then a
 /// missing answer does not mean a loss, and repeating the append would only jam the link.
-fn transfer_time(bytes: usize) -> Span {
+pub(crate) fn transfer_time(bytes: usize) -> Span {
     Span::from_millis(125).times(bytes as u64 / (16 * 1024))
 }
 
@@ -69,6 +69,15 @@ enum PeerProgressState {
         /// empty.
         window_advanced_at: Instant,
     },
+}
+
+/// What a member should have answered by now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Overdue {
+    /// The appends in flight. They may only be late, because heartbeats overtake them.
+    Appends,
+    /// The probe, which may now be sent again.
+    Probe,
 }
 
 /// An append that was sent and is not acknowledged yet.
@@ -224,40 +233,32 @@ impl PeerProgress {
     }
 
     /// Processes an answer to a heartbeat. `last_index` is the member's last entry, equal to the
-    /// leader's or not. Returns true if an append or its answer was probably lost, and sending may
-    /// start again.
+    /// leader's or not. Returns what has been without an answer for too long.
     pub(super) fn heartbeat_answered(
         &mut self,
         last_index: Index,
         now: Instant,
         options: &Options,
-    ) -> bool {
+    ) -> Option<Overdue> {
         match &mut self.state {
             PeerProgressState::Probe { sent } => {
-                let lost = sent.is_some_and(|sent| now.since(sent) >= options.heartbeat_interval);
-                if lost {
-                    *sent = None;
-                }
-                lost
+                let lost = sent.take_if(|sent| now.since(*sent) >= options.heartbeat_interval);
+                lost.map(|_| Overdue::Probe)
             }
-            PeerProgressState::Snapshot { .. } => false,
+            PeerProgressState::Snapshot { .. } => None,
             PeerProgressState::Replicate { inflight, window_advanced_at, .. } => {
-                let Some(newest) = inflight.back() else { return false };
+                let newest = inflight.back()?;
                 let silence = now.since(*window_advanced_at + longest_transfer(inflight));
-                // If the member lacks the newest entry that was sent, an append was lost. Otherwise
-                // there are three possible reasons for the missing acknowledgement: it was lost,
-                // the member holds other entries there, or its disk is slow. Then the leader waits
-                // longer.
+                // If the member lacks the newest entry that was sent, an append was lost or is
+                // late. Otherwise there are three possible reasons for the missing acknowledgement:
+                // it was lost, the member holds other entries there, or its disk is slow. Then the
+                // leader waits longer.
                 let patience = if last_index < newest.last {
                     options.heartbeat_interval
                 } else {
                     options.member_timeout()
                 };
-                if silence < patience {
-                    return false;
-                }
-                self.probe_from_matched();
-                true
+                (silence >= patience).then_some(Overdue::Appends)
             }
         }
     }
@@ -392,11 +393,11 @@ impl PeerProgress {
 
 #[cfg(test)]
 mod tests {
-    use super::PeerProgress;
+    use super::{Overdue, PeerProgress};
     use crate::base::{Index, Instant, Span};
     use crate::raft::Options;
 
-    /// Heartbeats queue behind the appends, and are answered before the disk has written them.
+    /// Heartbeats overtake the appends, and are answered long before these arrive.
     #[test]
     fn appends_on_a_slow_link_are_not_taken_for_lost() {
         let (options, at) =
@@ -409,10 +410,11 @@ mod tests {
         for arrived in 1..8 {
             let now = at(3 * arrived);
             progress.stop_replicating(now);
-            assert!(!progress.heartbeat_answered(Index(arrived), now, &options));
+            assert_eq!(progress.heartbeat_answered(Index(arrived), now, &options), None);
             progress.accepted(Index(arrived), Index(0), now);
             assert_eq!(progress.next(), Index(9), "appends are sent again");
         }
-        assert!(progress.heartbeat_answered(Index(7), at(30), &options), "the last one is lost");
+        let overdue = progress.heartbeat_answered(Index(7), at(30), &options);
+        assert_eq!((overdue, progress.next()), (Some(Overdue::Appends), Index(9)));
     }
 }

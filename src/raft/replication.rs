@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, NodeId};
 use crate::raft::change;
-use crate::raft::progress::PeerProgress;
+use crate::raft::progress::{Overdue, PeerProgress};
 use crate::raft::quorum;
 use crate::raft::read::Rounds;
 use crate::raft::roles::{Leader, State};
@@ -97,13 +97,28 @@ impl Raft {
         let State::Leader(leader) = &mut self.state else { return };
         let Some(peer_progress) = leader.progress.get_mut(&from) else { return };
         peer_progress.last_contact(now);
-        leader.dirty |= peer_progress.heartbeat_answered(last_index, now, &self.options);
+        let overdue = peer_progress.heartbeat_answered(last_index, now, &self.options);
+        let last_sent = peer_progress.next().previous();
+        leader.dirty |= overdue == Some(Overdue::Probe);
         // A member that was silent was not listed as needing a snapshot. The next `Ready` lists it
         // now.
         leader.dirty |=
             peer_progress.needs_snapshot(&self.log) && peer_progress.snapshot_index().is_none();
+        if overdue == Some(Overdue::Appends) {
+            self.ask_whether_arrived(from, last_sent);
+        }
         self.record_round_answer(from, round);
         self.request_campaign(from);
+    }
+
+    /// Sends an empty append after the entry `prev_index`. It stays behind the appends in flight,
+    /// so the member rejects it only if one of them was lost. Repeating the entries instead would
+    /// jam a slow link, which would make the next appends late too.
+    fn ask_whether_arrived(&mut self, member: NodeId, prev_index: Index) {
+        // Without this entry in the log, the member gets a snapshot.
+        let Some(prev_term) = self.log.term_at(prev_index) else { return };
+        let (entries, commit) = (Vec::new(), self.commit);
+        self.send(member, Body::AppendRequest { prev_index, prev_term, entries, commit });
     }
 
     /// Sends the heartbeats that are due. Steps down instead if a quorum has been silent for an
