@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Boot, Instant, NodeId, RequestId, Sequence, limits};
+use crate::base::{Boot, Instant, NodeId, RequestId, Sequence, Span, limits};
+use crate::raft::transfer_time;
 use crate::replica::{RequestError, Ticket, UnavailableReason};
 use crate::state::{Command, IdempotencyKey, Operation};
 use crate::wire::{ForwardRefusal, ForwardedCommand, encode_command};
@@ -198,10 +199,13 @@ impl PendingRequests {
     }
 
     /// Puts requests without an outcome back into the queue, if they were sent before
-    /// `sent_before`.
+    /// `sent_before`. The requests of callers also get the time that a slow link needs for all of
+    /// them, or their copies would jam that link.
     pub(super) fn resend(&mut self, sent_before: Instant) {
+        let transfer = transfer_time(self.pending.values().map(|it| it.command.len()).sum());
         for (&sequence, pending) in &mut self.pending {
-            if pending.sent_at.is_some_and(|sent_at| sent_at < sent_before) {
+            let transfer = pending.ticket.map_or(Span::ZERO, |_| transfer);
+            if pending.sent_at.is_some_and(|sent_at| sent_at + transfer < sent_before) {
                 pending.sent_at = None;
                 self.queue.push_back(sequence);
             }
@@ -330,6 +334,16 @@ mod tests {
         let mut taken = requests.take_queued(usize::MAX, Instant::ZERO);
         let taken = taken.pop().expect("it waited");
         (requests, taken)
+    }
+
+    #[test]
+    fn a_large_request_is_not_repeated_while_a_slow_link_may_still_carry_it() {
+        let (mut requests, _) = handed_over(1);
+        requests.pending.values_mut().for_each(|it| it.command = vec![0; 1 << 20].into());
+        requests.resend(Instant::from_micros(5_000_000));
+        assert!(!requests.has_queued());
+        requests.resend(Instant::from_micros(9_000_000));
+        assert!(requests.has_queued());
     }
 
     #[test]
