@@ -37,11 +37,16 @@ renew() {
     # The two requests share all the time that is not needed to stop the command.
     limit=$((until > now + 5 * tenth_ms ? (until - now - 3 * tenth_ms) / 2 : tenth_ms))
     printf -v limit %d.%03d $((limit / 1000)) $((limit % 1000))
+    # A local read does not wait until this host has received the writes of other clients.
     if answer=$(ask POST "leases/$lease/keepalive" --max-time "$limit" --fail-early \
-        --next "${curl[@]:1}" --max-time "$limit" "http://quorumd/v1/leases/$lease"); then
+        --next "${curl[@]:1}" --max-time "$limit" \
+        "http://quorumd/v1/leases/$lease?consistency=local"); then
         # The only key of the lease is its place, which is gone if somebody has released the token.
         [[ $answer == *'"key":'* ]] || return 1
-        field valid_for_ms "$answer" && until=$((now + valid_for_ms))
+        # NTP may slow this host's clock down by a tenth. The spare time below covers that for TTL,
+        # but not for the longer time that a daemon grants before its restart.
+        field valid_for_ms "$answer" &&
+            until=$((now + (valid_for_ms > ttl * 1000 ? valid_for_ms * 15 / 16 : valid_for_ms)))
     elif field code "$answer" && [ "$code" = lease_not_found ]; then
         return 1
     fi

@@ -58,7 +58,9 @@ async function* messages(stream) {
 // Returns the time until which the lease is certainly valid.
 async function renew(lease) {
   const before = now(); // The answer may be old when it is read, so its time counts from here.
-  return before + (await ask('POST', `/v1/leases/${lease}/keepalive`)).valid_for_ms / 1000;
+  const { valid_for_ms } = await ask('POST', `/v1/leases/${lease}/keepalive`);
+  // A sixteenth is left out, because NTP may slow the clock of this host down.
+  return before + (valid_for_ms / 1000) * (15 / 16);
 }
 
 // Waits until this worker leads, and returns its token. It leads until the lease ends.
@@ -85,7 +87,8 @@ async function lead(lease, token) {
   while (!stop.signal.aborted) {
     try {
       const renewed = await renew(lease);
-      const { leader } = await ask('GET', election);
+      // A local read does not wait until this host has received the writes of other clients.
+      const { leader } = await ask('GET', `${election}?consistency=local`);
       if (leader?.token !== token) throw new Lost('somebody has released the token');
       until = renewed;
     } catch (error) {

@@ -370,7 +370,7 @@ async fn a_lock_is_waited_for_held_and_released_by_dropping_it() {
     stream.line(HELD);
     let Turn::Held(mut hold) = acquiring.next().await.unwrap() else { panic!("not held") };
     assert_eq!((hold.token(), hold.ttl()), (7, Duration::from_secs(10)));
-    let promised = Duration::from_secs(9);
+    let promised = Duration::from_secs(9) * 15 / 16;
     assert!(hold.valid_until() >= before + promised);
     assert!(hold.valid_until() <= BootInstant::now() + promised, "counted from the request");
     stream.line(r#"{"state":"at_risk","token":7,"lease":"a1","valid_for_ms":1,"reason":"slow"}"#);
@@ -461,6 +461,35 @@ async fn hold_expires_without_confirmation() {
     let hold = client.lock("l", &AcquireOptions::default()).await.unwrap();
     assert_eq!(hold.lost().await, Loss::Expired);
     assert!(BootInstant::now() >= hold.valid_until());
+}
+
+/// Holds a lease of 2.8 s whose keepalives take 0.8 s. `read` is the response to a local read.
+/// Returns how much of the lease is left when a keepalive is confirmed.
+async fn left_after_a_late_keepalive(read: fn() -> Reply) -> Duration {
+    let daemon = ScriptedDaemon::start(move |seen| match seen.method.as_str() {
+        "POST" => Reply::Late(Duration::from_millis(800), Box::new(lease_answer(60_000))),
+        _ => read(),
+    });
+    let micros = (BootInstant::now() + Duration::from_secs(20)).since_boot().as_secs() * 1_000_000;
+    let note = serde_json::json!({
+        "name": {"key": "l"}, "token": 7, "lease": "a1", "ttl_ms": 2_800, "valid_until_us": micros,
+    });
+    let mut hold = Client::new(&daemon.socket).adopt_hold(serde_json::from_value(note).unwrap());
+    let state = hold.changed().await;
+    assert_eq!(state.condition, Condition::Held);
+    let keepalives = daemon.seen().iter().filter(|seen| seen.method == "POST").count();
+    assert!(keepalives > 1, "the next keepalive must not wait for the late one");
+    state.valid_until.remaining()
+}
+
+#[tokio::test]
+async fn a_late_keepalive_counts_and_a_local_read_makes_up_for_its_wait() {
+    let (alone, with_read) = tokio::join!(
+        left_after_a_late_keepalive(|| Reply::Silence),
+        left_after_a_late_keepalive(|| lease_answer(600_000)),
+    );
+    assert!((30..60).contains(&alone.as_secs()), "{alone:?}");
+    assert!(with_read.as_secs() > 500, "{with_read:?}");
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::call::{Call, Client, WriteOptions, message};
 use super::clock::BootInstant;
@@ -236,8 +237,11 @@ impl Follower {
                 Ok(lines) => lines,
                 Err(error) => return Loss::Reported { reason: error.to_string() },
             };
-            // A restarted daemon confirms the lease from now on.
-            self.confirm().await;
+            // A restarted daemon confirms the lease from now on. Its messages must not wait for
+            // a slow response, and `follow_lease` asks too.
+            if let Ok(result) = timeout(self.lease.confirm_every(), self.lease.confirm()).await {
+                self.record(result);
+            }
         }
     }
 
@@ -286,18 +290,12 @@ impl Follower {
     /// too, but they may have waited in a buffer while this process was stopped.
     async fn follow_lease(&self, first_pause: Duration) -> Loss {
         tokio::time::sleep(first_pause).await;
-        loop {
-            // The pause includes the wait for the answer, so that a lost request is soon repeated.
-            let pause = tokio::time::sleep(self.lease.confirm_every());
-            if let Some(loss) = self.confirm().await {
-                return loss;
-            }
-            pause.await;
-        }
+        self.lease.confirm_until(|result| self.record(result)).await
     }
 
-    async fn confirm(&self) -> Option<Loss> {
-        match self.lease.confirm().await {
+    /// Records the result of a confirmation. Returns how the hold was lost, if it was.
+    fn record(&self, result: Result<BootInstant, Error>) -> Option<Loss> {
+        match result {
             Ok(confirmed) => {
                 self.state.send_if_modified(|state| {
                     let is_later = confirmed > state.valid_until;

@@ -1,5 +1,7 @@
 //! Requests about leases, locks and elections.
 
+use std::time::Duration;
+
 use hyper::Method;
 use serde::de::DeserializeOwned;
 
@@ -19,7 +21,8 @@ pub struct WithValidity<T> {
     /// The daemon's answer.
     pub answer: T,
     /// Nobody else can acquire what the lease protects before this time. It is counted from before
-    /// the request was sent, because the answer may have taken any time to arrive.
+    /// the request was sent, because the answer may have taken any time to arrive. It
+    /// includes fifteen sixteenths of `valid_for_ms`, because NTP may slow this host's clock down.
     pub valid_until: BootInstant,
 }
 
@@ -28,6 +31,15 @@ pub type LeaseEvents = Messages<LeaseMessage>;
 
 /// The stream of an election's leaders. It begins with the present one.
 pub type ElectionWatch = Messages<ElectionMessage>;
+
+/// Returns until when a lease is valid whose `valid_for_ms` was requested at `before`.
+///
+/// NTP can slow `CLOCK_BOOTTIME` down by a tenth, and does not steer the daemon's clock. Fifteen
+/// sixteenths then last 104 % of `valid_for_ms`, and the daemon's margin ends at 106.7 %.
+fn valid_until(before: BootInstant, valid_for_ms: u64) -> BootInstant {
+    let valid_for = Duration::from_millis(valid_for_ms);
+    before + (valid_for - valid_for / 16)
+}
 
 fn lease_call(method: Method, lease: HexId, rest: &str) -> Call {
     Call::new(method, &format!("/v1/leases/{lease}{rest}"))
@@ -44,7 +56,7 @@ impl Client {
         let call = Call::new(Method::POST, "/v1/leases").json(request)?.write(options);
         let before = BootInstant::now();
         let answer: LeaseAnswer = self.json(&call).await?;
-        let valid_until = before + std::time::Duration::from_millis(answer.valid_for_ms);
+        let valid_until = valid_until(before, answer.valid_for_ms);
         Ok(WithValidity { answer, valid_until })
     }
 
@@ -65,7 +77,7 @@ impl Client {
         let before = BootInstant::now();
         let answer: KeepaliveAnswer =
             self.json(&lease_call(Method::POST, lease, "/keepalive")).await?;
-        let valid_until = before + std::time::Duration::from_millis(answer.valid_for_ms);
+        let valid_until = valid_until(before, answer.valid_for_ms);
         Ok(WithValidity { answer, valid_until })
     }
 
@@ -88,8 +100,7 @@ impl Client {
         let before = BootInstant::now();
         let answer: LeaseView =
             self.json(&lease_call(Method::GET, lease, "").read(options)).await?;
-        let promised = answer.valid_for_ms.unwrap_or(0);
-        let valid_until = before + std::time::Duration::from_millis(promised);
+        let valid_until = valid_until(before, answer.valid_for_ms.unwrap_or(0));
         Ok(WithValidity { answer, valid_until })
     }
 

@@ -4,7 +4,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::time::{sleep, timeout};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::call::{Client, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
@@ -17,6 +18,10 @@ const REVOKE_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 /// The lease is confirmed ten times within its time to live, within these bounds.
 const CONFIRM_EVERY_MIN: Duration = Duration::from_millis(100);
 const CONFIRM_EVERY_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of confirmations that wait for their responses. Each takes a connection.
+const OPEN_CONFIRMATIONS_MAX: usize = 4;
+/// A keepalive that takes longer than this is followed by a local read of the lease.
+const SLOW_KEEPALIVE: Duration = Duration::from_millis(50);
 
 /// A lease of this process. Dropping it revokes the lease in the background.
 #[derive(Debug)]
@@ -96,14 +101,46 @@ impl Drop for OwnLease {
 impl Lease {
     /// Returns until when the lease is valid. Keeps the lease alive if the daemon does not.
     pub(super) async fn confirm(&self) -> Result<BootInstant, Error> {
-        // If the daemon hangs, the next confirmation must still be requested in time.
-        let waited = self.confirm_every();
         if self.is_bound {
-            let options = ReadOptions { timeout: Some(waited), ..ReadOptions::local() };
-            return Ok(self.client.lease(self.id, &options).await?.valid_until);
+            return self.read_validity().await;
         }
-        let kept = timeout(waited * 5 / 2, self.client.keep_alive(self.id)).await;
-        Ok(kept.map_err(|_| Error::TimedOut { waited })??.valid_until)
+        let before = BootInstant::now();
+        let renewed = self.client.keep_alive(self.id).await?.valid_until;
+        let took = BootInstant::now().since(before);
+        if took < SLOW_KEEPALIVE {
+            return Ok(renewed);
+        }
+        // The daemon has subtracted the wait for the leader from `valid_for_ms`, and counting from
+        // before the request subtracts it again. A local read does not wait.
+        let read = timeout(took.min(self.confirm_every()), self.read_validity()).await;
+        Ok(read.ok().and_then(Result::ok).map_or(renewed, |read| read.max(renewed)))
+    }
+
+    async fn read_validity(&self) -> Result<BootInstant, Error> {
+        let options = ReadOptions { timeout: Some(self.confirm_every()), ..ReadOptions::local() };
+        Ok(self.client.lease(self.id, &options).await?.valid_until)
+    }
+
+    /// Confirms the lease now and at regular intervals, until `handle` returns a value for one of
+    /// the results. A late response still counts, and does not delay the next request.
+    pub(super) async fn confirm_until<T>(
+        &self,
+        handle: impl Fn(Result<BootInstant, Error>) -> Option<T>,
+    ) -> T {
+        let mut open = JoinSet::new();
+        let mut due = interval(self.confirm_every());
+        due.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = due.tick(), if open.len() < OPEN_CONFIRMATIONS_MAX => {
+                    let lease = self.clone();
+                    open.spawn(async move { lease.confirm().await });
+                }
+                Some(ended) = open.join_next() => if let Some(value) = ended.ok().and_then(&handle) {
+                    return value;
+                }
+            }
+        }
     }
 
     /// Returns the time between two confirmations.
@@ -116,10 +153,7 @@ impl Lease {
         if self.is_bound {
             return std::future::pending().await;
         }
-        loop {
-            // After a failure the next confirmation is early enough.
-            let _ = self.confirm().await;
-            sleep(self.confirm_every()).await;
-        }
+        // After a failure the next confirmation is early enough.
+        self.confirm_until(|_| None).await
     }
 }

@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
@@ -37,6 +38,8 @@ pub(crate) enum Reply {
     Drop,
     /// Answer with this status, these headers and this body.
     Full(u16, Vec<(&'static str, String)>, String),
+    /// React like this after a while.
+    Late(Duration, Box<Reply>),
     /// Send no answer, and keep the connection open.
     Silence,
     /// Answer with the lines that a [`StreamHandle`] sends.
@@ -129,8 +132,12 @@ impl ScriptedDaemon {
 async fn serve(mut stream: UnixStream, connection: usize, script: &Script, log: &Mutex<Vec<Seen>>) {
     let mut buffer = Vec::new();
     while let Some(seen) = read_request(&mut stream, &mut buffer, connection).await {
-        let reply = script(&seen);
+        let mut reply = script(&seen);
         log.lock().unwrap().push(seen);
+        while let Reply::Late(delay, later) = reply {
+            tokio::time::sleep(delay).await;
+            reply = *later;
+        }
         match reply {
             Reply::Drop => return,
             Reply::Full(status, headers, body) => {
@@ -142,6 +149,7 @@ async fn serve(mut stream: UnixStream, connection: usize, script: &Script, log: 
                     return;
                 }
             }
+            Reply::Late(..) => unreachable!("its delay has passed"),
             Reply::Silence => until_closed(&mut stream).await,
             Reply::Stream(lines) => return send_lines(&mut stream, lines).await,
         }

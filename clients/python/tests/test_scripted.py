@@ -3,6 +3,7 @@
 import contextlib
 import json
 import socket
+import time
 import unittest
 from unittest import mock
 
@@ -59,6 +60,30 @@ class Scripted(unittest.TestCase):
         with mock.patch("quorumd._follower.now", return_value=end - 2.9):
             self.assertEqual(some(hold.state().loss).kind, "expired")
         self.assertEqual((hold.remaining(), hold.valid_until()), (0, end))
+
+    def test_a_clock_that_is_a_tenth_slow_ends_the_validity_before_the_lease(self) -> None:
+        client = self.client(document(lease="1f", ttl_ms=64_000, valid_for_ms=60_000))
+        trusted = client.keep_alive("1f").valid_until - quorumd.now()
+        self.assertLess(trusted / 0.9, 64)
+
+    def test_a_late_keepalive_counts_and_does_not_delay_the_next(self) -> None:
+        requests = []
+
+        def answer(connection: socket.socket) -> None:
+            with connection, contextlib.suppress(OSError):
+                requests.append(connection.recv(65536))
+                time.sleep(0.8)
+                connection.sendall(document(lease="1f", ttl_ms=2800, valid_for_ms=600_000))
+
+        end = quorumd.now() + 10
+        note = quorumd.HoldNote(
+            name="a", token=2, place="p", lease="1f", ttl=2.8, grace=0, valid_until=end
+        )
+        hold = quorumd.Client(serve(self, answer)).adopt_hold(note)
+        self.assertEqual(hold.changed().condition, "held")
+        self.assertGreater(hold.valid_until(), end)
+        self.assertGreater(len(requests), 1)
+        hold.release()
 
     def test_answers_of_another_program(self) -> None:
         for answer in b"SSH-2.0\r\n\r\n", b"x" * 200_000, b"HTTP/1.1 502 No\r\n\r\n", document():

@@ -62,6 +62,8 @@ mod lock_scene;
 mod lock_test;
 #[cfg(test)]
 mod running_test;
+#[cfg(test)]
+mod slew_test;
 
 pub(super) use address::serve_address;
 pub(super) use candidate::CandidateOptions;

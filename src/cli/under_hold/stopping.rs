@@ -3,9 +3,10 @@
 //! These rules only compare times. `keep.rs` acts on them.
 //!
 //! The daemon guarantees that nobody else can hold before `valid_until`. It adds a margin of a
-//! sixteenth of the time to live, at least 50 ms, before another caller can really hold. The lease
-//! is confirmed several times within its time to live, so `valid_until` normally lies more than
-//! half of it ahead. Without confirmations, the work gets:
+//! sixteenth of the time to live, at least 50 ms, before another caller can really hold. The client
+//! adds about as much for a clock that NTP slows down. The lease is confirmed several times within
+//! its time to live, so `valid_until` normally lies more than half of it ahead. Without
+//! confirmations, the work gets:
 //!
 //! - SIGKILL a twentieth of the time to live before `valid_until`, repeated until nothing is left.
 //!   For 10 s: 0.5 s before it, so that 1.125 s remain with the margin.

@@ -174,8 +174,9 @@ class AsyncAcquiring(AsyncStream[Waiting]):
         lease = self._lease or await self._grant()
         if now() >= self._renew_at:
             self._renew_at = now() + lease.confirm_every
-            with contextlib.suppress(Error):  # The stream reports the end of the lease.
-                await lease.confirm(NEVER)
+            # A waiter needs no response: the stream reports the end of the lease.
+            with contextlib.suppress(Error):
+                await lease.confirm(now() + lease.confirm_every * 2.5)
         if not (lines := self._lines):
             lines = self._lines = await self._request(lease).start(deadline)
         return await lines.expect(min(deadline, self._renew_at))
@@ -214,7 +215,7 @@ class AsyncAcquiring(AsyncStream[Waiting]):
     async def _begin(self, lease: OwnLease, token: int) -> AsyncHold:
         """Confirms the lease first, because the token may have waited in a buffer for any time."""
         give_up = now() + _CONFIRM_WITHIN
-        while (valid_until := await self._confirm(lease)) - self._grace <= now():
+        while (valid_until := await self._confirm(lease, give_up)) - self._grace <= now():
             if now() >= give_up:
                 raise TimedOut(f"the lease was not confirmed within {_CONFIRM_WITHIN:g} s")
             await sleep_until(now() + RESUME_PAUSE)
@@ -227,9 +228,9 @@ class AsyncAcquiring(AsyncStream[Waiting]):
         return hold
 
     @staticmethod
-    async def _confirm(lease: OwnLease) -> float:
+    async def _confirm(lease: OwnLease, deadline: float) -> float:
         try:
-            return await lease.confirm(NEVER)
+            return await lease.confirm(deadline)
         except Error as error:
             if not error.is_transient:
                 raise

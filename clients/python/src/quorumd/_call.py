@@ -45,6 +45,15 @@ class WriteOptions(TypedDict, total=False):
     retry_for: Duration | None
 
 
+def trusted_seconds(valid_for_ms: int) -> float:
+    """Returns the part of a validity that may be counted on `now()`.
+
+    NTP can slow that clock down by a tenth, and does not steer the daemon's clock. Fifteen
+    sixteenths then last 104 % of `valid_for_ms`, and the daemon's margin ends at 106.7 %.
+    """
+    return valid_for_ms / 1000 * 15 / 16
+
+
 def random_key() -> str:
     return os.urandom(16).hex()
 
@@ -133,7 +142,7 @@ class Call:
         """Adds `valid_until`, counted from before the request, because the answer may be old."""
         before = now()
         document = parse(await self.fetch(deadline))
-        document["valid_until"] = before + (document.get("valid_for_ms") or 0) / 1000
+        document["valid_until"] = before + trusted_seconds(document.get("valid_for_ms") or 0)
         return decode(kind, document)
 
     async def fetch(self, deadline: float = NEVER) -> bytes:

@@ -11,17 +11,19 @@ import threading
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from ._call import Call, Lines
+from ._call import Call, Lines, trusted_seconds
 from ._codec import Json
 from ._errors import Error, LeaseNotFound
 from ._own_lease import OwnLease
-from ._wait import DeadlinePassed, Wakeup, in_thread, now, sleep_until
+from ._wait import NEVER, DeadlinePassed, Wakeup, in_thread, now, sleep_until
 from .messages import HoldState, Loss
 
 _log = logging.getLogger("quorumd")
 
 HOLDING = ("held", "leader", "at_risk")
 RESUME_PAUSE = 0.1
+# Each confirmation that waits for its response takes a thread and a connection.
+_OPEN_CONFIRMATIONS_MAX = 4
 
 LEASE_ENDED = Loss(kind="reported", reason="its lease has ended")
 RELEASED = Loss(kind="released", reason="this program has released it")
@@ -100,6 +102,7 @@ class Follower:
         self._lines = lines
         self._confirm_at = now() + self._lease.confirm_every if call else 0.0
         self._reported_risk: str | None = None
+        self._free_confirmations = threading.Semaphore(_OPEN_CONFIRMATIONS_MAX)
 
     def start(self) -> None:
         in_thread(f"hold {self._token}", self._run)
@@ -109,7 +112,7 @@ class Follower:
             while not (state := self._standing.update(self._with_risk)).loss:
                 expires = state.valid_until - self._standing.grace
                 if now() >= self._confirm_at:
-                    await self._confirm(expires)
+                    self._start_confirmation()
                 await self._read(min(self._confirm_at, expires))
         finally:
             self._standing.lose(_EXPIRED)
@@ -122,17 +125,29 @@ class Follower:
             reason = "the daemon does not confirm the lease"
         return replace(state, condition="held" if reason is None else "at_risk", reason=reason)
 
-    async def _confirm(self, deadline: float) -> None:
+    def _start_confirmation(self) -> None:
+        """Uses another thread, so that a late response still counts and delays nothing else."""
         self._confirm_at = now() + self._lease.confirm_every
+        if self._free_confirmations.acquire(blocking=False):
+            try:
+                in_thread(f"confirm {self._token}", self._confirm)
+            except RuntimeError:  # The interpreter exits, or has too many threads.
+                self._free_confirmations.release()
+
+    async def _confirm(self) -> None:
         try:
-            until = await self._lease.confirm(deadline)
+            until = await self._lease.confirm(NEVER)
         except Error as error:
             # A bound lease is read locally, and a daemon that has just started may not know it yet.
             if isinstance(error, LeaseNotFound) and not self._lease.is_bound:
                 self._standing.lose(LEASE_ENDED)
             _log.debug("lease %s was not confirmed: %s", self._lease.id, error)
         else:
-            self._standing.update(lambda old: replace(old, valid_until=max(old.valid_until, until)))
+            self._standing.update(
+                lambda old: self._with_risk(replace(old, valid_until=max(old.valid_until, until)))
+            )
+        finally:
+            self._free_confirmations.release()
 
     async def _read(self, deadline: float) -> None:
         if not self._call or self._standing.state().loss:
@@ -154,8 +169,8 @@ class Follower:
         if state in HOLDING and message["token"] == self._token:
             self._reported_risk = message.get("reason", "") if state == "at_risk" else None
             # The message may have waited in a buffer, so its time is only a reason to ask now.
-            gain = now() + message["valid_for_ms"] / 1000 - self._standing.state().valid_until
-            if gain > self._lease.confirm_every:
+            until = now() + trusted_seconds(message["valid_for_ms"])
+            if until - self._standing.state().valid_until > self._lease.confirm_every:
                 self._confirm_at = 0.0
         elif state == "lost":
             self._standing.lose(Loss(kind="reported", reason=message.get("reason", "")))

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from ._call import Call, Daemon, random_key
 from ._codec import duration_text
 from ._errors import Error, LeaseNotFound
-from ._wait import NEVER, in_thread, now
+from ._wait import NEVER, in_thread
 from .messages import KeepaliveAnswer, LeaseAnswer, LeaseView
 
 _log = logging.getLogger("quorumd")
@@ -64,8 +64,6 @@ class OwnLease:
 
     async def confirm(self, deadline: float) -> float:
         """Returns until when the lease is valid. Renews it if the daemon does not."""
-        # If this request is lost, the next one must still be in time.
-        deadline = min(deadline, now() + self.confirm_every * 2.5)
         if self.is_bound:
             call = self._call("GET").read("local", retry_for=0)
             return (await call.with_validity(LeaseView, deadline)).valid_until
