@@ -15,6 +15,7 @@
 //! Needs `ip` of iproute2.
 
 mod address;
+mod flood;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -234,27 +235,32 @@ impl TestHosts {
         // machine from causing elections.
         let config = TEST_CONFIG.replace("300ms", "1s").replace("60ms", "200ms");
         let mut test_hosts = Self::start_voters(net, &authority, config);
+        test_hosts.add_learners(&authority, HOSTS);
+        test_hosts
+    }
+
+    /// Adds learners until the cluster has `hosts` members.
+    fn add_learners(&mut self, authority: &Authority, hosts: usize) {
         let voters = voters();
-        for host in VOTERS..HOSTS {
+        for host in VOTERS..hosts {
             let learner = format!("  n{0}: \"10.77.0.{0}:7443\"\n", host + 1);
-            test_hosts.add(host, &authority, &format!("{voters}{learner}"));
-            let host = &test_hosts.hosts[host];
+            self.add(host, authority, &format!("{voters}{learner}"));
+            let host = &self.hosts[host];
             wait_until("the new host waits to be added", || {
                 let status = try_ask(&host.socket, "GET /v1/status", &[], b"").ok()?;
                 status.text().contains("waiting_to_be_added").then_some(())
             });
         }
-        let learners: Vec<String> = (VOTERS + 1..=HOSTS)
+        let learners: Vec<String> = (VOTERS + 1..=hosts)
             .map(|n| format!("{{\"name\":\"n{n}\",\"address\":\"10.77.0.{n}:7443\"}}"))
             .collect();
         let wanted =
             format!("{{\"voters\":[\"n1\",\"n2\",\"n3\"],\"learners\":[{}]}}", learners.join(","));
         wait_until("the learners are added", || {
-            let answer = put(&test_hosts.hosts[0].socket, "/v1/members", &wanted);
+            let answer = put(&self.hosts[0].socket, "/v1/members", &wanted);
             (answer.status == 200 && !answer.text().contains("\"error\"")).then_some(())
         });
-        test_hosts.hosts.iter().for_each(Host::until_ready);
-        test_hosts
+        self.hosts.iter().for_each(Host::until_ready);
     }
 
     fn add(&mut self, host: usize, authority: &Authority, members: &str) {

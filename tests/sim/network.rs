@@ -6,8 +6,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd::base::Rng;
+use quorumd::wire::PeerMessage;
 
 use crate::run::Lean;
+
+/// The longest wait of an urgent message behind bulky ones on a slow link, in microseconds: the
+/// queue that the windows of `peer/window.rs` allow for up to twenty peers.
+const URGENT_WAIT_MAX: u64 = 200_000;
+
+/// The link of a host with limited bandwidth.
+#[derive(Clone, Debug)]
+struct SlowLink {
+    bytes_per_second: u64,
+    /// The true times at which all bytes so far will have left the host, and have reached it.
+    free_at: [u64; 2],
+}
 
 /// The quality of the network in one run.
 #[derive(Clone, Debug)]
@@ -54,19 +67,21 @@ pub struct Network {
     cut: BTreeSet<(usize, usize)>,
     slow: BTreeMap<(usize, usize), u64>,
     traffic: BTreeMap<usize, [u64; 4]>,
+    slow_links: BTreeMap<usize, SlowLink>,
 }
 
 impl Network {
     /// Creates a network in which all links are down.
     pub fn new(behaviour: Behaviour) -> Self {
-        let (links, newest, cut, slow, traffic) = Default::default();
-        Self { behaviour, links, newest, numbers: 0, cut, slow, traffic }
+        let (links, newest, cut, slow, traffic, slow_links) = Default::default();
+        Self { behaviour, links, newest, numbers: 0, cut, slow, traffic, slow_links }
     }
 
     /// Ends all network faults.
     pub fn heal(&mut self) {
         self.cut.clear();
         self.slow.clear();
+        self.slow_links.clear();
         self.behaviour = Behaviour { drop: 0, duplicate: 0, slow: 0, delay_max: 2_000 };
     }
 
@@ -78,6 +93,35 @@ impl Network {
     /// Delays all messages on a link by `more` microseconds from now on.
     pub fn slow_down(&mut self, from: usize, to: usize, more: u64) {
         self.slow.insert((from, to), more);
+    }
+
+    /// Limits what a host sends to all peers together, and what it receives from them.
+    pub fn limit_bandwidth(&mut self, node: usize, bytes_per_second: u64) {
+        self.slow_links.insert(node, SlowLink { bytes_per_second, free_at: [0; 2] });
+    }
+
+    /// Returns true if no slow link has much left to carry.
+    pub fn is_idle(&self, now: u64) -> bool {
+        self.slow_links.values().flat_map(|link| link.free_at).all(|at| at < now + URGENT_WAIT_MAX)
+    }
+
+    /// Passes a message of `bytes` bytes through the slow links on its way. Returns the true time
+    /// of its arrival, which is `unhindered` without such links.
+    pub fn pass_slow_links(
+        &mut self,
+        (from, to): (usize, usize),
+        (message, bytes): (&PeerMessage, u64),
+        unhindered: u64,
+    ) -> u64 {
+        let mut at = unhindered;
+        for (direction, node) in [from, to].into_iter().enumerate() {
+            let Some(link) = self.slow_links.get_mut(&node) else { continue };
+            let transfer = bytes * 1_000_000 / link.bytes_per_second;
+            let wait = link.free_at[direction].saturating_sub(at);
+            link.free_at[direction] = at + wait + transfer;
+            at += transfer + if message.is_bulky() { wait } else { wait.min(URGENT_WAIT_MAX) };
+        }
+        at
     }
 
     /// Ends the cut and the delay of a link.
