@@ -574,7 +574,8 @@ impl Cluster {
         claim_kept::check(&message, &self.known_peers(node).claim(), process.replica.raft());
         let Some(peer) = self.nodes.iter().position(|host| host.id == to) else { return };
         let mut buffer = BytesMut::from(&encode_frame(&message)[..]);
-        self.network.count(node, peer, buffer.len() as u64);
+        let bytes = buffer.len() as u64;
+        self.network.count(node, peer, bytes);
         let decoded = FrameDecoder::new().next(&mut buffer).expect("a frame is whole");
         let decoded = decoded.expect("what was encoded can be decoded");
         crate::ensure!(decoded == message && buffer.is_empty(), "wire_faithful", "{message:?}");
@@ -586,7 +587,8 @@ impl Cluster {
         for after in self.network.arrivals(node, peer, may_repeat, &mut self.rng) {
             let (from, to, message) = (node, peer, decoded.clone());
             let delivery = Delivery { from, sender, to, boot, link, sent, message };
-            self.plan(after, SimEvent::Message(Box::new(delivery)));
+            let at = self.network.pass_slow_links((from, to), (&decoded, bytes), sent + after);
+            self.plan(at - sent, SimEvent::Message(Box::new(delivery)));
         }
     }
 

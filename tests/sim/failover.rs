@@ -16,10 +16,10 @@ const TTL: u64 = 2_800 * MILLISECOND;
 /// The lease on the slowest clock, and 40 ms for the entry that ends it.
 const FAILOVER_MAX: u64 = TTL * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX) + 40 * MILLISECOND;
 /// What a change of the leader leaves of every living host's promise.
-const PROMISE_LEFT_MIN: u64 = 1_200 * MILLISECOND;
+pub(crate) const PROMISE_LEFT_MIN: u64 = 1_200 * MILLISECOND;
 const PAUSE: u64 = 500 * MILLISECOND;
 const DISK_HANG: u64 = 1_000 * MILLISECOND;
-const STEP: u64 = 5 * MILLISECOND;
+pub(crate) const STEP: u64 = 5 * MILLISECOND;
 
 impl Cluster {
     /// Cuts off one host of a quiet cluster, and checks the leases of all.
@@ -71,7 +71,7 @@ impl Cluster {
     }
 
     /// Grants the leases at random times, so that their keepalives are not in step.
-    fn lease_on_each_host(&mut self) -> Vec<LeaseId> {
+    pub(crate) fn lease_on_each_host(&mut self) -> Vec<LeaseId> {
         self.run_until(self.now + 3_000 * MILLISECOND);
         let hosts = 0..self.nodes.len();
         let grant = |node: usize| {
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// Returns the true time for which a host promises its lease, and has that promise checked.
-    fn promise_left(&mut self, node: usize, lease: LeaseId) -> u64 {
+    pub(crate) fn promise_left(&mut self, node: usize, lease: LeaseId) -> u64 {
         let host = &self.nodes[node];
         let view = read(&host.process.as_ref().expect("all hosts run").view);
         let now = host.clock.instant(self.now);

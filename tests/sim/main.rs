@@ -24,6 +24,7 @@ mod event_queue;
 mod expected_log;
 mod failover;
 mod faults;
+mod flood;
 mod links;
 mod lives;
 mod lockers;

@@ -36,6 +36,7 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::CatchUpLosesLog, Lean::Snapshots),
     (Mutation::CommitLostAtStop, Lean::Lives),
     (Mutation::FoundingRepeatsNumbers, Lean::Lives),
+    (Mutation::HeartbeatsWaitForAppends, Lean::Failover),
     (Mutation::HoldTimedByLogClock, Lean::Lives),
     (Mutation::RecoveryKeepsRevision, Lean::Lives),
     (Mutation::NewLeaderRestartsLeases, Lean::Failover),

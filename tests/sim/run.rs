@@ -19,7 +19,7 @@ use crate::workload::{Purpose, read};
 pub enum Lean {
     /// Leaders often lose their followers or are stopped for a while, under load.
     Elections,
-    /// A cluster with the default settings loses one host, and the times are checked.
+    /// A cluster with the default settings loses one host or is flooded, and the times are checked.
     Failover,
     /// Leaders are cut off together with the holders of short leases.
     Leases,
@@ -159,7 +159,10 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
         report.count("lives ended", 1);
         cluster = cluster.next_life();
     }
-    if plan.lean == Lean::Failover {
+    if plan.lean == Lean::Failover && plan.seed % 5 == 2 {
+        cluster.flood();
+        report.count("floods", 1);
+    } else if plan.lean == Lean::Failover {
         cluster.fail_over();
         report.count("failovers timed", 1);
     } else {
