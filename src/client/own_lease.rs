@@ -136,8 +136,10 @@ impl Lease {
                     let lease = self.clone();
                     open.spawn(async move { lease.confirm().await });
                 }
-                Some(ended) = open.join_next() => if let Some(value) = ended.ok().and_then(&handle) {
-                    return value;
+                Some(ended) = open.join_next() => {
+                    if let Some(value) = ended.ok().and_then(&handle) {
+                        return value;
+                    }
                 }
             }
         }

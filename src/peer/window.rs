@@ -12,12 +12,13 @@ use crate::base::limits::INFLIGHT_BYTES_MAX;
 use crate::wire::WireError;
 
 /// A receipt that takes this much longer than the fastest one shrinks the window. The window can
-/// double before that is noticed, and so can the delay.
-const DELAY_MAX: Duration = Duration::from_millis(40);
-/// The smallest windows of all peers of a node together: a tenth of a second at 10 Mbit/s.
-const SHARED_BYTES: usize = 128 * 1024;
+/// double before that is noticed, and so can the delay. A keepalive crosses the leader's link up to
+/// three times in each direction, and that of a virtual IP must return within half a second.
+const DELAY_MAX: Duration = Duration::from_millis(25);
+/// The smallest windows of all peers of a node together: about 50 ms at 10 Mbit/s.
+const SHARED_BYTES: usize = 64 * 1024;
 /// The smallest window, and the smallest step.
-const BYTES_MIN: usize = 4 * 1024;
+const BYTES_MIN: usize = 1024;
 /// The largest step. Receipts must keep arriving while a large window is written.
 const STEP_BYTES_MAX: usize = 128 * 1024;
 /// A window that is not used is halved this often, because the path may have become slower.
@@ -156,14 +157,14 @@ mod tests {
     #[test]
     fn a_flood_fills_the_link_but_not_its_queue() {
         let cases = [
-            (1, 10, 1, 200),
-            (4, 10, 1, 200),
-            (20, 10, 1, 200),
-            (100, 10, 1, 400),
-            (2, 10, 50, 200),
-            (2, 100, 1, 200),
-            (2, 100, 100, 200),
-            (2, 1_000, 30, 200),
+            (1, 10, 1, 100),
+            (4, 10, 1, 100),
+            (20, 10, 1, 100),
+            (100, 10, 1, 150),
+            (2, 10, 50, 150),
+            (2, 100, 1, 100),
+            (2, 100, 100, 150),
+            (2, 1_000, 30, 150),
         ];
         for case @ (peers, megabits, round_trip_ms, wait_ms) in cases {
             let (longest, busy) = flood(peers, megabits, Duration::from_millis(round_trip_ms));

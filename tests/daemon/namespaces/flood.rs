@@ -74,21 +74,21 @@ impl Site {
         })
     }
 
-    /// Writes through `writer` while `slow` has the slow link, until all hosts have the values.
-    /// Each of the four clients writes `count` values of `bytes` bytes.
-    fn flood(&self, slow: usize, writer: usize, count: usize, bytes: usize) {
-        let what =
-            format!("n{} is slow, n{} writes, n{} leads", slow + 1, writer + 1, self.leader + 1);
+    /// Writes while `slow` has the slow link, until all hosts have the values. A client on each of
+    /// `writers` writes `count` values of `bytes` bytes.
+    fn flood(&self, slow: usize, writers: [usize; 4], count: usize, bytes: usize) {
+        let what = format!("host {slow} is slow, {writers:?} write, {} leads", self.leader);
         shape(slow, "add", "tbf rate 10mbit burst 16kb latency 2s");
-        let (begun, socket) = (Instant::now(), &self.cluster.hosts[writer].socket);
-        let write = || {
+        let begun = Instant::now();
+        let write = &|writer: usize| {
+            let socket = &self.cluster.hosts[writer].socket;
             for _ in 0..count {
                 let response = put(socket, "/v1/kv/flood?timeout=30s", &"v".repeat(bytes));
                 assert!(matches!(response.status, 200 | 201), "{what}: {}", response.text());
             }
         };
         scope(|threads| {
-            let clients = [(); 4].map(|()| threads.spawn(write));
+            let clients = writers.map(|writer| threads.spawn(move || write(writer)));
             wait_until("all hosts have the values", || {
                 assert_eq!(self.lacking(), None, "{what}: this host has lost its address");
                 let is_written = clients.iter().all(|client| client.is_finished());
@@ -130,8 +130,8 @@ fn a_slow_learner_or_follower_keeps_its_address_while_it_receives_or_forwards_wr
     }
     let site = Site::start("");
     for slow in [LEARNER, (site.leader + 1) % VOTERS] {
-        site.flood(slow, site.leader, 2, MIB);
-        site.flood(slow, slow, 1, MIB);
+        site.flood(slow, [site.leader; 4], 2, MIB);
+        site.flood(slow, [slow; 4], 1, MIB);
     }
 }
 
@@ -141,8 +141,8 @@ fn all_hosts_keep_their_addresses_while_a_slow_leader_replicates_writes() {
         return;
     }
     let site = Site::start("");
-    site.flood(site.leader, LEARNER, 1, MIB);
-    site.flood(site.leader, site.leader, 40, 10_000);
+    site.flood(site.leader, [0, 1, 2, LEARNER], 2, MIB / 2);
+    site.flood(site.leader, [site.leader; 4], 40, 10_000);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn a_slow_host_keeps_its_address_while_it_receives_a_snapshot() {
         return;
     }
     let site = Site::start("retained_entries: 30");
-    site.flood(LEARNER, site.leader, 40, 50_000);
+    site.flood(LEARNER, [site.leader; 4], 40, 50_000);
     let log = fs::read_to_string(site.cluster.hosts[LEARNER].home.join("log")).unwrap();
     assert!(log.contains("a state from the leader was installed"), "{log}");
 }
