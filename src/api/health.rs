@@ -38,8 +38,8 @@ pub(super) async fn readyz(
     if status.replica.leader.is_none() {
         return Err(ApiError::no_leader());
     }
-    if status.replica.falls_behind {
-        return Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull).into());
+    if let Some(error) = status.replica.why_behind() {
+        return Err(error.into());
     }
     if !status.replica.ready {
         return Err(RequestError::NotReady.into());

@@ -15,7 +15,7 @@ use crate::messages::{
     LeaseMessage, LeaseState, LeaseView, LeasesAnswer, RevokeAnswer,
 };
 use crate::node::NodeStatus;
-use crate::replica::{Promise, PromiseState};
+use crate::replica::{Promise, PromiseState, RequestEnd};
 use crate::state::{Bind, Lease, Operation, Outcome};
 
 use super::http::answer::{StoreVersion, json, stamp};
@@ -74,8 +74,9 @@ pub(super) async fn grant(
         return Ok(json(StatusCode::CREATED, &answer, context.stamp(revision)));
     }
     let slot = context.stream_slot(ask.caller.uid)?;
-    let (outcome, guard) = context.bound.submit(operation, idempotency, timeout).await?;
+    let (outcome, mut guard) = context.bound.submit(operation, idempotency, timeout).await?;
     let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
+    guard.report_to(&ask.connection);
     let first = LeaseMessage {
         ttl_ms: Some(ttl.as_millis()),
         bind: Some(BindView::Connection),
@@ -85,8 +86,9 @@ pub(super) async fn grant(
     let stream =
         LeaseStates::new(context, lease, framing, Some(first), RenewedBy::ThisNode, permit);
     let body = Body::stream(|sender| async move {
-        let _held = (slot, guard);
+        let _slot = slot;
         stream.run(&sender).await;
+        guard.end(RequestEnd::ByDaemon);
     });
     let mut response = framing.response(StatusCode::CREATED, body);
     stamp(response.headers_mut(), context.stamp(revision));
@@ -308,6 +310,9 @@ impl LeaseStates {
         let mut reported = None;
         loop {
             let (lease_report, now) = (self.current_report(), Instant::now());
+            if lease_report.state == LeaseState::Lost {
+                self.context.node.abandon_lease(self.lease);
+            }
             let (due, next) = when(reported, lease_report.state, lease_report.valid_for, now);
             if due {
                 let mut message = lease_report.message(self.lease);

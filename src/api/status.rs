@@ -246,8 +246,10 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
         let detail = "no leader is known: writes and linearizable reads wait, local reads work";
         note("no_leader", detail.to_owned());
         note("not_ready", "this node is not ready without a leader".to_owned());
+    } else if status.replica.disk_hangs {
+        note("not_ready", format!("a write to the disk of {} hangs", storage.data_dir));
     } else if !status.replica.ready && !status.replica.falls_behind {
-        note("not_ready", "this node has not caught up since it started".to_owned());
+        note("not_ready", "this node has not caught up with the leader".to_owned());
     }
     if let Some(waits) = change_waits(status) {
         note("change_waits", waits);

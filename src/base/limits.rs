@@ -180,13 +180,23 @@ pub const HOST_LEASE_TTL: Span = Span::from_secs(60);
 /// Time that a daemon has for an announced restart. Its leases with a shorter time to live do not
 /// expire meanwhile. Must be equal on all replicas.
 pub const RESTART_TTL: Span = TTL_DEFAULT;
+/// Maximum number of leases whose age a vote carries, in about 150 kB: on a slow link, a longer
+/// vote would miss the election timeout. The leases that end last are left out, and a new leader
+/// counts them from the last heartbeat of its predecessor.
+pub const LEASE_AGES_MAX: usize = 8_192;
+/// Maximum number of leases that a heartbeat names. A heartbeat that confirms more names none, and
+/// its receiver assumes that all were renewed.
+pub const HEARTBEAT_LEASES_MAX: usize = 8_192;
+/// Number of entries that are remembered for each host as affecting one of its bound leases. A host
+/// that lacks older ones extends none of these leases until it has applied them.
+pub const HOST_LEASE_ENTRIES_MAX: usize = 256;
 
 /// Returns the part of a lease's time to live that its holder must not use. It covers clock drift,
 /// and the time between the node's decision that the lease is still valid and the arrival of that
 /// answer at the holder.
 ///
-/// It is a sixteenth of the time to live, and at least 50 ms. A sixteenth is 60,000 ppm, while a
-/// clock's crystal drifts by less than 200 ppm.
+/// It is a sixteenth of the time to live, and at least 50 ms. That allows for hardware clocks that
+/// are each wrong by 2 %, while a crystal drifts by less than 0.02 %.
 pub const fn promise_margin(ttl: Span) -> Span {
     let part = ttl.divided_by(16);
     let least = Span::from_millis(50);

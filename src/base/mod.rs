@@ -26,4 +26,4 @@ pub use names::{
 pub use rng::Rng;
 #[cfg(feature = "daemon")]
 pub(crate) use rng::{mix, unmix};
-pub use time::{Instant, Span, WallMillis};
+pub use time::{Instant, KernelClocks, Span, WallMillis};

@@ -13,11 +13,15 @@ use std::cell::Cell;
 pub enum Mutation {
     /// A follower acknowledges entries before they are on its disk (cockroachdb/cockroach#32631).
     AckBeforeSync,
+    /// A new leader counts each lease from the last renewal that it has seen itself.
+    AgesInVotesIgnored,
     /// A leader counts an acknowledgement that a follower sent to the leader of an earlier term.
     AnswerOfEarlierTermCounts,
     /// A follower commits up to the end of its log, and not only the entries that the append proved
     /// equal (Raft paper, figure 2, AppendEntries 5).
     AppendCommitsUnproven,
+    /// A restarted daemon ends the connection-bound locks of its earlier boot at once.
+    BootEndsLocks,
     /// A leader removes the entries after a snapshot when the snapshot has arrived, although its
     /// receiver still needs them.
     CatchUpLosesLog,
@@ -38,6 +42,8 @@ pub enum Mutation {
     CompactionDropsLiveValue,
     /// A conditional write ignores its condition.
     ConditionIgnored,
+    /// A daemon that ends a holder's stream also ends its lease, before the reported time.
+    DaemonEndsReportedLease,
     /// A lease's place stays in its queue when the lease ends, and can still acquire the lock
     /// (etcd#11456).
     DeadWaiterStays,
@@ -45,8 +51,12 @@ pub enum Mutation {
     DedupeForgottenAtRestart,
     /// The last request below a node's floor is treated as one that was never applied.
     DedupeOffByOne,
+    /// A waiter's disconnect releases its lock, although it has asked again through another node.
+    DisconnectReleasesLock,
     /// A request that is in the log twice is executed twice (Jepsen on Redis-Raft, 2020).
     DuplicateApplied,
+    /// A new leader counts all leases from the last heartbeat of its predecessor.
+    ElectionForgetsAges,
     /// An expiry that a deposed leader decided by its clock revokes leases under the next leader
     /// (etcd#15247).
     ExpiryIgnoresTerm,
@@ -54,6 +64,8 @@ pub enum Mutation {
     FoundersAskOnlyFirst,
     /// Every new cluster begins with the same epoch and the same lease ids.
     FoundingRepeatsNumbers,
+    /// A leader that cannot write stays, unless another voter is entirely fit to lead.
+    FullLeaderStays,
     /// A heartbeat sends the leader's whole commit index to a follower that may hold other entries
     /// there (Raft paper, figure 2).
     HeartbeatCommitsUnmatched,
@@ -86,6 +98,8 @@ pub enum Mutation {
     LogCutBeyondSave,
     /// A record of the log is written into a page of 4 KiB that contains durable records.
     LogRecordsSharePage,
+    /// A host's keepalives go on renewing a lease that was reported lost.
+    LostLeaseRenewed,
     /// After a restart, the members have the index at which the log was cut.
     MembersIndexFromCut,
     /// A new leader removes the entries that it does not know to be committed.
@@ -94,6 +108,10 @@ pub enum Mutation {
     NewLeaderRestartsLeases,
     /// A new leader counts leases from its own last contact with a leader, not from its voters'.
     LeasesIgnoreVoters,
+    /// A node extends a lease although it lacks an entry that affects the lease.
+    RenewalIgnoresEntries,
+    /// A leader below its disk reserve refuses all entries, also the expiry of leases.
+    ReserveRefusesExpiry,
     /// Short leases expire during an announced restart.
     RestartEndsLeases,
     /// A new leader expires all leases at once.
@@ -145,6 +163,8 @@ pub enum Mutation {
     StartTrustsPageCache,
     /// The head of `state.redb` is overwritten without a durable copy.
     StateHeadNotCopied,
+    /// Leases are counted on a clock that NTP slews.
+    SteeredClock,
     /// The log is written without a sync (Jepsen on NATS 2.12.1).
     SyncSkipped,
     /// A restarted node removes the entries that it does not know to be committed.
@@ -173,8 +193,10 @@ impl Mutation {
     /// All errors, in the order of their declaration.
     pub const ALL: &[Mutation] = &[
         Mutation::AckBeforeSync,
+        Mutation::AgesInVotesIgnored,
         Mutation::AnswerOfEarlierTermCounts,
         Mutation::AppendCommitsUnproven,
+        Mutation::BootEndsLocks,
         Mutation::CatchUpLosesLog,
         Mutation::ChangeBeforeOwnCommit,
         Mutation::ChangeOverUncommitted,
@@ -183,13 +205,17 @@ impl Mutation {
         Mutation::CommitOldTermByCounting,
         Mutation::CompactionDropsLiveValue,
         Mutation::ConditionIgnored,
+        Mutation::DaemonEndsReportedLease,
         Mutation::DeadWaiterStays,
         Mutation::DedupeForgottenAtRestart,
         Mutation::DedupeOffByOne,
+        Mutation::DisconnectReleasesLock,
         Mutation::DuplicateApplied,
+        Mutation::ElectionForgetsAges,
         Mutation::ExpiryIgnoresTerm,
         Mutation::FoundersAskOnlyFirst,
         Mutation::FoundingRepeatsNumbers,
+        Mutation::FullLeaderStays,
         Mutation::HeartbeatCommitsUnmatched,
         Mutation::HeartbeatsWaitForAppends,
         Mutation::HoldTimedByLogClock,
@@ -203,10 +229,13 @@ impl Mutation {
         Mutation::LearnerCounts,
         Mutation::LogCutBeyondSave,
         Mutation::LogRecordsSharePage,
+        Mutation::LostLeaseRenewed,
         Mutation::MembersIndexFromCut,
         Mutation::NewLeaderDropsTail,
         Mutation::NewLeaderRestartsLeases,
         Mutation::LeasesIgnoreVoters,
+        Mutation::RenewalIgnoresEntries,
+        Mutation::ReserveRefusesExpiry,
         Mutation::RestartEndsLeases,
         Mutation::NewLeaderShortensLeases,
         Mutation::PreVoteTakesVote,
@@ -230,6 +259,7 @@ impl Mutation {
         Mutation::StartServesSavedState,
         Mutation::StartTrustsPageCache,
         Mutation::StateHeadNotCopied,
+        Mutation::SteeredClock,
         Mutation::SyncSkipped,
         Mutation::TailForgottenAtRestart,
         Mutation::TruncateWithoutConflict,

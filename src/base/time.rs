@@ -7,15 +7,44 @@ use core::time::Duration;
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
 
-/// A point in time on one node's monotonic clock, in microseconds since an arbitrary start. The
-/// clock is `CLOCK_BOOTTIME` (clock_gettime(2)), which continues during suspend: a lease must not
-/// look valid because the host slept. Instants of different nodes cannot be compared.
+use super::mutation::{self, Mutation};
+
+/// A point in time on one node's monotonic clock, in microseconds since an arbitrary start. See
+/// [`KernelClocks`] for the clock. Instants of different nodes cannot be compared.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 
 /// A duration in microseconds.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span(u64);
+
+/// Readings of the kernel's clocks (clock_gettime(2)), each as the time since its start.
+#[derive(Clone, Copy, Debug)]
+pub struct KernelClocks {
+    /// `CLOCK_MONOTONIC_RAW`, which runs at the rate of the hardware.
+    pub raw: Span,
+    /// `CLOCK_MONOTONIC`, which NTP may slew by up to a tenth.
+    pub monotonic: Span,
+    /// `CLOCK_BOOTTIME`: the same, plus the time during which the host was suspended.
+    pub boottime: Span,
+}
+
+impl KernelClocks {
+    /// Returns for how long the host has been suspended.
+    pub const fn suspended(self) -> Span {
+        self.boottime.less(self.monotonic)
+    }
+
+    /// Returns the time by which leases are counted. NTP must not steer it, because a slew exceeds
+    /// the margin of a lease. It includes the time `suspended`, because a lease must not look valid
+    /// after the host has slept.
+    pub fn instant(self, suspended: Span) -> Instant {
+        if mutation::active(Mutation::SteeredClock) {
+            return Instant::ZERO + self.boottime;
+        }
+        Instant::ZERO + self.raw + suspended
+    }
+}
 
 impl Instant {
     /// The start of the clock.

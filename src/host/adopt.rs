@@ -14,6 +14,7 @@ use crate::host::{Bindings, Found, Process, ProcessIdentity};
 use crate::node::{Consistency, Node};
 
 use super::fd_store::STORED_PROCESS_PREFIX;
+use super::lost_leases;
 
 /// Time limit of one attempt to get the complete state.
 const STATE_TIMEOUT: Span = Span::from_secs(10);
@@ -30,13 +31,15 @@ struct CheckedLeases {
 
 impl Bindings {
     /// Finds the leases that earlier boots bound to processes. Ends the lease if the process has
-    /// ended, and adopts it if the process still runs. If neither can be determined, the lease is
-    /// left to expire.
+    /// ended, and adopts it if the process still runs. If neither can be determined, or if the
+    /// lease was lost, it is left to expire.
     ///
     /// `stored` contains the pidfds that systemd kept, with their names. Returns once the complete
     /// state was read, which needs a leader. The leases are ended and adopted in the background.
     pub async fn adopt(&self, stored: Vec<(String, OwnedFd)>) {
         let node = self.node();
+        let lost = lost_leases::read(node);
+        tokio::spawn(lost_leases::record(node.clone(), lost.clone()));
         // Any lease that an earlier boot reported to a caller was committed before this barrier.
         while node.barrier(Consistency::Linearizable, STATE_TIMEOUT).await.is_err() {
             if node.is_draining() {
@@ -53,7 +56,8 @@ impl Bindings {
             }
         }
         let names: BTreeSet<ProcessIdentity> = kept.keys().cloned().collect();
-        let checked_leases = check_leases(former_leases(node), kept);
+        let mut checked_leases = check_leases(former_leases(node), kept);
+        checked_leases.alive.retain(|(lease, _)| !lost.contains(lease));
         let still_running: BTreeSet<&ProcessIdentity> =
             checked_leases.alive.iter().map(|(_, process)| process.identity()).collect();
         for identity in names.iter().filter(|name| !still_running.contains(name)) {

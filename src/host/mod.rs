@@ -22,6 +22,7 @@ mod credentials;
 mod fd_store;
 mod handle;
 mod identity;
+mod lost_leases;
 mod open_files;
 mod proc_files;
 mod process;

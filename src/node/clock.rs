@@ -1,27 +1,38 @@
 //! Reads the clocks of the process. No other file reads real time for a node.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use rustix::time::{ClockId, clock_gettime};
+use nix::time::{ClockId, clock_gettime};
 
-use crate::base::{Instant, WallMillis};
+use crate::base::{Instant, KernelClocks, Span, WallMillis};
 use crate::os::millis_since_1970;
 use crate::replica::Now;
 
+/// The longest suspension that any reading has shown, in microseconds. A single reading is too
+/// short by the time between two calls, and would let the result jump back.
+static SUSPENDED: AtomicU64 = AtomicU64::new(0);
+
 /// The clocks of this process.
-///
-/// `CLOCK_BOOTTIME` also runs during suspend (clock_gettime(2)). Otherwise a lease would look valid
-/// after the host was suspended.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock;
 
 impl Clock {
-    /// Returns this host's monotonic time.
+    /// Returns this host's monotonic time: see [`KernelClocks::instant`].
     pub fn instant(self) -> Instant {
-        let time = clock_gettime(ClockId::Boottime);
-        let secs = u64::try_from(time.tv_sec).unwrap_or(0);
-        let micros = u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000;
-        Instant::from_micros(secs * 1_000_000 + micros)
+        let read = |clock| {
+            let time = clock_gettime(clock).expect("Linux has had these clocks since 2.6.39");
+            Span::from_duration(time.into())
+        };
+        // In this order, a pause between two calls never looks like a suspension.
+        let (boottime, monotonic) = (read(ClockId::CLOCK_BOOTTIME), read(ClockId::CLOCK_MONOTONIC));
+        let clocks = KernelClocks { raw: read(ClockId::CLOCK_MONOTONIC_RAW), monotonic, boottime };
+        let (seen, mut suspended) =
+            (clocks.suspended().as_micros(), SUSPENDED.load(Ordering::Relaxed));
+        if seen > suspended {
+            suspended = SUSPENDED.fetch_max(seen, Ordering::Relaxed).max(seen);
+        }
+        clocks.instant(Span::from_micros(suspended))
     }
 
     /// Returns the time of both clocks.

@@ -254,6 +254,11 @@ impl Node {
         }
     }
 
+    /// Never renews a bound lease again, because its holder is told that it is lost.
+    pub fn abandon_lease(&self, lease: LeaseId) {
+        self.send_reliably(Event::AbandonLease(lease));
+    }
+
     /// Leaves a queue in the background. Retries until that is done.
     pub fn leave_queue(&self, queue: QueueName, token: Token) {
         self.send_reliably(Event::LeaveQueue { queue, token });
@@ -371,7 +376,7 @@ impl Node {
     /// Sends an event that must not be lost. For example, if the end of a lease were lost, the
     /// host's own keepalives would renew the lease for ever. There are at most as many such events
     /// as streams and requests.
-    fn send_reliably(&self, event: Event) {
+    pub(crate) fn send_reliably(&self, event: Event) {
         // A stopped node sends no keepalives, so its leases expire without this event.
         self.shared.mailbox.send_always(event);
     }

@@ -124,7 +124,7 @@ impl RoundTrips {
 
     /// Notes a message that is sent to a member.
     pub(super) fn sent(&mut self, to: NodeId, message: &PeerMessage, now: Instant) {
-        if let PeerMessage::Raft(message) = message
+        if let Some(message) = message.raft()
             && let Body::Heartbeat { .. } = message.body
             && let Some(peer) = self.peers.get_mut(&to)
         {
@@ -134,7 +134,7 @@ impl RoundTrips {
 
     /// Notes a message that a member has sent.
     pub(super) fn received(&mut self, from: NodeId, message: &PeerMessage, now: Instant) {
-        if let PeerMessage::Raft(message) = message
+        if let Some(message) = message.raft()
             && let Body::HeartbeatResponse { .. } = message.body
             && let Some(peer) = self.peers.get_mut(&from)
             && let Some(sent) = peer.sent.take()

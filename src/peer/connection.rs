@@ -17,7 +17,7 @@ use crate::peer::framer::Framer;
 use crate::peer::links::{Shared, lock};
 use crate::peer::outbox::Outbox;
 use crate::peer::{Inbound, PeerError, PeerFault};
-use crate::wire::{LinkDecoder, LinkFrame, PeerMessage};
+use crate::wire::{LinkDecoder, LinkFrame};
 
 /// A write buffer that has grown beyond this size is freed after use.
 const WRITE_BUFFER_BYTES_KEPT: usize = 512 * 1024;
@@ -155,7 +155,7 @@ impl Receiving {
             let place = inbound.reserve().await.ok();
             match self.decoder.next(&mut self.received).map_err(PeerFault::Frame)? {
                 Some(LinkFrame::Message(message)) => {
-                    if let PeerMessage::Raft(inner) = &message
+                    if let Some(inner) = message.raft()
                         && inner.from != self.node
                     {
                         return Err(PeerFault::SenderForged.into());

@@ -132,7 +132,7 @@ mod tests {
     use crate::wire::{KeepaliveRequest, PeerMessage};
 
     fn message(context: u64) -> PeerMessage {
-        PeerMessage::Keepalive(KeepaliveRequest { context, leases: Vec::new() })
+        PeerMessage::Keepalive(KeepaliveRequest { context, ..Default::default() })
     }
 
     #[tokio::test]

@@ -71,7 +71,7 @@ pub struct Published {
     pub promises: Vec<LeaseId>,
     /// Queues in which a place was added, removed or changed.
     pub queues: Vec<QueueName>,
-    /// True if the status (role, leader, members) changed.
+    /// True if the status (role, leader, members) changed, or a bound lease was lost.
     pub status: bool,
     /// The revision of a snapshot that replaced the state, if one was installed. Every watcher of
     /// the view must then read it again.

@@ -13,7 +13,8 @@ use super::group_commit::Group;
 use super::log_clock::LogClock;
 use super::reservations::{Origin, PREFIX, Reservations};
 use super::upgrade::exceeds_format_1;
-use crate::base::{Instant, NodeId, ReadContext, RequestId, Sequence, WallMillis, limits};
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Instant, LeaseId, NodeId, ReadContext, RequestId, Sequence, WallMillis, limits};
 use crate::replica::Now;
 use crate::state::{Command, Holder, Operation, RevisionEvents, StateMachine, Txn, TxnOperation};
 use crate::wire::{ForwardRefusal, ForwardedCommand, KeepaliveRequest, decode_command};
@@ -41,12 +42,16 @@ pub(super) struct ReceivedKeepalive {
     pub(super) from: NodeId,
     pub(super) at: Instant,
     pub(super) request: KeepaliveRequest,
+    /// The children that the leader has added to `request.except`.
+    pub(super) unknown: Vec<LeaseId>,
 }
 
 /// Conditions on this node that may make the leader refuse new entries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pressure {
     pub(super) disk_full: bool,
+    /// True if the free space is below the reserve.
+    pub(super) disk_low: bool,
     pub(super) log_full: bool,
     /// The time of the last poll.
     pub(super) now: Instant,
@@ -92,7 +97,7 @@ impl Admission {
         if pressure.disk_full {
             return Err(ForwardRefusal::DiskFull);
         }
-        if pressure.log_full {
+        if pressure.log_full && !matches!(command.operation, Operation::ExpireLeases { .. }) {
             return Err(ForwardRefusal::Overloaded);
         }
         let key = command.idempotency.as_ref();
@@ -100,6 +105,13 @@ impl Admission {
             // The entry will change nothing and repeat the former outcome. A refusal would claim
             // that the write was not applied, although it was.
             return Ok(());
+        }
+        // The reserve is there for locks, leases, and what frees space.
+        if pressure.disk_low && adds_data(&command.operation) {
+            return Err(ForwardRefusal::DiskFull);
+        }
+        if mutation::active(Mutation::ReserveRefusesExpiry) && pressure.disk_low {
+            return Err(ForwardRefusal::DiskFull);
         }
         if !self.reservations(machine).allow(origin, &command.operation, machine) {
             return Err(ForwardRefusal::Forbidden);
@@ -183,9 +195,9 @@ impl Admission {
         self.in_log.remove(request);
     }
 
-    /// Queues a keepalive that arrived at `at`.
-    pub(super) fn keepalive(&mut self, from: NodeId, request: KeepaliveRequest, at: Instant) {
-        self.keepalives.push(ReceivedKeepalive { from, at, request });
+    /// Queues a keepalive.
+    pub(super) fn keepalive(&mut self, received: ReceivedKeepalive) {
+        self.keepalives.push(received);
     }
 
     /// Returns true if keepalives wait for a confirmation that has not been requested yet.
@@ -196,6 +208,11 @@ impl Admission {
     /// Makes the queued keepalives wait for the quorum's confirmation of `context`.
     pub(super) fn await_confirmation(&mut self, context: ReadContext) {
         self.awaiting_confirmation.insert(context, std::mem::take(&mut self.keepalives));
+    }
+
+    /// Returns the keepalives that wait for the confirmation of a quorum.
+    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = &KeepaliveRequest> + Clone {
+        self.awaiting_confirmation.values().flatten().map(|received| &received.request)
     }
 
     /// Removes and returns the keepalives that waited for `context`.
@@ -223,8 +240,8 @@ fn adds_data(operation: &Operation) -> bool {
     match operation {
         Operation::Proclaim { .. } | Operation::Put { .. } | Operation::RestoreKeys { .. } => true,
         Operation::Txn(txn) => puts_key(txn),
-        // Locks and leases must stay usable when configuration has filled the store, and operations
-        // that free space must always be possible.
+        // Locks and leases must stay usable when configuration has filled the store or the disk, and
+        // operations that free space must always be possible.
         Operation::AbortRestore { .. }
         | Operation::Acquire(_)
         | Operation::AdoptLeases { .. }
@@ -244,7 +261,8 @@ fn adds_data(operation: &Operation) -> bool {
         | Operation::RaiseFormat { .. }
         | Operation::Release { .. }
         | Operation::RevokeLeases { .. }
-        | Operation::StartEpoch { .. } => false,
+        | Operation::StartEpoch { .. }
+        | Operation::Withdraw { .. } => false,
     }
 }
 

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, LeaseId, Term};
 use crate::raft::{Entry, Payload};
-use crate::replica::expiry::ExpiryTable;
 use crate::replica::{Action, Replica, View};
 use crate::state::{Applied, Bind, Command, Holder, LeaseChange, Operation, Outcome};
 use crate::watch::History;
@@ -35,9 +34,7 @@ impl Replica {
                     view.machine.skip(entry.index, entry.term);
                     // Leases that the following entries grant must not count as inherited.
                     if self.leadership.leads && entry.term == self.raft.term() {
-                        let last_led = self.raft.last_led();
-                        let table = ExpiryTable::open(&view.machine, last_led, now);
-                        self.restarts.count_in(self.expiry.insert(table), &view.machine);
+                        self.open_expiry(now);
                         began_to_lead = true;
                     }
                 }
@@ -98,43 +95,10 @@ impl Replica {
             Some(revision) => view.history.trim(revision),
             None => {}
         }
-        self.lease_changes(view, now, &applied);
+        self.apply_to_leases(view, now, &applied);
         self.published.queues.extend(applied.queues.iter().cloned());
         self.answer_own_request(view, now, &command, applied);
         true
-    }
-
-    fn lease_changes(&mut self, view: &mut View, now: Instant, applied: &Applied) {
-        for &change in &applied.leases {
-            match change {
-                LeaseChange::Began(id) => {
-                    let Some(lease) = view.machine.lease(id) else { continue };
-                    if let Some(expiry) = &mut self.expiry {
-                        expiry.begin(lease, now);
-                    }
-                    if lease.bind == Bind::Restart {
-                        self.restarts.applied(id, &view.machine, now);
-                    }
-                    if lease.bind == Bind::Node
-                        && (lease.node, lease.boot) == (self.node, self.boot)
-                    {
-                        self.keepalives.set_host(Some(id), now);
-                    }
-                }
-                LeaseChange::Ended(id) => {
-                    if let Some(expiry) = &mut self.expiry {
-                        expiry.end(id);
-                    }
-                    if view.promises.end(id) {
-                        self.published.promises.push(id);
-                    }
-                    if self.keepalives.host() == Some(id) {
-                        self.keepalives.set_host(None, now);
-                    }
-                }
-            }
-        }
-        self.published.leases.extend(applied.leases.iter().copied());
     }
 
     /// Answers the caller, if the entry is a request of this node.

@@ -294,6 +294,17 @@ impl Cluster {
         self.settle();
     }
 
+    /// Returns three members that write the newest format, and their leader.
+    pub(super) fn upgraded() -> (Self, NodeId) {
+        let mut cluster = Self::new(3);
+        let leader = cluster.elect();
+        let term = cluster.replicas[&leader].raft().term();
+        cluster.submit(leader, Operation::RaiseFormat { term, format: FORMAT }, Span::from_secs(1));
+        cluster.advance(Span::from_secs(1));
+        assert!(cluster.replicas.values().all(|replica| replica.status().format == FORMAT));
+        (cluster, leader)
+    }
+
     pub(super) fn leader(&self) -> Option<NodeId> {
         let leads = |replica: &&Replica| replica.raft().role() == Role::Leader;
         let all = self.replicas.iter().filter(|(_, replica)| leads(replica));

@@ -9,22 +9,22 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::base::{Boot, ClusterId, Index, Instant, NodeId, ReadContext, Term};
-use crate::raft::{Body, HardState, Raft, Role};
+use crate::raft::{Body, HardState, Message, Raft, Role};
 use crate::replica::admission::Admission;
 use crate::replica::callers::Callers;
 use crate::replica::checkpoint::Checkpoint;
+use crate::replica::disk::Disk;
 use crate::replica::divergence::Digests;
 use crate::replica::expiry::ExpiryTable;
-use crate::replica::full_disk::DiskSpace;
 use crate::replica::handover::LeadershipTransfer;
 use crate::replica::keepalives::Keepalives;
 use crate::replica::lease_time::LeaseTimes;
+use crate::replica::leases::LeaseRecords;
 use crate::replica::members::Members;
 use crate::replica::output::Unwritten;
 use crate::replica::own_membership::OwnMembership;
 use crate::replica::reads::Reads;
 use crate::replica::requests::PendingRequests;
-use crate::replica::restart::Restarts;
 use crate::replica::retention::Retention;
 use crate::replica::snapshot_receiver::Receiver;
 use crate::replica::snapshot_sender::Sender;
@@ -34,7 +34,7 @@ use crate::replica::{
     Ticket, UnavailableReason, View,
 };
 use crate::state::{IdempotencyKey, Operation, Outcome};
-use crate::wire::{ForwardRefusal, PeerMessage};
+use crate::wire::{ForwardRefusal, PeerMessage, Unfitness};
 
 /// The ticket of the read by which the replica finds out whether it has caught up. The owner
 /// numbers its tickets from 1.
@@ -54,7 +54,7 @@ pub(super) const NEVER: Instant = Instant::from_micros(u64::MAX);
 pub struct Replica {
     pub(super) node: NodeId,
     pub(super) boot: Boot,
-    /// The time of the last poll.
+    /// The time of the last event or poll.
     pub(super) now: Instant,
     pub(super) cluster: ClusterId,
     pub(super) options: Options,
@@ -68,7 +68,7 @@ pub struct Replica {
     pub(super) keepalives: Keepalives,
     pub(super) lease_times: LeaseTimes,
     pub(super) expiry: Option<ExpiryTable>,
-    pub(super) restarts: Restarts,
+    pub(super) leases: LeaseRecords,
     pub(super) checkpoint: Checkpoint,
     pub(super) retention: Retention,
     pub(super) own_membership: OwnMembership,
@@ -93,7 +93,7 @@ pub struct Replica {
     /// The next time at which requests without an answer are sent again.
     pub(super) resend_at: Option<Instant>,
     pub(super) caught_up: bool,
-    pub(super) disk: DiskSpace,
+    pub(super) disk: Disk,
     pub(super) digests: Digests,
     pub(super) transfer: LeadershipTransfer,
     pub(super) draining: bool,
@@ -116,12 +116,14 @@ impl Replica {
     /// Records an event. The next [`poll`](Self::poll) returns the resulting actions.
     pub fn handle(&mut self, now: Now, event: Event) {
         let at = now.instant;
+        self.now = at;
         match event {
             Event::Abandon(ticket) => {
                 self.callers.remove(ticket);
                 self.requests.give_up(ticket, None);
                 self.members.give_up(ticket, None);
             }
+            Event::AbandonLease(lease) => self.abandon_lease(lease),
             Event::AdoptLeases(leases) => self.submit_own(Operation::AdoptLeases { leases }, at),
             Event::Disk { full } => {
                 self.published.status |= self.disk.full != full;
@@ -138,7 +140,7 @@ impl Replica {
             }
             Event::Keepalive { ticket, lease, deadline } => {
                 if self.admit(ticket, deadline) {
-                    self.keepalives.queue(ticket, lease);
+                    self.queue_keepalive(ticket, lease, at);
                 }
             }
             Event::LeaseTime { ticket, lease, deadline } => {
@@ -146,9 +148,7 @@ impl Replica {
                     self.ask_lease_time(ticket, lease);
                 }
             }
-            Event::LeaveQueue { queue, token } => {
-                self.submit_own(Operation::Release { queue, token, by: None }, at);
-            }
+            Event::LeaveQueue { queue, token } => self.withdraw(queue, token, at),
             Event::Members { ticket, order, deadline } => {
                 self.callers.add(ticket, deadline);
                 match self.refuses() {
@@ -189,8 +189,12 @@ impl Replica {
         self.step_deferred(at);
         self.raft_timeout(at);
         self.expire_overdue(at);
+        self.notice_hang(at);
         loop {
             self.notice_leadership(at);
+            self.notice_members(at);
+            self.renew_confirmed(at);
+            self.extend_promises(at);
             self.report_if_unfit(at);
             self.transfer_if_unfit(at);
             self.continue_change(at);
@@ -226,7 +230,7 @@ impl Replica {
         // Work that needs a leader has no deadline while there is none. The owner would otherwise
         // call `poll` in a busy loop, because the work could not be done.
         let leading = self.expiry.as_ref().map(|expiry| (expiry, &self.retention));
-        let can_renew = self.leadership.leader.is_some() && !self.misses_changes();
+        let can_renew = self.leadership.leader.is_some();
         let candidates = [
             self.raft.next_deadline(),
             self.callers.next_deadline(),
@@ -291,10 +295,12 @@ impl Replica {
             change: self.change_report(self.now),
             ready: self.caught_up
                 && status.leader.is_some()
-                && !self.falls_behind()
+                && self.falls_behind().is_none()
+                && !self.needs_snapshot()
                 && self.own_membership.removal().is_none(),
             disk_full: self.disk.refuses_writes(),
-            falls_behind: self.falls_behind(),
+            falls_behind: self.falls_behind().is_some(),
+            disk_hangs: self.disk.hangs,
             format: self.format.present,
             pending: self.callers.len() + self.requests.own(),
             snapshots: self.receiver.status().into_iter().chain(self.sender.status()).collect(),
@@ -320,6 +326,7 @@ impl Replica {
         if ticket == CAUGHT_UP {
             self.caught_up = result.is_ok();
             self.published.status = true;
+            self.cancel_former_waiters();
         } else {
             self.actions.push(Action::Answer { ticket, result });
         }
@@ -355,9 +362,13 @@ impl Replica {
         now: Instant,
     ) {
         let uid = uid.filter(|_| self.format.present >= 2);
-        let submitted = match self.is_refused_for_full_disk(&operation) {
-            true => Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull)),
-            false => self.requests.submit(ticket, operation, idempotency, uid, now),
+        // The others would apply the write, and this node would not learn its outcome. A holder
+        // may release all the same, because its successor waits for that.
+        let submitted = match (self.falls_behind(), &operation) {
+            (None, _) | (_, Operation::Release { .. } | Operation::RevokeLeases { .. }) => {
+                self.requests.submit(ticket, operation, idempotency, uid, now)
+            }
+            (Some(reason), _) => Err(RequestError::Unavailable(reason)),
         };
         if let Err(error) = submitted {
             self.answer(ticket, Err(error));
@@ -397,7 +408,10 @@ impl Replica {
     fn peer_message(&mut self, now: Instant, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Digest(report) => self.receive_digest(from, report),
-            PeerMessage::UnfitToLead => self.receive_unfit_report(now, from),
+            PeerMessage::Unfit { reason } => self.receive_unfit_report(now, from, reason),
+            PeerMessage::UnfitToLead => {
+                self.receive_unfit_report(now, from, Unfitness::CannotWrite)
+            }
             PeerMessage::Forward { commands, applied } => {
                 self.receive_forwarded(from, &commands, applied);
             }
@@ -412,11 +426,7 @@ impl Replica {
                     }
                 }
             }
-            PeerMessage::Keepalive(request) => {
-                if self.leadership.leads {
-                    self.admission.keepalive(from, request, now);
-                }
-            }
+            PeerMessage::Keepalive(request) => self.receive_keepalive(from, request, now),
             PeerMessage::KeepaliveAnswer(answer) => self.receive_keepalive_answer(now, &answer),
             PeerMessage::LeaseTime { context, lease } => {
                 self.tell_lease_time(now, from, context, lease)
@@ -429,16 +439,29 @@ impl Replica {
                 self.receive_order_reply(answer.context, answer.reply);
             }
             PeerMessage::Snapshot(message) => self.snapshot_message(now, from, message),
+            PeerMessage::Heartbeat { message, keepalives } => {
+                self.receive_heartbeat(now, &keepalives);
+                self.raft_message(now, from, message);
+            }
+            PeerMessage::Vote { message, ages } => {
+                self.receive_ages(now, &message, &ages);
+                self.raft_message(now, from, message);
+            }
             PeerMessage::Raft(message) => {
-                if let Body::AppendAccepted { matched } = message.body {
-                    self.mark_promise(from, message.term, matched);
-                }
-                if let (Body::Heartbeat { .. }, Role::Learner) = (&message.body, self.raft.role()) {
-                    self.keepalives.heartbeat_arrived(now);
-                }
-                self.step_or_defer(now, message);
+                self.receive_without_leases(now, &message);
+                self.raft_message(now, from, message);
             }
         }
+    }
+
+    fn raft_message(&mut self, now: Instant, from: NodeId, message: Message) {
+        if let Body::AppendAccepted { matched } = message.body {
+            self.mark_promise(from, message.term, matched);
+        }
+        if let (Body::Heartbeat { .. }, Role::Learner) = (&message.body, self.raft.role()) {
+            self.keepalives.heartbeat_arrived(now);
+        }
+        self.step_or_defer(now, message);
     }
 
     fn mark_promise(&mut self, from: NodeId, term: Term, matched: Index) {
@@ -461,13 +484,7 @@ impl Replica {
     }
 
     fn expire_overdue(&mut self, now: Instant) {
-        // The view is locked for writing only if a promise changes, because the lock blocks
-        // readers.
-        let due = self.view().promises.next_deadline();
-        if due.is_some_and(|due| due <= now) {
-            let changed = Self::view_mut(&self.view).promises.advance(now);
-            self.published.promises.extend(changed);
-        }
+        self.advance_promises(now);
         for ticket in self.callers.overdue(now) {
             self.give_up(ticket, None);
         }

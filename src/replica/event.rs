@@ -25,6 +25,9 @@ pub struct Ticket(pub u64);
 pub enum Event {
     /// The caller of this ticket has left. A write that was already sent may still be applied.
     Abandon(Ticket),
+    /// The holder of this bound lease was told that it is lost, or can be told nothing any more:
+    /// never renew it again, so that it expires.
+    AbandonLease(LeaseId),
     /// Adopt these leases: keep them alive in this boot. Earlier boots of this node had bound them
     /// to processes that are still running. The other leases of those boots expire, because nobody
     /// keeps them alive.
@@ -36,7 +39,7 @@ pub enum Event {
     },
     /// The free space of the disk fell below the reserve, or rose above it again.
     DiskLow {
-        /// True if a leader must refuse new writes. A follower still appends what another leader
+        /// True if a leader must refuse new data. A follower still appends what another leader
         /// accepted, because it could not serve the newest state to its own readers otherwise.
         low: bool,
     },
@@ -65,7 +68,7 @@ pub enum Event {
         /// The time at which the request times out.
         deadline: Instant,
     },
-    /// The holder of this place has left: release the place as soon as a leader can be reached.
+    /// The request that waited here has ended: withdraw it as soon as a leader can be reached.
     LeaveQueue {
         /// The queue that contains the place.
         queue: QueueName,

@@ -1,7 +1,7 @@
 //! The leader's table of leases: decides which ones are overdue.
 //!
-//! Only a leader that has applied an entry of its own term has this table. It counts every lease
-//! from the last moment at which an earlier leader can have renewed it (`Raft::last_led`). A
+//! Only a leader that has applied an entry of its own term has this table. It counts each lease
+//! from its last renewal, also if an earlier leader confirmed that one (`renewal_times.rs`). A
 //! lease is renewed only by a keepalive that a quorum confirmed after the keepalive arrived. A
 //! lease whose expiry is under way is not renewed any more. The expiry itself is a log entry
 //! (`state::Operation::ExpireLeases`), and `state/` decides what that entry does.
@@ -10,26 +10,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Instant, LeaseId, Span};
-use crate::state::{Lease, StateMachine};
+use crate::replica::renewal_times::{RenewalTimes, Timed};
+use crate::state::{Bind, StateMachine};
+use crate::wire::KeepaliveRequest;
 
 /// A new leader leaves each lease at least this part of its time, so that the leases of living
 /// holders do not all end after a long time without a leader.
 const PART_LEFT_BY_NEW_LEADER: u64 = 3;
 
-/// When each lease ends, by the clock of one leader during one term.
+/// When to look at each lease, by the clock of one leader during one term.
 ///
 /// Invariants:
-/// - Every lease of the applied state has exactly one element in `entries`, and there are no
-///   others.
-/// - `children` has a pair (parent, lease) for exactly those leases that have a parent.
-/// - Each lease that is not expiring has one element in `due`, at or before its end. There are no
-///   others.
+/// - `timers` and `due` have the same elements: one for each lease that is not expiring, at or
+///   before its end.
 /// - The end of a lease only moves later. The exception is the host lease of a removed host: nobody
 ///   relies on it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ExpiryTable {
-    entries: BTreeMap<LeaseId, Timed>,
-    children: BTreeSet<(LeaseId, LeaseId)>,
+    timers: BTreeMap<LeaseId, Instant>,
     due: BTreeSet<(Instant, LeaseId)>,
     /// The host leases of hosts that are no longer members. They are not renewed, and end with the
     /// last of their children.
@@ -38,123 +36,87 @@ pub(super) struct ExpiryTable {
     elected: Instant,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Timed {
-    ttl: Span,
-    parent: Option<LeaseId>,
-    renewed: Instant,
-    /// The time of this lease in `due`.
-    due: Instant,
-    expiring: bool,
-}
-
 impl ExpiryTable {
-    /// Creates the table of a leader that has just applied the first entry of its own term. No
-    /// holder counts from a time after `last_led`.
-    pub(super) fn open(machine: &StateMachine, last_led: Instant, now: Instant) -> Self {
+    /// Creates the table of a leader that has just applied the first entry of its own term.
+    pub(super) fn open(times: &RenewalTimes, now: Instant) -> Self {
         let mut table = Self { elected: now, ..Self::default() };
-        for lease in machine.leases() {
-            let used_max = lease.ttl.less(lease.ttl.divided_by(PART_LEFT_BY_NEW_LEADER));
-            let used = match () {
-                () if mutation::active(Mutation::NewLeaderRestartsLeases) => Span::ZERO,
-                () if mutation::active(Mutation::NewLeaderShortensLeases) => lease.ttl,
-                () => now.since(last_led).min(used_max),
-            };
-            table.begin(lease, now - used);
+        for (lease, timed) in times.all() {
+            table.schedule(lease, times.renewed(lease) + timed.ttl);
         }
         table
     }
 
     /// Returns true if a lease of at most `ttl` was not renewed since this leader's election.
-    pub(super) fn has_unrenewed(&self, ttl: Span) -> bool {
-        self.entries.values().any(|timed| timed.ttl <= ttl && self.renewed(timed) < self.elected)
+    pub(super) fn has_unrenewed(&self, times: &RenewalTimes, ttl: Span) -> bool {
+        times.all().any(|(lease, timed)| timed.ttl <= ttl && times.renewed(lease) < self.elected)
     }
 
-    /// Starts the full time of a lease whose grant or change was applied at `now`.
-    pub(super) fn begin(&mut self, lease: &Lease, now: Instant) {
-        self.remove(lease.id);
-        let (ttl, parent, due) = (lease.ttl, lease.parent, now + lease.ttl);
-        let timed = Timed { ttl, parent, renewed: now, due, expiring: false };
-        self.entries.insert(lease.id, timed);
-        self.children.extend(parent.map(|parent| (parent, lease.id)));
-        self.due.insert((due, lease.id));
+    /// Sets when to look at a lease next. Also ends an expiry that was under way.
+    pub(super) fn schedule(&mut self, lease: LeaseId, at: Instant) {
+        if let Some(before) = self.timers.insert(lease, at) {
+            self.due.remove(&(before, lease));
+        }
+        self.due.insert((at, lease));
     }
 
     /// Removes a lease that has ended.
     pub(super) fn end(&mut self, lease: LeaseId) {
-        self.remove(lease);
-        self.departed.remove(&lease);
-    }
-
-    fn remove(&mut self, lease: LeaseId) {
-        let Some(timed) = self.entries.remove(&lease) else { return };
-        self.due.remove(&(timed.due, lease));
-        if let Some(parent) = timed.parent {
-            self.children.remove(&(parent, lease));
+        if let Some(at) = self.timers.remove(&lease) {
+            self.due.remove(&(at, lease));
         }
-    }
-
-    /// Sets when to look at the lease next.
-    fn schedule(&mut self, lease: LeaseId, at: Instant) {
-        let Some(timed) = self.entries.get_mut(&lease).filter(|timed| !timed.expiring) else {
-            return;
-        };
-        self.due.remove(&(timed.due, lease));
-        timed.due = at;
-        self.due.insert((at, lease));
+        self.departed.remove(&lease);
     }
 
     /// Sets the host leases of all hosts that are not members now.
     pub(super) fn set_departed(&mut self, hosts: BTreeSet<LeaseId>, now: Instant) {
         // These leases may end earlier than before, so check them at once.
-        let left: Vec<LeaseId> = hosts.difference(&self.departed).copied().collect();
-        for host in left {
+        let left = hosts.difference(&self.departed).filter(|host| self.timers.contains_key(host));
+        for host in left.copied().collect::<Vec<_>>() {
             self.schedule(host, now);
         }
         self.departed = hosts;
     }
 
-    /// Renews a lease whose keepalive arrived at `received` and was confirmed by a quorum. Returns
-    /// false if the lease has ended, is expiring, or belongs to a host that was removed.
-    pub(super) fn renew(&mut self, lease: LeaseId, received: Instant) -> bool {
-        match self.entries.get_mut(&lease) {
-            Some(timed) if !timed.expiring && !self.departed.contains(&lease) => {
-                timed.renewed = timed.renewed.max(received);
-                true
+    /// Renews the leases of a keepalive that arrived at `received` and was confirmed by a quorum.
+    /// Returns those that have ended, are expiring, or belong to a host that was removed.
+    pub(super) fn renew(
+        &self,
+        times: &mut RenewalTimes,
+        request: &KeepaliveRequest,
+        received: Instant,
+    ) -> Vec<LeaseId> {
+        let mut gone = Vec::new();
+        for &lease in &request.leases {
+            if self.timers.contains_key(&lease) && !self.departed.contains(&lease) {
+                times.renew(lease, &request.except, received);
+            } else {
+                gone.push(lease);
             }
-            Some(_) | None => false,
         }
+        gone
     }
 
     /// Returns the leases that are overdue at `now`, and marks them as expiring. The caller must
     /// propose their end until it is applied, or until this node no longer leads and drops the
     /// table.
-    pub(super) fn take_overdue(&mut self, machine: &StateMachine, now: Instant) -> Vec<LeaseId> {
+    pub(super) fn take_overdue(
+        &mut self,
+        times: &RenewalTimes,
+        machine: &StateMachine,
+        now: Instant,
+    ) -> Vec<LeaseId> {
         let mut overdue = Vec::new();
-        while let Some(&(at, id)) = self.due.first() {
-            if at > now {
-                break;
-            }
-            self.due.pop_first();
-            let end = self.overdue_from(machine, id);
+        while let Some(&(_, lease)) = self.due.first().filter(|&&(at, _)| at <= now) {
+            let end = self.overdue_from(times, machine, lease);
             if end > now {
-                self.schedule(id, end);
+                self.schedule(lease, end);
             } else {
-                self.entries.get_mut(&id).expect("the entry was just looked up").expiring = true;
-                overdue.push(id);
+                self.due.pop_first();
+                self.timers.remove(&lease);
+                overdue.push(lease);
             }
         }
         overdue
-    }
-
-    /// Returns the time until a lease is overdue, or `None` if it does not exist.
-    pub(super) fn time_left(
-        &self,
-        machine: &StateMachine,
-        lease: LeaseId,
-        now: Instant,
-    ) -> Option<Span> {
-        self.entries.contains_key(&lease).then(|| self.overdue_from(machine, lease).since(now))
     }
 
     /// Returns the next time at which a lease may be overdue.
@@ -162,26 +124,31 @@ impl ExpiryTable {
         self.due.first().map(|&(at, _)| at)
     }
 
-    fn overdue_from(&self, machine: &StateMachine, id: LeaseId) -> Instant {
-        machine.restarts_before(id).map(|it| self.end_of(it)).fold(self.end_of(id), Instant::max)
+    /// Returns when an existing lease is overdue. A host lease never ends before its children: it
+    /// would end them too, although their holders rely on their own time to live.
+    pub(super) fn overdue_from(
+        &self,
+        times: &RenewalTimes,
+        machine: &StateMachine,
+        lease: LeaseId,
+    ) -> Instant {
+        let before = times.children(lease).chain(machine.restarts_before(lease));
+        let own = Some(lease).filter(|lease| !self.departed.contains(lease));
+        let ends = before.chain(own).map(|lease| self.end_of(times, lease));
+        ends.fold(Instant::ZERO, Instant::max)
     }
 
-    /// Returns when a lease was last renewed, by a keepalive of its own or of its host lease.
-    fn renewed(&self, timed: &Timed) -> Instant {
-        let host = timed.parent.and_then(|parent| self.entries.get(&parent));
-        host.map_or(timed.renewed, |host| timed.renewed.max(host.renewed))
-    }
-
-    /// Returns when a lease ends. A host lease never ends before its children: it would end them
-    /// too, although their holders were promised their own time. The host lease of a removed host
-    /// ends with its last child.
-    fn end_of(&self, id: LeaseId) -> Instant {
-        let timed = &self.entries[&id];
-        let own = if self.departed.contains(&id) { Span::ZERO } else { timed.ttl };
-        let children = self.children.range((id, LeaseId(u64::MIN))..=(id, LeaseId(u64::MAX)));
-        let children = children.filter_map(|(_, child)| self.entries.get(child));
-        let ends = children.map(|child| self.renewed(child) + child.ttl);
-        ends.fold(self.renewed(timed) + own, Instant::max)
+    fn end_of(&self, times: &RenewalTimes, lease: LeaseId) -> Instant {
+        let &Timed { ttl, bind, .. } = times.get(lease).expect("each applied lease has a time");
+        let end = times.renewed(lease) + ttl;
+        // Nobody renews the announcement of a restart, so it needs no time for that.
+        if bind == Bind::Restart {
+            return end;
+        }
+        if mutation::active(Mutation::NewLeaderRestartsLeases) {
+            return end.max(self.elected + ttl);
+        }
+        end.max(self.elected + ttl.divided_by(PART_LEFT_BY_NEW_LEADER))
     }
 }
 
@@ -190,16 +157,36 @@ mod tests {
     use super::ExpiryTable;
     use crate::base::{Instant, LeaseId, Span};
     use crate::replica::cluster_test::lease_record;
-    use crate::state::{Bind, Lease, StateMachine};
+    use crate::replica::renewal_times::RenewalTimes;
+    use crate::state::{Bind, StateMachine};
+    use crate::wire::KeepaliveRequest;
 
-    fn lease(id: u64, ttl: u64, parent: Option<u64>) -> Lease {
-        let bind = if parent.is_some() { Bind::Connection } else { Bind::None };
-        lease_record(id, Span::from_secs(ttl), bind, parent)
+    #[derive(Default)]
+    struct Leader {
+        table: ExpiryTable,
+        times: RenewalTimes,
     }
 
-    fn overdue(table: &mut ExpiryTable, now: Instant) -> Vec<LeaseId> {
-        table.take_overdue(&StateMachine::founded(None), now)
+    impl Leader {
+        fn begin(&mut self, id: u64, ttl: u64, parent: Option<u64>, now: u64) {
+            let bind = if parent.is_some() { Bind::Connection } else { Bind::None };
+            self.times.begin(&lease_record(id, Span::from_secs(ttl), bind, parent), at(now));
+            self.table.schedule(LeaseId(id), at(now + ttl));
+        }
+
+        fn renew(&mut self, id: u64, now: u64) -> bool {
+            let request = KeepaliveRequest { leases: vec![LeaseId(id)], ..Default::default() };
+            self.table.renew(&mut self.times, &request, at(now)).is_empty()
+        }
+
+        fn overdue(&mut self, now: u64) -> Vec<u64> {
+            let machine = StateMachine::founded(None);
+            let overdue = self.table.take_overdue(&self.times, &machine, at(now));
+            overdue.into_iter().map(LeaseId::get).collect()
+        }
     }
+
+    const NONE: [u64; 0] = [];
 
     fn at(secs: u64) -> Instant {
         Instant::ZERO + Span::from_secs(secs)
@@ -207,73 +194,84 @@ mod tests {
 
     #[test]
     fn lease_ends_one_ttl_after_its_last_renewal() {
-        let mut table = ExpiryTable::default();
-        table.begin(&lease(5, 10, None), at(0));
-        assert!(table.renew(LeaseId(5), at(7)), "the lease is alive");
-        assert_eq!(overdue(&mut table, at(16)), vec![], "renewed at 7 s, it ends at 17 s");
-        assert_eq!(overdue(&mut table, at(17)), vec![LeaseId(5)]);
-        assert!(!table.renew(LeaseId(5), at(18)), "the lease is expiring");
-        assert_eq!(overdue(&mut table, at(40)), vec![], "its end is proposed once");
+        let mut leader = Leader::default();
+        leader.begin(5, 10, None, 0);
+        assert!(leader.renew(5, 7), "the lease is alive");
+        assert_eq!(leader.overdue(16), NONE, "renewed at 7 s, it ends at 17 s");
+        assert_eq!(leader.overdue(17), [5]);
+        assert!(!leader.renew(5, 18), "the lease is expiring");
+        assert_eq!(leader.overdue(40), NONE, "its end is proposed once");
+    }
+
+    #[test]
+    fn a_new_leader_leaves_a_third_of_the_ttl() {
+        let mut leader = Leader::default();
+        leader.begin(5, 30, None, 0);
+        leader.begin(6, 30, None, 15);
+        leader.table = ExpiryTable::open(&leader.times, at(25));
+        assert_eq!(leader.overdue(34), NONE);
+        assert_eq!(leader.overdue(35), [5]);
+        assert_eq!(leader.overdue(45), [6], "the election has added nothing");
     }
 
     #[test]
     fn an_ended_lease_leaves_nothing_behind() {
-        let mut table = ExpiryTable::default();
-        table.begin(&lease(1, 60, None), at(0));
-        table.begin(&lease(5, 86_400, Some(1)), at(0));
-        table.begin(&lease(5, 86_400, Some(1)), at(10));
-        assert_eq!(table.due.len(), 2, "a lease that begins anew has one timer");
-        table.set_departed([LeaseId(1)].into(), at(11));
-        table.end(LeaseId(5));
-        table.end(LeaseId(1));
-        assert!(table.due.is_empty() && table.children.is_empty() && table.departed.is_empty());
+        let mut leader = Leader::default();
+        leader.begin(1, 60, None, 0);
+        leader.begin(5, 86_400, Some(1), 0);
+        leader.begin(5, 86_400, Some(1), 10);
+        assert_eq!(leader.table.due.len(), 2, "a lease that begins anew has one timer");
+        leader.table.set_departed([LeaseId(1)].into(), at(11));
+        leader.table.end(LeaseId(5));
+        leader.table.end(LeaseId(1));
+        assert_eq!(leader.table, ExpiryTable::default());
     }
 
     #[test]
     fn keepalive_of_a_host_renews_its_child_leases() {
-        let mut table = ExpiryTable::default();
-        table.begin(&lease(1, 60, None), at(0));
-        table.begin(&lease(5, 10, Some(1)), at(2));
-        assert!(table.renew(LeaseId(1), at(9)), "the host is alive");
-        assert_eq!(overdue(&mut table, at(18)), vec![]);
-        assert_eq!(overdue(&mut table, at(19)), vec![LeaseId(5)], "10 s after the host at 9 s");
+        let mut leader = Leader::default();
+        leader.begin(1, 60, None, 0);
+        leader.begin(5, 10, Some(1), 2);
+        assert!(leader.renew(1, 9), "the host is alive");
+        assert_eq!(leader.overdue(18), NONE);
+        assert_eq!(leader.overdue(19), [5], "10 s after the host at 9 s");
     }
 
     #[test]
     fn child_lease_may_have_a_longer_ttl_than_its_host() {
-        // The host is cut off, and the holder was promised the lease's own time. If the lease ended
-        // with the host's 60 seconds, somebody else could hold the lock while the promise lasts.
-        let mut table = ExpiryTable::default();
-        table.begin(&lease(1, 60, None), at(0));
-        table.begin(&lease(5, 200, Some(1)), at(0));
-        assert!(table.renew(LeaseId(1), at(10)), "the host's last keepalive counts");
-        assert_eq!(overdue(&mut table, at(209)), vec![]);
-        assert_eq!(overdue(&mut table, at(210)), vec![LeaseId(1), LeaseId(5)]);
+        // The host is partitioned, and the holder relies on the lease's own time. If the lease
+        // ended with the host's 60 seconds, somebody else could hold the lock meanwhile.
+        let mut leader = Leader::default();
+        leader.begin(1, 60, None, 0);
+        leader.begin(5, 200, Some(1), 0);
+        assert!(leader.renew(1, 10), "the host's last keepalive counts");
+        assert_eq!(leader.overdue(209), NONE);
+        assert_eq!(leader.overdue(210), [1, 5]);
     }
 
     #[test]
     fn host_lease_of_a_removed_host_ends_with_its_last_child() {
-        let mut table = ExpiryTable::default();
-        table.begin(&lease(1, 60, None), at(0));
-        table.begin(&lease(5, 10, Some(1)), at(2));
-        assert!(table.renew(LeaseId(1), at(9)), "the host is still a member");
-        table.set_departed([LeaseId(1)].into(), at(11));
-        assert!(!table.renew(LeaseId(1), at(12)), "a removed host renews nothing");
-        assert_eq!(overdue(&mut table, at(18)), vec![], "the promise lasts until 19 s");
-        assert_eq!(overdue(&mut table, at(19)), vec![LeaseId(1), LeaseId(5)]);
+        let mut leader = Leader::default();
+        leader.begin(1, 60, None, 0);
+        leader.begin(5, 10, Some(1), 2);
+        assert!(leader.renew(1, 9), "the host is still a member");
+        leader.table.set_departed([LeaseId(1)].into(), at(11));
+        assert!(!leader.renew(1, 12), "a removed host renews nothing");
+        assert_eq!(leader.overdue(18), NONE, "the promise lasts until 19 s");
+        assert_eq!(leader.overdue(19), [1, 5]);
 
-        let mut table = ExpiryTable::default();
-        table.begin(&lease(1, 60, None), at(0));
-        table.set_departed([LeaseId(1)].into(), at(11));
-        assert_eq!(overdue(&mut table, at(11)), vec![LeaseId(1)], "the host has no children");
+        let mut leader = Leader::default();
+        leader.begin(1, 60, None, 0);
+        leader.table.set_departed([LeaseId(1)].into(), at(11));
+        assert_eq!(leader.overdue(11), [1], "the host has no children");
     }
 
     #[test]
     fn new_child_lease_gets_its_full_ttl() {
-        let mut table = ExpiryTable::default();
-        table.begin(&lease(1, 60, None), at(0));
-        table.begin(&lease(5, 10, Some(1)), at(30));
-        assert_eq!(overdue(&mut table, at(39)), vec![]);
-        assert_eq!(overdue(&mut table, at(40)), vec![LeaseId(5)]);
+        let mut leader = Leader::default();
+        leader.begin(1, 60, None, 0);
+        leader.begin(5, 10, Some(1), 30);
+        assert_eq!(leader.overdue(39), NONE);
+        assert_eq!(leader.overdue(40), [5]);
     }
 }

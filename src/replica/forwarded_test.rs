@@ -79,6 +79,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         Operation::Proclaim { name, token, .. } => (*name, *token) = (queue.name, at),
         Operation::Put { key, lease: attached, .. } => (*key, *attached) = (place, Some(lease)),
         Operation::CancelWait { queue: named, token }
+        | Operation::Withdraw { queue: named, token }
         | Operation::Release { queue: named, token, .. } => (*named, *token) = (queue, at),
         Operation::Txn(txn) => {
             txn.compares.clear();

@@ -53,7 +53,9 @@ impl Replica {
     /// Answers a question, if this node counts the time of leases.
     pub(super) fn tell_lease_time(&mut self, now: Instant, to: NodeId, context: u64, id: LeaseId) {
         let Some(expiry) = &self.expiry else { return };
-        let left = expiry.time_left(&self.view().machine, id, now);
+        let times = &self.leases.times;
+        let end = times.get(id).map(|_| expiry.overdue_from(times, &self.view().machine, id));
+        let left = end.map(|end| end.since(now));
         match to == self.node {
             true => self.receive_lease_time(context, left),
             false => self.send(to, PeerMessage::LeaseTimeAnswer { context, left }),

@@ -24,11 +24,10 @@
 //!
 //! # How a lease is kept alive
 //!
-//! The leader decides by its own clock when a lease is overdue (`expiry.rs`), and a log entry ends
-//! the lease. Each node sends keepalives for its leases to the leader (`keepalives.rs`). The leader
-//! renews a lease only after a quorum has confirmed that it still leads (`admission.rs`,
-//! `routing.rs`). Meanwhile the node promises the holder of a lease for how long it is valid. That
-//! time counts from when the node *sent* the last keepalive that was confirmed (`promises.rs`).
+//! Each node sends keepalives for its leases to the leader, which renews them after a quorum has
+//! confirmed that it still leads. The node then promises the holder for how long the lease is
+//! valid, counted from when it *sent* the keepalive. The leader decides by its own clock when a
+//! lease is overdue, and a log entry ends it. `leases.rs` lists the parts.
 //!
 //! # How the members are changed
 //!
@@ -51,6 +50,9 @@ mod checkpoint;
 #[cfg(test)]
 mod cluster_test;
 mod core;
+mod disk;
+#[cfg(test)]
+mod disk_test;
 mod divergence;
 #[cfg(test)]
 mod divergence_test;
@@ -60,17 +62,17 @@ mod expiry;
 mod failover_test;
 #[cfg(test)]
 mod forwarded_test;
-mod full_disk;
-#[cfg(test)]
-mod full_disk_test;
 mod group_commit;
+mod guards;
 mod handover;
 #[cfg(test)]
 mod handover_test;
 mod keepalives;
 mod known_peers;
 mod last_member;
+mod lease_entries;
 mod lease_time;
+mod leases;
 mod log_clock;
 mod members;
 #[cfg(test)]
@@ -84,6 +86,7 @@ mod recover;
 mod removed_requests;
 #[cfg(test)]
 mod removed_requests_test;
+mod renewal_times;
 mod requests;
 mod reservations;
 #[cfg(test)]
@@ -109,12 +112,14 @@ mod upgrade;
 #[cfg(test)]
 mod upgrade_test;
 mod view;
+mod waiter;
 
 pub use action::{Action, Published};
 pub use bootstrap::{Bootstrap, BootstrapStep, Seed};
 pub use core::Replica;
 pub use divergence::Divergence;
 pub use event::{Event, Now, Ticket};
+pub use guards::{Creates, Guarded, Guards, RequestEnd};
 pub use known_peers::KnownPeers;
 pub use last_member::{LastMember, MemberRole, StateSummary};
 pub use options::Options;
@@ -126,6 +131,7 @@ pub use snapshot_job::{OpenSnapshots, SnapshotDone, SnapshotJob};
 pub use snapshots::{SnapshotPhase, SnapshotStatus};
 pub use status::{MemberStatus, Removal, ReplicaStatus, RequestError, UnavailableReason};
 pub use view::View;
+pub use waiter::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
 
 /// Re-exported because [`ReplicaStatus`] has a field of this type.
 pub use crate::raft::Role;

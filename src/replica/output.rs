@@ -17,6 +17,8 @@ use crate::wire::PeerMessage;
 pub(super) struct Unwritten {
     token: PersistToken,
     written: bool,
+    /// When the write was given to the owner.
+    since: Instant,
     /// The durable state after this write: the term, and the term and index of the last entry.
     durable: Option<(Term, Term, Index)>,
     /// True if a snapshot was installed after this write began. Then the write belongs to a log
@@ -46,7 +48,7 @@ impl Replica {
         self.apply(now, ready.committed);
         for read in ready.reads {
             self.reads.confirmed(read.context, read.index);
-            self.keepalives_confirmed(read.context, now);
+            self.keepalives_confirmed(read.context, read.index);
         }
         for context in ready.reads_aborted {
             self.reads.aborted(context);
@@ -103,10 +105,16 @@ impl Replica {
         self.unwritten.push_back(Unwritten {
             token,
             written: !must_sync,
+            since: self.now,
             durable,
             is_outdated: false,
             messages,
         });
+    }
+
+    /// Returns when the oldest write began that is not durable yet.
+    pub(super) fn writing_since(&self) -> Option<Instant> {
+        self.unwritten.front().map(|unwritten| unwritten.since)
     }
 
     /// Returns the marks of peers to be saved with this write. Only one write in 256 includes them,

@@ -6,13 +6,14 @@
 //!
 //! - The leader counts the full time to live from when it received a keepalive.
 //! - This node counts from *before* it sent that keepalive, on a clock that also runs during
-//!   suspend.
+//!   suspend, and that NTP does not steer.
 //! - This node also subtracts a margin, because the two clocks may run at different rates.
 //!
 //! A bound lease is renewed by each confirmed keepalive of the host lease. A confirmation counts
 //! only if this node knew the bound lease before. If the bound lease is overdue when the
 //! confirmation arrives, its promise is lost first, and stays lost. Otherwise a grant that this
-//! node applies late could revive a lease that has already expired in the cluster.
+//! node applies late could revive a lease that has already expired in the cluster. The host's
+//! keepalives leave a lost lease out, so that it expires.
 //!
 //! `keepalives.rs` decides when keepalives are sent. `expiry.rs` on the leader decides when a lease
 //! expires.
@@ -20,7 +21,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::limits::promise_margin;
+use crate::base::mutation::{self, Mutation};
 use crate::base::{Instant, LeaseId, Span};
+use crate::replica::keepalives::Renewal;
 use crate::state::{Bind, Lease};
 
 /// The promise that a holder gets for its lease.
@@ -33,7 +36,7 @@ pub struct Promise {
 }
 
 /// The state of a promise.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PromiseState {
     /// A keepalive was confirmed recently.
     Active,
@@ -50,7 +53,7 @@ pub enum PromiseState {
 ///   confirmed to it.
 /// - The time from which a promise counts never moves back.
 /// - A lost promise of a bound lease stays lost: its holder was informed, and may have stopped.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Promises {
     promised: BTreeMap<LeaseId, PromisedLease>,
     /// For each host lease: when its last confirmed keepalive was sent, measured before sending.
@@ -60,20 +63,22 @@ pub struct Promises {
     /// The promises at risk, each after the lease by which it is renewed: its host lease if it has
     /// one, otherwise itself. A late renewal finds what it renews without a look at all others.
     at_risk: BTreeSet<(LeaseId, LeaseId)>,
+    /// The bound leases whose holders were told, or may have been told, that they are lost.
+    lost: BTreeSet<LeaseId>,
     /// Number of bound leases for each time to live. The shortest one determines how often
     /// keepalives are sent.
     ttls: BTreeMap<Span, usize>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct PromisedLease {
     ttl: Span,
     bind: Bind,
     parent: Option<LeaseId>,
     base: Instant,
-    /// The value of `hosts` for this host lease when the promise began, or `None`. That
-    /// confirmation and earlier ones do not renew this lease: it may have expired before them, and
-    /// this node may not have applied the expiry yet.
+    /// The last confirmation of the host lease that does not renew this lease: it left the lease
+    /// out, or came before the promise began. The lease may have expired by then, and this node may
+    /// not have applied the expiry yet.
     host_before: Option<Instant>,
     last_state: PromiseState,
     /// The time of this promise in `due`.
@@ -109,7 +114,8 @@ impl Promises {
         let promised = self.promised.get(&lease)?;
         let base = self.base(promised);
         let lost_from = promised.lost_from(base);
-        if promised.last_state == PromiseState::Lost || now >= lost_from {
+        let is_final = promised.last_state == PromiseState::Lost || self.lost.contains(&lease);
+        if is_final || now >= lost_from {
             return Some(Promise { state: PromiseState::Lost, valid_for: Span::ZERO });
         }
         let overdue = now >= promised.at_risk_from(base);
@@ -152,23 +158,73 @@ impl Promises {
         Vec::new()
     }
 
-    /// Renews promises after a keepalive was confirmed that was sent at `sent` or later. `lease` is
-    /// the lease itself, or the host lease above it. Returns the leases that are no longer at risk.
-    pub(super) fn confirm(&mut self, lease: LeaseId, sent: Instant) -> Vec<LeaseId> {
-        match self.promised.get_mut(&lease) {
-            Some(promised) => {
-                promised.base = promised.base.max(sent);
-                if promised.last_state == PromiseState::Lost && !promised.is_bound() {
-                    promised.last_state = PromiseState::Active;
-                    let from = promised.at_risk_from(promised.base);
-                    self.schedule(lease, from);
-                }
-            }
-            None => {
-                let base = self.hosts.entry(lease).or_insert(sent);
-                *base = (*base).max(sent);
+    /// Extends the promises that a renewal covers. Returns the leases that are no longer at risk.
+    /// The caller has [advanced](Self::advance) to the current time.
+    pub(super) fn renew(&mut self, lease: &Lease, renewal: &Renewal) -> Vec<LeaseId> {
+        match lease.bind {
+            Bind::None => self.keep(lease, renewal.sent),
+            Bind::Node => self.confirm_host(lease.id, &renewal.except, renewal.sent),
+            Bind::Connection | Bind::Process | Bind::Restart => {
+                self.confirm(lease.id, renewal.sent)
             }
         }
+    }
+
+    /// Renews the promises of a host lease's children, except those in the list.
+    fn confirm_host(&mut self, host: LeaseId, except: &[LeaseId], sent: Instant) -> Vec<LeaseId> {
+        for &child in except {
+            self.leave_out(child, sent);
+        }
+        let base = self.hosts.entry(host).or_insert(sent);
+        *base = (*base).max(sent);
+        self.recover(host, sent)
+    }
+
+    /// Keeps the confirmations of the host lease up to `sent` from extending a promise further.
+    fn leave_out(&mut self, lease: LeaseId, sent: Instant) {
+        let Some(&promised) = self.promised.get(&lease) else { return };
+        let (base, host_before) = (self.base(&promised), promised.host_before.max(Some(sent)));
+        self.promised.insert(lease, PromisedLease { base, host_before, ..promised });
+    }
+
+    /// Makes the promise of a bound lease lost, before its time. What was reported stays true,
+    /// because the lease only expires. Returns false if nothing has changed.
+    pub(super) fn abandon(&mut self, lease: LeaseId) -> bool {
+        if !self.promised.get(&lease).is_some_and(PromisedLease::is_bound) {
+            return false;
+        }
+        self.leave_out(lease, Instant::from_micros(u64::MAX));
+        self.lost.insert(lease)
+    }
+
+    /// Returns the bound leases that this node must not renew any more.
+    pub(super) fn lost(&self) -> impl Iterator<Item = LeaseId> {
+        let is_renewed = mutation::active(Mutation::LostLeaseRenewed);
+        self.lost.iter().copied().filter(move |_| !is_renewed)
+    }
+
+    /// Returns true if all that was reported about a bound lease has run out.
+    pub(super) fn has_run_out(&self, lease: LeaseId) -> bool {
+        self.lost.contains(&lease) && self.promised[&lease].last_state == PromiseState::Lost
+    }
+
+    /// Renews the promise of one lease, after a keepalive was confirmed that was sent at `sent`.
+    fn confirm(&mut self, lease: LeaseId, sent: Instant) -> Vec<LeaseId> {
+        let Some(promised) = self.promised.get_mut(&lease).filter(|_| !self.lost.contains(&lease))
+        else {
+            return Vec::new();
+        };
+        promised.base = promised.base.max(sent);
+        if promised.last_state == PromiseState::Lost {
+            promised.last_state = PromiseState::Active;
+            let from = promised.at_risk_from(promised.base);
+            self.schedule(lease, from);
+        }
+        self.recover(lease, sent)
+    }
+
+    /// Makes the promises active again that a keepalive of `lease` has taken out of risk.
+    fn recover(&mut self, lease: LeaseId, sent: Instant) -> Vec<LeaseId> {
         let mut recovered = self.at_risk_below(lease);
         recovered.retain(|&id| {
             let promised = self.promised[&id];
@@ -205,6 +261,7 @@ impl Promises {
         let Some(promised) = self.promised.remove(&lease) else { return false };
         self.at_risk.remove(&(promised.renewed_by(lease), lease));
         self.due.remove(&(promised.due, lease));
+        self.lost.remove(&lease);
         if promised.is_bound() {
             let count = self.ttls.get_mut(&promised.ttl).expect("every bound lease is counted");
             *count -= 1;
@@ -256,6 +313,9 @@ impl Promises {
     fn set_state(&mut self, id: LeaseId, state: PromiseState) {
         let promised = self.promised.get_mut(&id).expect("only promises change their state");
         promised.last_state = state;
+        if state == PromiseState::Lost && promised.is_bound() {
+            self.lost.insert(id);
+        }
         let element = (promised.renewed_by(id), id);
         match state {
             PromiseState::AtRisk => self.at_risk.insert(element),
@@ -316,7 +376,7 @@ mod tests {
         promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
         promises.keep(&lease(8, Bind::Connection, Some(2)), at(0));
         assert_eq!(promises.advance(at(5_000)).len(), 2);
-        assert_eq!(promises.confirm(LeaseId(1), at(4_500)), vec![LeaseId(7)]);
+        assert_eq!(promises.confirm_host(LeaseId(1), &[], at(4_500)), vec![LeaseId(7)]);
         assert_eq!(state(&promises, 7, 5_000), PromiseState::Active);
         assert_eq!(state(&promises, 8, 5_000), PromiseState::AtRisk);
         assert_eq!(
@@ -331,12 +391,12 @@ mod tests {
         // A host is cut off while its lock is granted, and the lock expires. When the host is back,
         // its host lease is confirmed before the host has applied the grant.
         let mut promises = Promises::default();
-        promises.confirm(LeaseId(1), at(9_000));
+        promises.confirm_host(LeaseId(1), &[], at(9_000));
         promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
         assert_eq!(state(&promises, 7, 9_001), PromiseState::Lost);
         // A grant that is not overdue is renewed by later confirmations.
         promises.keep(&lease(8, Bind::Connection, Some(1)), at(8_000));
-        promises.confirm(LeaseId(1), at(10_000));
+        promises.confirm_host(LeaseId(1), &[], at(10_000));
         assert_eq!(state(&promises, 8, 17_000), PromiseState::AtRisk);
     }
 
@@ -346,7 +406,7 @@ mod tests {
         promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
         promises.keep(&lease(9, Bind::None, None), at(0));
         promises.advance(at(8_000));
-        promises.confirm(LeaseId(1), at(8_000));
+        promises.confirm_host(LeaseId(1), &[], at(8_000));
         promises.confirm(LeaseId(9), at(8_000));
         assert_eq!(state(&promises, 7, 8_001), PromiseState::Lost);
         assert_eq!(state(&promises, 9, 8_001), PromiseState::Active);
@@ -355,6 +415,26 @@ mod tests {
             Some(at(12_000)),
             "a revived promise has a timer again"
         );
+    }
+
+    #[test]
+    fn a_child_that_is_left_out_or_abandoned_is_not_extended() {
+        let mut promises = Promises::default();
+        promises.keep(&lease(7, Bind::Process, Some(1)), at(0));
+        promises.keep(&lease(8, Bind::Process, Some(1)), at(0));
+        promises.confirm_host(LeaseId(1), &[], at(1_000));
+        promises.abandon(LeaseId(8));
+        promises.confirm_host(LeaseId(1), &[LeaseId(7)], at(2_000));
+        assert_eq!(state(&promises, 7, 8_499), PromiseState::AtRisk);
+        assert_eq!(state(&promises, 7, 8_500), PromiseState::Lost);
+        promises.confirm_host(LeaseId(1), &[], at(3_000));
+        assert_eq!(state(&promises, 7, 8_500), PromiseState::AtRisk);
+        assert_eq!(state(&promises, 8, 3_000), PromiseState::Lost);
+        assert_eq!(Vec::from_iter(promises.lost()), [LeaseId(8)]);
+        promises.advance(at(8_499));
+        assert!(!promises.has_run_out(LeaseId(8)), "its holder may still rely on it");
+        promises.advance(at(8_500));
+        assert!(promises.has_run_out(LeaseId(8)));
     }
 
     #[test]

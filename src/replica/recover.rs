@@ -10,11 +10,12 @@ use crate::replica::admission::Admission;
 use crate::replica::callers::Callers;
 use crate::replica::checkpoint::Checkpoint;
 use crate::replica::core::Leadership;
+use crate::replica::disk::Disk;
 use crate::replica::divergence::Digests;
-use crate::replica::full_disk::DiskSpace;
 use crate::replica::handover::LeadershipTransfer;
 use crate::replica::keepalives::Keepalives;
 use crate::replica::lease_time::LeaseTimes;
+use crate::replica::leases::LeaseRecords;
 use crate::replica::members::Members;
 use crate::replica::own_membership::OwnMembership;
 use crate::replica::reads::Reads;
@@ -94,6 +95,7 @@ impl Replica {
         let members = (Index(0), raft.membership().clone());
         let known_peers = KnownPeers::member(claim, genesis.clone(), members, log.marks);
         let history = History::of(options.watch_history(), &machine);
+        let leases = LeaseRecords::of(&machine, now);
         let view = View { machine, history, promises: Promises::default(), removed: None };
         let mut replica = Self {
             node,
@@ -108,7 +110,7 @@ impl Replica {
             admission: Admission::default(),
             keepalives: Keepalives::of_boot(boot),
             expiry: None,
-            restarts: Default::default(),
+            leases,
             members: Members::of_boot(boot),
             now,
             own_membership: OwnMembership::since(genesis.index),
@@ -128,7 +130,7 @@ impl Replica {
             forwarding_paused_until: None,
             resend_at: None,
             caught_up: false,
-            disk: DiskSpace::default(),
+            disk: Disk::default(),
             digests: Digests::default(),
             transfer: LeadershipTransfer::default(),
             sender: Sender::of_boot(boot),
@@ -149,9 +151,13 @@ impl Replica {
             let ready = self.raft.ready();
             self.process_ready(now, ready);
         }
-        // The connections of earlier boots are closed, so the leases that were bound to them must
-        // end.
-        self.requests.submit_own(Operation::NodeBooted, now);
+        // The first request of this boot makes those of earlier boots stale, and ends their host
+        // leases if nothing depends on them.
+        let mut first = Operation::AdoptLeases { leases: Vec::new() };
+        if mutation::active(Mutation::BootEndsLocks) {
+            first = Operation::NodeBooted;
+        }
+        self.requests.submit_own(first, now);
         let (index, membership) = self.raft.committed_membership();
         let membership = membership.clone();
         self.members_applied(now, index, &membership);

@@ -185,7 +185,9 @@ fn needed_permissions(
         | Operation::NodeBooted => Vec::new(),
         Operation::Proclaim { name, .. } => vec![Permission::Campaign(name.clone())],
         Operation::Put { key, .. } => vec![write(&KeyRange::Key(key.clone()))],
-        Operation::CancelWait { queue: name, .. } | Operation::Release { queue: name, .. } => {
+        Operation::CancelWait { queue: name, .. }
+        | Operation::Release { queue: name, .. }
+        | Operation::Withdraw { queue: name, .. } => {
             vec![queue(name)]
         }
         Operation::RevokeLeases { leases, .. } => {

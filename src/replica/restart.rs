@@ -5,9 +5,8 @@
 //! announcement. The next start cannot withdraw it, because the holders rely on that promise.
 
 use crate::base::{Instant, LeaseId, NodeId, Span, limits};
-use crate::replica::expiry::ExpiryTable;
 use crate::replica::{PromiseState, Replica, View};
-use crate::state::{Bind, Lease, NewLease, Operation, StateMachine};
+use crate::state::{Bind, Lease, NewLease, Operation};
 
 /// What a daemon does before it stops.
 #[derive(Debug)]
@@ -20,26 +19,6 @@ pub struct RestartNotice {
 
 /// Our clients ask at least eight times within a time to live.
 const LINGER_PART_OF_TTL: u64 = 5;
-
-/// When this node has applied each announcement. Nobody renews one, so as a new leader it counts
-/// from then, and the changes of the leader in a rolling restart prolong nothing.
-#[derive(Debug, Default)]
-pub(super) struct Restarts(Vec<(LeaseId, Instant)>);
-
-impl Restarts {
-    pub(super) fn applied(&mut self, restart: LeaseId, machine: &StateMachine, now: Instant) {
-        self.0.retain(|&(earlier, _)| machine.lease(earlier).is_some());
-        self.0.push((restart, now));
-    }
-
-    pub(super) fn count_in(&self, table: &mut ExpiryTable, machine: &StateMachine) {
-        for &(id, applied) in &self.0 {
-            if let Some(restart) = machine.lease(id).filter(|it| it.bind == Bind::Restart) {
-                table.begin(restart, applied);
-            }
-        }
-    }
-}
 
 impl View {
     /// Returns how `node` announces its restart, or `None` if no lease needs that.

@@ -1,20 +1,18 @@
-//! Sends requests, keepalives and reads to the leader. If this node leads, it appends the requests
+//! Sends requests and reads to the leader. If this node leads, it appends the requests
 //! to its own log. Without a leader they wait.
 
 use std::sync::PoisonError;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Index, Instant, NodeId, ReadContext, Sequence, Span, WallMillis, limits};
-use crate::raft::{Body, Payload, ProposeError, Raft, Role};
+use crate::base::{Index, Instant, NodeId, Sequence, Span, WallMillis, limits};
+use crate::raft::{Payload, ProposeError, Raft, Role};
 use crate::replica::admission::Pressure;
 use crate::replica::core::{CAUGHT_UP, Leadership, NEVER};
 use crate::replica::log_clock::stamp;
 use crate::replica::reservations::Origin;
-use crate::replica::{Action, Now, Replica, RequestError, Ticket, UnavailableReason, View};
-use crate::state::{Bind, Operation, Outcome, Refusal, StateMachine};
-use crate::wire::{
-    ForwardRefusal, ForwardedCommand, KeepaliveAnswer, PeerMessage, decode_stamp, stamp_command,
-};
+use crate::replica::{Action, Now, Replica, RequestError, Ticket};
+use crate::state::{Operation, Outcome, StateMachine};
+use crate::wire::{ForwardRefusal, ForwardedCommand, PeerMessage, decode_stamp, stamp_command};
 
 /// How long nothing is forwarded to a node that replied that it does not lead, unless the leader
 /// changes first. Without this pause, rejections and retries would follow each other in a fast
@@ -79,7 +77,7 @@ impl Replica {
     pub(super) fn propose_leader_commands(&mut self, now: Now) {
         let Some(expiry) = &mut self.expiry else { return };
         let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
-        let overdue = expiry.take_overdue(&view.machine, now.instant);
+        let overdue = expiry.take_overdue(&self.leases.times, &view.machine, now.instant);
         // All leases of a host may expire at once, but one entry can end only a limited number.
         for part in overdue.chunks(limits::ENTRY_CHANGES_MAX) {
             let leases = part
@@ -149,7 +147,8 @@ impl Replica {
             return;
         }
         let pressure = Pressure {
-            disk_full: self.disk.refuses_writes(),
+            disk_full: self.disk.full,
+            disk_low: self.disk.low,
             now: self.now,
             log_full: self.raft.log_bytes() >= limits::LOG_BYTES_MAX,
             store_bytes_max: self.options.store_bytes_max,
@@ -232,24 +231,6 @@ impl Replica {
         self.forwarding_paused_until = Some(now + FORWARDING_PAUSE);
     }
 
-    /// Sends the keepalives that are due.
-    pub(super) fn route_keepalives(&mut self, now: Instant) {
-        if self.misses_changes() {
-            for ticket in self.keepalives.take_queued() {
-                self.answer(ticket, Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull)));
-            }
-            return;
-        }
-        let Some(leader) = self.leadership.leader else { return };
-        let shortest = self.view().promises.shortest_bound_ttl();
-        let Some(request) = self.keepalives.take_due(shortest, now) else { return };
-        if leader == self.node {
-            self.admission.keepalive(leader, request, now);
-        } else {
-            self.send(leader, PeerMessage::Keepalive(request));
-        }
-    }
-
     /// Requests one read index for all waiting reads and keepalives. For that, a quorum confirms
     /// that the leader still leads.
     pub(super) fn request_read_index(&mut self, now: Instant) {
@@ -266,66 +247,12 @@ impl Replica {
             self.admission.await_confirmation(context);
         }
         if mutation::active(Mutation::KeepaliveWithoutQuorum) {
-            self.keepalives_confirmed(context, now);
+            self.keepalives_confirmed(context, Index(0));
         }
     }
 
-    /// Renews the leases of keepalives, after a quorum confirmed that this node led when they
-    /// arrived.
-    pub(super) fn keepalives_confirmed(&mut self, context: ReadContext, now: Instant) {
-        for received in self.admission.keepalives_confirmed(context) {
-            let Some(expiry) = &mut self.expiry else { return };
-            let all = received.request.leases.iter().copied();
-            let gone = all.filter(|&lease| !expiry.renew(lease, received.at)).collect();
-            let answer = KeepaliveAnswer { context: received.request.context, gone };
-            if received.from == self.node {
-                self.receive_keepalive_answer(now, &answer);
-            } else {
-                self.send(received.from, PeerMessage::KeepaliveAnswer(answer));
-            }
-        }
-    }
-
-    /// Handles the leader's answer to a keepalive: renews promises and answers callers.
-    pub(super) fn receive_keepalive_answer(&mut self, now: Instant, answer: &KeepaliveAnswer) {
-        let mut told = Vec::new();
-        {
-            let mut view = Self::view_mut(&self.view);
-            let is_known = |lease| view.machine.lease(lease).is_some();
-            let Some(mut confirmed) = self.keepalives.answered(answer, is_known) else { return };
-            if mutation::active(Mutation::PromiseFromAnswer) {
-                confirmed.sent = now;
-            }
-            let changed = view.promises.advance(now);
-            self.published.promises.extend(changed);
-            let View { machine, promises, .. } = &mut *view;
-            for &lease in &confirmed.alive {
-                let Some(known) = machine.lease(lease) else { continue };
-                let recovered = match known.bind {
-                    Bind::None => promises.keep(known, confirmed.sent),
-                    Bind::Connection | Bind::Node | Bind::Process | Bind::Restart => {
-                        promises.confirm(lease, confirmed.sent)
-                    }
-                };
-                self.published.promises.extend(recovered);
-            }
-            let revision = machine.revision();
-            for &(ticket, lease, is_alive) in &confirmed.callers {
-                let outcome = if is_alive {
-                    Outcome::Done { revision }
-                } else {
-                    Outcome::Refused(Refusal::LeaseNotFound { lease })
-                };
-                told.push((ticket, outcome));
-            }
-        }
-        for (ticket, outcome) in told {
-            self.answer(ticket, Ok(outcome));
-        }
-    }
-
-    /// Answers the reads whose index or revision is now in the view, and those that a full disk
-    /// keeps from it.
+    /// Answers the reads whose index or revision is now in the view. Refuses the reads and
+    /// keepalives that wait for entries which this node cannot store.
     pub(super) fn serve_reads(&mut self) {
         let (applied, revision) = {
             let view = self.view();
@@ -335,22 +262,21 @@ impl Replica {
         for ticket in served {
             self.answer(ticket, Ok(Outcome::Done { revision }));
         }
-        if self.falls_behind() {
-            let stuck = self.reads.waiting_beyond(self.raft.durable());
-            for ticket in stuck.filter(|ticket| *ticket != CAUGHT_UP).collect::<Vec<_>>() {
-                self.answer(ticket, Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull)));
+        if let Some(reason) = self.falls_behind() {
+            let reads = self.reads.waiting_beyond(self.raft.durable().max(applied));
+            let reads: Vec<Ticket> = reads.filter(|ticket| *ticket != CAUGHT_UP).collect();
+            for ticket in reads.into_iter().chain(self.keepalives.take_behind()) {
+                self.answer(ticket, Err(RequestError::Unavailable(reason)));
             }
         }
     }
 
-    pub(super) fn send(&mut self, to: NodeId, mut message: PeerMessage) {
+    pub(super) fn send(&mut self, to: NodeId, message: PeerMessage) {
         assert!(to != self.node, "a node must not send a message to itself");
-        if let PeerMessage::Raft(message) = &mut message
-            && let Body::VoteResponse { leaderless, .. } = &mut message.body
-            && self.format.present < 2
-        {
-            *leaderless = Span::ZERO;
-        }
+        let message = match message {
+            PeerMessage::Raft(message) => self.with_leases(message),
+            other => other,
+        };
         self.actions.push(Action::Send { to, message });
     }
 }

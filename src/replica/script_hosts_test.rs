@@ -353,7 +353,7 @@ impl Hosts {
                 return Some(Event::Saved);
             }
             Action::Send { to, message } => {
-                if !matches!(message, PeerMessage::Raft(_)) {
+                if message.raft().is_none() {
                     self.last_requests.insert((node, to), message.clone());
                 }
                 self.network.push_back((node, to, message));
@@ -521,7 +521,7 @@ impl Hosts {
     }
 
     fn show_message(&mut self, from: NodeId, to: NodeId, message: &PeerMessage, fate: &str) {
-        let is_request = !matches!(message, PeerMessage::Raft(_));
+        let is_request = message.raft().is_none();
         let shown = match self.shown {
             Shown::None => false,
             Shown::Requests => is_request,
@@ -552,7 +552,7 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
         PeerMessage::Digest(report) => {
             format!("has digest {:016x} at {}", report.digest, report.index)
         }
-        PeerMessage::UnfitToLead => "unfit to lead".to_owned(),
+        PeerMessage::Unfit { .. } | PeerMessage::UnfitToLead => "unfit to lead".to_owned(),
         PeerMessage::Forward { commands, .. } => {
             let describe = |forwarded: &crate::wire::ForwardedCommand| {
                 let command = decode_command(&forwarded.command).expect("it was encoded here");
@@ -576,7 +576,9 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
         PeerMessage::Snapshot(message) => format!("{message:?}"),
         PeerMessage::Members(request) => format!("orders {:?}", request.order),
         PeerMessage::MembersAnswer(answer) => format!("replies {:?}", answer.reply),
-        PeerMessage::Raft(message) => describe_body(&message.body),
+        PeerMessage::Heartbeat { message, .. }
+        | PeerMessage::Raft(message)
+        | PeerMessage::Vote { message, .. } => describe_body(&message.body),
     }
 }
 
@@ -641,7 +643,7 @@ fn describe_operation(operation: &Operation) -> String {
             crate::state::Bind::Node => "grant its host's lease".to_owned(),
             _ => format!("grant a lease of {}", lease.ttl),
         },
-        Operation::NodeBooted => "booted".to_owned(),
+        Operation::AdoptLeases { leases } if leases.is_empty() => "booted".to_owned(),
         Operation::Put { key, value, .. } => format!("put {}={}", text(key), text(value)),
         Operation::Release { queue, token, .. } => format!("release {} {token}", text(&queue.name)),
         Operation::RevokeLeases { leases, .. } => format!("revoke {} leases", leases.len()),

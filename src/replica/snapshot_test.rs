@@ -103,7 +103,7 @@ fn a_full_member_that_needs_a_snapshot_holds_up_neither_the_log_nor_a_lock() {
     cluster.event(behind, Event::Disk { full: true });
     cluster.heal();
     cluster.advance(Span::from_millis(500));
-    assert!(cluster.replicas[&behind].misses_changes());
+    assert!(cluster.replicas[&behind].status().falls_behind);
     for _ in 0..3 {
         write_past(&mut cluster, leader);
     }

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use crate::base::{Index, Instant, LeaseId, NodeId, RequestId};
 use crate::raft::LogStart;
+use crate::replica::leases::LeaseRecords;
 use crate::replica::snapshot_receiver::OfferContext;
 use crate::replica::snapshot_sender::Step;
 use crate::replica::{Action, Replica, RequestError, SnapshotDone, SnapshotJob, View};
@@ -118,7 +119,7 @@ impl Replica {
                 self.perform_steps(now, [step]);
             }
             SnapshotMessage::Offer(offer) => {
-                self.note_commit(offer.start.index);
+                self.disk.snapshot_offered(offer.start.index);
                 let context = OfferContext {
                     term: self.raft.term(),
                     leader: self.raft.leader(),
@@ -225,6 +226,7 @@ impl Replica {
         self.state_installed((term, index));
         self.admission.reset();
         self.expiry = None;
+        self.leases = LeaseRecords::of(&machine, now);
         self.digests = Default::default();
         let history = History::of(self.options.watch_history(), &machine);
         let former = {

@@ -47,12 +47,14 @@ pub struct ReplicaStatus {
     /// On a leader: the progress of the change of members under way.
     pub change: ChangeReport,
     /// True if a leader is known and this node has applied everything that was committed at its
-    /// start.
+    /// start, and can keep up.
     pub ready: bool,
     /// True if the disk is too full for writes.
     pub disk_full: bool,
     /// True if the disk takes no more entries from the leader.
     pub falls_behind: bool,
+    /// True if a write of the log has not returned for seconds.
+    pub disk_hangs: bool,
     /// The format in which the members write.
     pub format: u32,
     /// Number of requests that wait for their outcome.
@@ -63,6 +65,17 @@ pub struct ReplicaStatus {
     pub removed: Option<Removal>,
     /// The last index at which a quorum of the voters had the same digest as this node.
     pub digests_agreed: Index,
+}
+
+impl ReplicaStatus {
+    /// Returns why this node receives no changes, if its disk is the cause.
+    pub fn why_behind(&self) -> Option<RequestError> {
+        let reason = match self.disk_hangs && !self.disk_full {
+            true => UnavailableReason::OwnDiskHangs,
+            false => UnavailableReason::OwnDiskFull,
+        };
+        self.falls_behind.then_some(RequestError::Unavailable(reason))
+    }
 }
 
 /// The removal of a node from the cluster.
@@ -162,6 +175,9 @@ pub enum UnavailableReason {
     /// The disk of this node takes no more entries from the leader.
     #[error("the disk of this host is full: free space on it, or use another host")]
     OwnDiskFull,
+    /// A write to the disk of this node has not returned for seconds.
+    #[error("the disk of this host does not respond: check it, or use another host")]
+    OwnDiskHangs,
     /// The queue of this lock, election or barrier is full.
     #[error("this name has reached its limit of {QUEUE_LENGTH_MAX} holders and waiters")]
     Queue,

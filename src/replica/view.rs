@@ -1,6 +1,7 @@
 //! The part of a replica that readers see: the applied state, its history, and this node's
 //! promises.
 
+use crate::base::LeaseId;
 use crate::replica::{Promises, Removal};
 use crate::state::StateMachine;
 use crate::watch::History;
@@ -18,4 +19,13 @@ pub struct View {
     /// Set when this node is no longer a member. Its state no longer changes, and must not be
     /// served.
     pub removed: Option<Removal>,
+}
+
+impl View {
+    /// Returns the leases of processes that are lost on this node. No later boot may adopt them.
+    pub fn lost_by_processes(&self) -> impl Iterator<Item = LeaseId> {
+        let outlives_boot =
+            |id: &LeaseId| self.machine.lease(*id).is_some_and(|it| it.process.is_some());
+        self.promises.lost().filter(outlives_boot)
+    }
 }

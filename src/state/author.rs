@@ -41,7 +41,8 @@ impl Author {
             }
             Operation::AdoptLeases { .. }
             | Operation::CancelWait { .. }
-            | Operation::NodeBooted => (Cause::LeaseEnded, None),
+            | Operation::NodeBooted
+            | Operation::Withdraw { .. } => (Cause::LeaseEnded, None),
             Operation::RestoreKeys { .. } => (Cause::Restore, command.uid),
             _ => (Cause::Request, command.uid),
         };

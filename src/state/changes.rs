@@ -17,6 +17,8 @@ pub struct Applied {
     pub leases: Vec<LeaseChange>,
     /// Queues in which a place was added, removed or got a new value.
     pub queues: Vec<QueueName>,
+    /// Leases that lost a queue entry, or whose waiter became a lock holder.
+    pub affected: Vec<LeaseId>,
     /// The new oldest readable revision, if this entry compacted the history.
     pub compacted: Option<Revision>,
     /// The rest of the request, if the entry did only a part of it. One entry changes at most

@@ -167,7 +167,8 @@ pub enum Operation {
     GrantLease(NewLease),
     /// End leases of a node's earlier boots after the node has started again: those that are bound
     /// to connections, and those that are bound to processes that cannot be identified again. Works
-    /// in parts as `RevokeLeases` does. The request names the node and its new boot.
+    /// in parts as `RevokeLeases` does. The request names the node and its new boot. Only released
+    /// versions submit this: the holders may still rely on those leases.
     NodeBooted,
     /// Replace the value of a candidate in an election.
     Proclaim {
@@ -232,6 +233,14 @@ pub enum Operation {
     },
     /// Compare keys, then run one of two lists of operations, in one revision.
     Txn(Txn),
+    /// Leave a queue because the request that waited there has ended. The entry stays if a repeated
+    /// `Acquire` may rely on it: see `withdraw.rs`. Format 3.
+    Withdraw {
+        /// The queue to leave.
+        queue: QueueName,
+        /// The token of the queue entry.
+        token: Token,
+    },
 }
 
 /// A key in a backup.
@@ -404,7 +413,7 @@ pub enum TxnOperation {
 }
 
 /// The source of a lease's keepalives.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Bind {
     /// The daemon, as long as the connection on which the lease was created is open.
     Connection,

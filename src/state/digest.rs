@@ -4,7 +4,7 @@
 //! protect against an attacker who constructs collisions. The other files decide when rows are
 //! added and removed.
 
-use crate::base::{Boot, Epoch, Index, LeaseId, NodeId, Revision, Sequence, mix};
+use crate::base::{Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Sequence, Token, mix};
 use crate::state::TxnResult;
 use crate::state::{
     Author, Bind, Cause, EndReason, Hold, IdempotencyKey, Lease, Outcome, PendingRestore,
@@ -148,6 +148,9 @@ pub(super) fn row_hash(key: &RowKey, row: &Row) -> Option<u64> {
         }
         (RowKey::Lease(_), Row::Lease(lease)) => Some(lease_hash(lease)),
         (RowKey::Queue(queue), Row::Queue { slots }) => Some(queue_hash(queue, *slots)),
+        (RowKey::RepeatedAcquire(token), Row::RepeatedAcquire(request)) => {
+            Some(repeated_acquire_hash(*token, *request))
+        }
         (RowKey::AppliedRequests(node), Row::AppliedRequests { boot, floor, applied, since }) => {
             let sum = requests_hash(*node, *boot, *floor).wrapping_add(since_hash(*node, *since));
             Some(applied.iter().fold(sum, |sum, sequence| {
@@ -264,6 +267,12 @@ pub(super) fn sequence_hash(node: NodeId, boot: Boot, sequence: Sequence) -> u64
 /// Returns the part of the hash of an `AppliedRequests` row that format 3 has added.
 pub(super) fn since_hash(node: NodeId, since: Index) -> u64 {
     if since == Index(0) { 0 } else { Hash::new(4).word(node.get()).word(since.get()).end() }
+}
+
+/// Returns the hash of the last request that found an existing queue entry.
+pub(super) fn repeated_acquire_hash(token: Token, request: RequestId) -> u64 {
+    let hash = Hash::new(20).word(token.get()).word(request.node.get());
+    hash.word(request.boot.get()).word(request.sequence.get()).end()
 }
 
 /// Returns the hash of a restore that has begun.

@@ -54,7 +54,8 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::RestoreKeys { .. }
-        | Operation::StartEpoch { .. } => kind(0),
+        | Operation::StartEpoch { .. }
+        | Operation::Withdraw { .. } => kind(0),
     };
     (hash.end() as u32).max(1)
 }

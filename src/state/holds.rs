@@ -207,7 +207,12 @@ impl StateMachine {
             return;
         }
         let lease = self.leases.find(lease);
-        let reason = lease.map_or(EndReason::Exited, |lease| effects.cause.reason(lease));
+        let reason = lease.map_or(EndReason::Exited, |lease| match effects.cause.reason(lease) {
+            EndReason::NodeLost if self.format >= 3 && self.has_restarted_since(lease) => {
+                EndReason::NodeRestarted
+            }
+            reason => reason,
+        });
         let (at, log_time) = (effects.wall.unwrap_or(self.wall), effects.wall.map(|_| self.wall));
         hold.end = Some(HoldEnd { at, reason, log_time });
         let queue = hold.queue.clone();
@@ -216,6 +221,12 @@ impl StateMachine {
             self.digest.subtract(hold_hash(&oldest));
             self.unsaved.remove(RowKey::Hold(oldest.token));
         }
+    }
+
+    /// Returns true if a lease was bound to a connection of a daemon that has started again.
+    fn has_restarted_since(&self, lease: &Lease) -> bool {
+        lease.bind == Bind::Connection
+            && self.requests.get(&lease.node).is_some_and(|requests| requests.boot > lease.boot)
     }
 
     fn store_hold(&mut self, hold: Hold) {

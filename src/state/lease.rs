@@ -3,10 +3,10 @@
 //! Every lease that is bound to a connection or a process on a host is a child of that host's
 //! lease, and ends with it. A host has one such lease for each boot of its daemon.
 //!
-//! When a host boots again, leases that are bound to connections end. Leases that are bound to
-//! processes stay under the host lease of the earlier boot, which no longer gets keepalives. They
-//! last until the new boot adopts them or until they expire. So the keepalives of the new boot
-//! never extend the lease of a process that has died in between.
+//! When a daemon starts again, its leases stay under the host lease of the earlier boot, which no
+//! longer gets keepalives. They last until they expire, or until the new boot adopts one that is
+//! bound to a process. So the keepalives of the new boot never extend the lease of a connection, or
+//! of a process that has died in between.
 //!
 //! The leader decides in `replica/` which leases are overdue. This file only ends them, or finds
 //! that the decision is void. `keys.rs` keeps the key sets of the leases up to date.

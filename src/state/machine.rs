@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Epoch, Index, NodeId, Revision, Term, Token, WallMillis, limits};
+use crate::base::{
+    Epoch, Index, LeaseId, NodeId, RequestId, Revision, Term, Token, WallMillis, limits,
+};
 use crate::state::{
     Applied, Author, Command, Event, LeaseChange, Meta, Operation, Outcome, QueueName, Refusal,
     RevisionEvents, Stamp, UnsavedRows,
@@ -54,6 +56,8 @@ pub struct StateMachine {
     pub(super) leases: Leases,
     pub(super) queues: BTreeMap<QueueName, Queue>,
     pub(super) holds: Holds,
+    /// The last request that found each queue entry: see `withdraw.rs`.
+    pub(super) repeated_acquires: BTreeMap<Token, RequestId>,
     pub(super) requests: BTreeMap<NodeId, AppliedRequests>,
     pub(super) idempotency: Idempotency,
     /// The keys of a backup that is being restored.
@@ -74,6 +78,7 @@ pub(super) struct Effects {
     pub(super) events: Vec<Event>,
     pub(super) leases: Vec<LeaseChange>,
     pub(super) queues: BTreeSet<QueueName>,
+    pub(super) affected: Vec<LeaseId>,
     /// The time of the entry, if it is not that of the log's clock.
     pub(super) wall: Option<WallMillis>,
     /// The author of the versions that this entry makes. `None` in format 1.
@@ -115,6 +120,7 @@ impl StateMachine {
             leases: Leases::default(),
             queues: BTreeMap::new(),
             holds: Holds::default(),
+            repeated_acquires: BTreeMap::new(),
             requests: BTreeMap::new(),
             idempotency: Idempotency::default(),
             staged: None,
@@ -164,12 +170,14 @@ impl StateMachine {
             assert!(effects.events.is_empty(), "a refused entry changed a key: {outcome:?}");
             assert!(effects.leases.is_empty(), "a refused entry changed a lease: {outcome:?}");
         }
+        self.note_repeated_acquire(command, &outcome);
         let events = self.publish(effects.events, author);
         Applied {
             outcome,
             events,
             leases: effects.leases,
             queues: effects.queues.into_iter().collect(),
+            affected: effects.affected,
             compacted: effects.compacted,
             rest: effects.rest,
         }
@@ -249,6 +257,7 @@ impl StateMachine {
             Operation::RevokeLeases { leases, by } => self.revoke(leases, *by, effects),
             Operation::StartEpoch { start } => self.start_epoch(*start, effects),
             Operation::Txn(txn) => self.txn(txn, effects),
+            Operation::Withdraw { queue, token } => self.withdraw(request, queue, *token, effects),
         }
     }
 

@@ -94,6 +94,7 @@ mod trail;
 mod trail_test;
 mod txn;
 mod unsaved;
+mod withdraw;
 
 pub use author::{Author, Cause};
 pub use backup::PendingRestore;

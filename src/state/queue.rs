@@ -94,10 +94,23 @@ impl Queue {
         self.places.binary_search(place).expect("callers pass a place of this queue")
     }
 
-    fn leave(&mut self, place: &PlaceRecord) {
-        self.places.remove(self.rank_of(place));
+    /// Removes a place. Returns the leases of the places that hold because of that.
+    fn leave(&mut self, place: &PlaceRecord) -> impl Iterator<Item = LeaseId> {
+        let (rank, holders) = (self.rank_of(place), self.holder_count());
+        self.places.remove(rank);
         self.released -= usize::from(place.released.is_some());
         self.count_shared_at_head();
+        let stayed = holders - usize::from(rank < holders);
+        self.places.iter().take(self.holder_count()).skip(stayed).map(|place| place.lease)
+    }
+
+    /// Returns the number of places that hold a lock or lead an election.
+    fn holder_count(&self) -> usize {
+        match self.kind {
+            QueueKind::Barrier => 0,
+            _ if self.slots == 1 => self.shared_at_head.max(1),
+            _ => self.slots as usize,
+        }
     }
 
     fn count_shared_at_head(&mut self) {
@@ -166,12 +179,13 @@ impl Queue {
     }
 
     fn holders(&self) -> Vec<&PlaceRecord> {
-        let count = if self.slots == 1 { self.shared_at_head.max(1) } else { self.slots as usize };
         match self.kind {
             QueueKind::Barrier => {
                 self.places.iter().filter(|place| place.released.is_some()).collect()
             }
-            QueueKind::Election | QueueKind::Lock => self.places.iter().take(count).collect(),
+            QueueKind::Election | QueueKind::Lock => {
+                self.places.iter().take(self.holder_count()).collect()
+            }
         }
     }
 
@@ -399,7 +413,7 @@ impl StateMachine {
         match (before, after) {
             (Some((_, before)), Some((_, after))) => queue.update(&before, after),
             (Some((_, place)), None) => {
-                queue.leave(&place);
+                effects.affected.extend(queue.leave(&place).chain([place.lease]));
                 left = Some((place.token, place.lease));
             }
             (None, Some((_, place))) => queue.enter(place),
@@ -409,6 +423,7 @@ impl StateMachine {
         let holder = queue.last_holder().map(|place| (place.token, place.lease));
         if let Some((token, lease)) = left {
             self.hold_ended(token, lease, effects);
+            self.forget_repeated_acquire(token);
         }
         if let Some((token, lease)) = holder {
             self.hold_began(&name, token, lease, effects);

@@ -217,6 +217,9 @@ impl StateMachine {
             (RowKey::Hold(token), Row::Hold(hold)) if hold.token == token => {
                 self.holds.insert(hold);
             }
+            (RowKey::RepeatedAcquire(token), Row::RepeatedAcquire(request)) => {
+                self.repeated_acquires.insert(token, request);
+            }
             (RowKey::Lease(id), Row::Lease(lease)) => self.add_lease(id, lease)?,
             (RowKey::Queue(name), Row::Queue { slots }) if slots > 0 => {
                 let queue = Queue::new(name.kind, slots);

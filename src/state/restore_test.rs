@@ -134,6 +134,9 @@ fn changed(row: &Row) -> Vec<Row> {
             holds[8].end = Some(HoldEnd { reason: EndReason::Expired, ..end });
             holds.into_iter().map(Row::Hold).collect()
         }
+        Row::RepeatedAcquire(it) => {
+            vec![Row::RepeatedAcquire(crate::base::RequestId { node: NodeId(9), ..it })]
+        }
         Row::Idempotency(it) => vec![
             Row::Idempotency(Remembered { wall: WallMillis(it.wall.0 + 1), ..it.clone() }),
             Row::Idempotency(Remembered { wall: WallMillis(u64::MAX), ..it.clone() }),

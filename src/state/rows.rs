@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::base::{
-    Boot, Epoch, Index, LeaseId, NodeId, Revision, Sequence, Term, Token, WallMillis,
+    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Sequence, Term, Token, WallMillis,
 };
 use crate::state::{
     Author, Hold, IdempotencyKey, Lease, PendingRestore, QueueName, Remembered, StateMachine,
@@ -35,6 +35,8 @@ pub enum RowKey {
     Version(Bytes, Revision),
     /// The hold of the place with this token.
     Hold(Token),
+    /// The last request that found the queue entry with this token, instead of creating it.
+    RepeatedAcquire(Token),
 }
 
 /// The content of a row. It is always of the kind that its [`RowKey`] names.
@@ -53,6 +55,8 @@ pub enum Row {
         /// How many places may hold, or how many complete a barrier; at least 1.
         slots: u32,
     },
+    /// The last request that found an existing queue entry. Format 3.
+    RepeatedAcquire(RequestId),
     /// The applied requests of a node.
     AppliedRequests {
         /// The boot that sent the requests.
@@ -167,8 +171,11 @@ impl StateMachine {
         });
         let holds = self.holds.all.values();
         let holds = holds.map(|hold| (RowKey::Hold(hold.token), Row::Hold(hold.clone())));
+        let repeated = self.repeated_acquires.iter();
+        let repeated = repeated
+            .map(|(&token, &it)| (RowKey::RepeatedAcquire(token), Row::RepeatedAcquire(it)));
         let small = outcomes.chain(leases).chain([meta]).chain(queues).chain(requests);
-        let mut rows: Vec<_> = small.chain(versions).chain(holds).collect();
+        let mut rows: Vec<_> = small.chain(versions).chain(holds).chain(repeated).collect();
         rows.sort_by(|(a, _), (b, _)| a.cmp(b));
         rows
     }

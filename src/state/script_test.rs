@@ -183,6 +183,9 @@ impl Runner {
                 let term = take(args, "term")?.map_or(self.term, Term);
                 Operation::RaiseFormat { term, format: next(args)? }
             }
+            "withdraw" => {
+                Operation::Withdraw { queue: queue_name(args)?, token: Token(next(args)?) }
+            }
             "cancel" => {
                 Operation::CancelWait { queue: queue_name(args)?, token: Token(next(args)?) }
             }

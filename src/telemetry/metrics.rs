@@ -271,6 +271,7 @@ mod tests {
                 ready: true,
                 disk_full: false,
                 falls_behind: false,
+                disk_hangs: false,
                 format: 1,
                 pending: 4,
                 snapshots: Vec::new(),

@@ -410,7 +410,8 @@ fn any_message(rng: &mut Rng) -> PeerMessage {
 #[test]
 fn a_keepalive_of_all_leases_fits_in_a_frame() {
     let leases = (0..limits::LEASES_MAX as u64).map(|n| LeaseId(u64::MAX - n)).collect();
-    let message = PeerMessage::Keepalive(KeepaliveRequest { context: 1, leases });
+    let message =
+        PeerMessage::Keepalive(KeepaliveRequest { context: 1, leases, ..Default::default() });
     let mut buffer = BytesMut::from(&encode_frame(&message)[..]);
     assert_eq!(FrameDecoder::new().next(&mut buffer), Some(Ok(message)));
 }

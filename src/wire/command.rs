@@ -125,6 +125,7 @@ one_of! {
         31 BeginRestoreAt { 1 id, 2 revision },
         32 Forget { 1 selection },
         33 GrantChosenLease { 1 id, 2 lease },
+        40 Withdraw { 1 queue, 2 token },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {

@@ -30,6 +30,13 @@ pub enum PeerMessage {
         /// The reason, the same for all of them.
         reason: ForwardRefusal,
     },
+    /// A heartbeat to a voter, with all keepalives that its response may confirm. Format 3.
+    Heartbeat {
+        /// The heartbeat.
+        message: Message,
+        /// The keepalives that wait for a quorum.
+        keepalives: Vec<KeepaliveRequest>,
+    },
     /// Asks the leader to keep leases alive.
     Keepalive(KeepaliveRequest),
     /// The answer to a keepalive. After the keepalive arrived, a quorum has confirmed that the
@@ -57,8 +64,54 @@ pub enum PeerMessage {
     Raft(Message),
     /// A message about the transfer of a snapshot.
     Snapshot(SnapshotMessage),
-    /// The sender is a witness, or its disk is nearly full: the leader chooses another successor.
+    /// The sender should not lead: the leader chooses another successor. Format 3.
+    Unfit {
+        /// Why not.
+        reason: Unfitness,
+    },
+    /// The same before format 3, without a reason.
     UnfitToLead,
+    /// A granted vote, with the ages of the leases. Format 3.
+    Vote {
+        /// The vote.
+        message: Message,
+        /// The ages that the voter knows.
+        ages: Vec<LeaseAge>,
+    },
+}
+
+impl PeerMessage {
+    /// Returns the consensus message in this message, if there is one.
+    pub fn raft(&self) -> Option<&Message> {
+        match self {
+            Self::Heartbeat { message, .. } | Self::Raft(message) | Self::Vote { message, .. } => {
+                Some(message)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Why a voter should not lead, from the lightest reason to the gravest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Unfitness {
+    /// It is a witness.
+    Witness,
+    /// Its disk is below the reserve: as a leader it would refuse new data.
+    DiskLow,
+    /// Its disk is full or hangs.
+    CannotWrite,
+}
+
+/// The time since a lease was last renewed, as far as the sender knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct LeaseAge {
+    /// The lease.
+    pub lease: LeaseId,
+    /// The generation of the lease in the sender's state.
+    pub generation: u64,
+    /// The time. It may be too short, and is never too long.
+    pub age: Span,
 }
 
 /// A forwarded request, with its command as encoded by `encode_command`.
@@ -97,31 +150,57 @@ pub enum ForwardRefusal {
 }
 
 /// A request to keep leases alive, from the node to which they belong.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeepaliveRequest {
     /// The number of the keepalive, which increases within the sender's boot. The answer repeats
     /// it.
     pub context: u64,
     /// The leases to keep alive.
     pub leases: Vec<LeaseId>,
+    /// The last entry that the sender has applied. `None` before format 3, which lacks the next
+    /// two fields too.
+    pub applied: Option<Index>,
+    /// The children of the sender's host lease that must not be renewed with it.
+    pub except: Vec<LeaseId>,
+    /// True if the response must contain the ages of all leases.
+    pub wants_ages: bool,
 }
 
 /// The leader's answer to a keepalive.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeepaliveAnswer {
     /// The number of the keepalive that is answered.
     pub context: u64,
-    /// The leases that have ended or are about to be ended. All others were renewed.
+    /// The leases that have ended or are about to be ended, and the children whose grant is after
+    /// `applied`. All others were renewed.
     pub gone: Vec<LeaseId>,
+    /// The renewed leases and children that entries after `applied` have affected, each with the
+    /// last such entry.
+    pub unapplied: Vec<(LeaseId, Index)>,
+    /// The ages of all leases, if they were requested.
+    pub ages: Vec<LeaseAge>,
 }
 
 message! {
     ForwardedCommand { 1 sequence, 2 attempt, 3 command: 0..=limits::FRAME_BYTES_MAX }
-    KeepaliveRequest { 1 context, 2 leases: 0..=limits::LEASES_MAX }
-    KeepaliveAnswer { 1 context, 2 gone: 0..=limits::LEASES_MAX }
+    KeepaliveRequest {
+        1 context,
+        2 leases: 0..=limits::LEASES_MAX,
+        3 applied,
+        4 except: 0..=2 * limits::LEASES_MAX,
+        5 wants_ages,
+    }
+    KeepaliveAnswer {
+        1 context,
+        2 gone: 0..=limits::LEASES_MAX,
+        3 unapplied: 0..=limits::LEASES_MAX,
+        5 ages: 0..=limits::LEASE_AGES_MAX,
+    }
+    LeaseAge { 1 lease, 2 generation, 3 age }
 }
 
 codes! {
+    Unfitness { 1 Witness, 2 DiskLow, 3 CannotWrite }
     ForwardRefusal {
         1 DiskFull,
         2 Malformed,

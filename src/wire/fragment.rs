@@ -161,7 +161,10 @@ mod tests {
 
     #[test]
     fn invalid_fragments_and_receipts_are_refused() {
-        let frame = encode_frame(&PeerMessage::Forward { commands: Vec::new() });
+        let frame = encode_frame(&PeerMessage::Forward {
+            commands: Vec::new(),
+            applied: Default::default(),
+        });
         let mut long_receipt = BytesMut::new();
         write_frame(RECEIPT, &mut long_receipt, |out| out.bytes(&[0; 5]));
         let too_long = fragments(&[&[0xff; HEAD_BYTES]]);

@@ -70,7 +70,8 @@ pub use entry::{
 };
 pub use error::WireError;
 pub use forward::{
-    ForwardRefusal, ForwardedCommand, KeepaliveAnswer, KeepaliveRequest, PeerMessage,
+    ForwardRefusal, ForwardedCommand, KeepaliveAnswer, KeepaliveRequest, LeaseAge, PeerMessage,
+    Unfitness,
 };
 pub use fragment::{
     FRAGMENTS_FORMAT, LinkDecoder, LinkFrame, encode_fragment_into, encode_receipt_into,

@@ -58,6 +58,9 @@ frames! {
     0x16 LeaseTimeAnswer { 1 context, 2 left },
     0x18 Digest(message),
     0x19 UnfitToLead {},
+    0x1a Unfit { 1 reason },
+    0x1b Heartbeat { 1 message, 2 keepalives: 0..=limits::HEARTBEAT_LEASES_MAX },
+    0x1c Vote { 1 message, 2 ages: 0..=limits::LEASE_AGES_MAX },
     0x20 Snapshot(message),
     0x30 Members(message),
     0x31 MembersAnswer(message),
@@ -95,7 +98,7 @@ codes! {
 
 /// Panics if a message cannot be encoded, because entries are missing in it.
 pub(super) fn assert_complete(message: &PeerMessage) {
-    if let PeerMessage::Raft(message) = message
+    if let Some(message) = message.raft()
         && let Body::AppendRequest { prev_index, entries, .. } = &message.body
     {
         assert_consecutive(prev_index.next(), entries);

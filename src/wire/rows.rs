@@ -26,6 +26,7 @@ const KEY_QUEUE: u8 = 4;
 const KEY_REQUESTS: u8 = 5;
 const KEY_VERSION: u8 = 6;
 const KEY_HOLD: u8 = 7;
+const KEY_REPEATED: u8 = 8;
 
 /// Encodes the key of a row: its kind, then its parts, so that encoded keys sort like [`RowKey`].
 ///
@@ -69,6 +70,10 @@ pub fn encode_row_key(key: &RowKey) -> Vec<u8> {
             bytes.push(KEY_HOLD);
             bytes.extend_from_slice(&token.0.to_be_bytes());
         }
+        RowKey::RepeatedAcquire(token) => {
+            bytes.push(KEY_REPEATED);
+            bytes.extend_from_slice(&token.0.to_be_bytes());
+        }
     }
     bytes
 }
@@ -94,6 +99,7 @@ pub fn decode_row_key(bytes: &[u8]) -> Result<RowKey, WireError> {
         KEY_REQUESTS => Ok(RowKey::AppliedRequests(NodeId(number(rest)?))),
         KEY_VERSION => version_key(rest),
         KEY_HOLD => Ok(RowKey::Hold(Token(number(rest)?))),
+        KEY_REPEATED => Ok(RowKey::RepeatedAcquire(Token(number(rest)?))),
         _ => Err(WireError::UnknownKind("row")),
     }
 }
@@ -135,6 +141,7 @@ fn key_kind(row: &Row) -> u8 {
         Row::Lease(_) => KEY_LEASE,
         Row::Meta(_) => KEY_META,
         Row::Queue { .. } => KEY_QUEUE,
+        Row::RepeatedAcquire(_) => KEY_REPEATED,
         Row::AppliedRequests { .. } => KEY_REQUESTS,
         Row::Tombstone { .. } | Row::Version { .. } => KEY_VERSION,
     }
@@ -156,6 +163,7 @@ one_of! {
             5 author,
         },
         8 Hold(0),
+        9 RepeatedAcquire(0),
     }
     EndReason {
         1 Released {},

@@ -736,10 +736,12 @@ pub(crate) fn peer_message(rng: &mut Rng) -> PeerMessage {
         2 => PeerMessage::Keepalive(KeepaliveRequest {
             context: number(rng),
             leases: several(rng, 5, lease_id),
+            ..Default::default()
         }),
         3 => PeerMessage::KeepaliveAnswer(KeepaliveAnswer {
             context: number(rng),
             gone: several(rng, 5, lease_id),
+            ..Default::default()
         }),
         _ => PeerMessage::Raft(message(rng, kind)),
     }

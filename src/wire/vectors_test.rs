@@ -15,11 +15,12 @@ use crate::state::{
     PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
 };
 use crate::wire::{
-    BackupBlock, BackupReader, BackupWriter, FrameDecoder, Genesis, PeerMessage, decode_command,
-    decode_entry_batch, decode_genesis, decode_hard_state, decode_hello, decode_hello_answer,
-    decode_membership, decode_row, decode_stamped, encode_command, encode_entry_batch,
-    encode_frame, encode_genesis, encode_hard_state, encode_hello, encode_hello_answer,
-    encode_membership, encode_row, encode_row_key, stamp_command,
+    BackupBlock, BackupReader, BackupWriter, FrameDecoder, Genesis, KeepaliveAnswer,
+    KeepaliveRequest, LeaseAge, PeerMessage, Unfitness, decode_command, decode_entry_batch,
+    decode_genesis, decode_hard_state, decode_hello, decode_hello_answer, decode_membership,
+    decode_row, decode_stamped, encode_command, encode_entry_batch, encode_frame, encode_genesis,
+    encode_hard_state, encode_hello, encode_hello_answer, encode_membership, encode_row,
+    encode_row_key, stamp_command,
 };
 
 fn hex(bytes: &[u8]) -> String {
@@ -112,6 +113,7 @@ fn generated() -> String {
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &meta));
     line("backup-v1", &backup_blocks().concat());
     format_2(&mut line);
+    of_leases(&mut line);
     lines
 }
 
@@ -199,6 +201,37 @@ fn for_etcd(line: &mut impl FnMut(&str, &[u8])) {
         &format!("row-v1 {}", hex(&key)),
         &encode_row(&key, &Row::Tombstone { author: Some(author) }),
     );
+}
+
+/// Adds the vectors of the lease protocol in format 3.
+fn of_leases(line: &mut impl FnMut(&str, &[u8])) {
+    let (lease, message) = (LeaseId(7), samples::message(&mut Rng::new(8), 8));
+    let (leases, except, applied) = (vec![lease], vec![LeaseId(8)], Some(Index(5)));
+    let request = KeepaliveRequest { context: 1, leases, applied, except, wants_ages: true };
+    let ages = vec![LeaseAge { lease, generation: 2, age: Span::from_millis(700) }];
+    let unapplied = vec![(lease, Index(6))];
+    let answer = KeepaliveAnswer { context: 1, gone: Vec::new(), unapplied, ages: ages.clone() };
+    for frame in [
+        PeerMessage::Keepalive(request.clone()),
+        PeerMessage::KeepaliveAnswer(answer),
+        PeerMessage::Heartbeat { message: message.clone(), keepalives: vec![request] },
+        PeerMessage::Vote { message, ages },
+        PeerMessage::Unfit { reason: Unfitness::DiskLow },
+    ] {
+        line("frame", &encode_frame(&frame));
+    }
+    let queue = QueueName { kind: QueueKind::Lock, name: "l".into() };
+    let operation = Operation::Withdraw { queue, token: Token(4) };
+    let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+    line("command-v1", &encode_command(&command));
+    let key = encode_row_key(&RowKey::RepeatedAcquire(Token(4)));
+    line(
+        &format!("row-v1 {}", hex(&key)),
+        &encode_row(&key, &Row::RepeatedAcquire(command.request)),
+    );
+    let genesis =
+        Genesis { epoch: Some(Epoch(5)), format: Some(3), ..samples::genesis(&mut Rng::new(1)) };
+    line("genesis-v1", &encode_genesis(&genesis));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

@@ -29,7 +29,7 @@ impl SmallDisk {
     }
 
     /// Fills the file system until only `leave` bytes are free.
-    fn fill(&self, leave: u64) {
+    pub fn fill(&self, leave: u64) {
         let stat = rustix::fs::statvfs(&self.0).unwrap();
         let free = stat.f_bavail * stat.f_frsize;
         let ballast = fs::File::options().create(true).append(true).open(self.ballast()).unwrap();
@@ -247,8 +247,9 @@ fn callers_of_a_follower_that_falls_behind_block_no_lock() {
     for refusal in [refusal, answered.join().unwrap().expect(503).json()] {
         assert!(refusal["detail"].as_str().unwrap().contains("disk"), "{refusal}");
     }
+    let token = &other.get("/v1/locks/b").json()["holders"][0]["token"];
+    ask(&other.socket, &format!("DELETE /v1/locks/b?token={token}"), &[], b"").expect(200);
     blind.until("state", "lost");
-    lock(other, "b", "held");
 
     disk.free();
     drop(last);

@@ -39,6 +39,7 @@ mod holder;
 mod join;
 mod key_log;
 mod kill;
+mod lock_guarantee;
 mod members;
 mod monitoring;
 mod namespaces;

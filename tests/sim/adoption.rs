@@ -47,7 +47,7 @@ impl Cluster {
             self.plan_adoption(node, 100_000);
             return;
         }
-        let (alive, ended): (Vec<LeaseId>, Vec<LeaseId>) = {
+        let (mut alive, ended): (Vec<LeaseId>, Vec<LeaseId>) = {
             let process = self.nodes[node].process.as_ref().expect("the process runs");
             let status = process.replica.status();
             let view = read(&process.view);
@@ -56,6 +56,7 @@ impl Cluster {
             });
             former.map(|lease| lease.id).partition(|&lease| self.process_lives(node, lease))
         };
+        alive.retain(|&lease| !self.workload.lost_leases.contains(&(node, lease)));
         self.log(|| format!("n{} adopts {alive:?}, ends {ended:?}", self.nodes[node].id));
         self.workload.adopted += alive.len() as u64;
         if !alive.is_empty() {

@@ -1,7 +1,7 @@
-//! Simulates the clocks of one host: a monotonic clock with its own offset and rate, and a wall
-//! clock that may be wrong.
+//! Simulates the clocks of one host: a hardware clock with its own offset and rate, the clocks
+//! that NTP slews, and a wall clock that may be wrong.
 
-use quorumd::base::{Instant, Rng, WallMillis};
+use quorumd::base::{Instant, KernelClocks, Rng, Span, WallMillis};
 use quorumd::replica::Now;
 
 /// Largest error of a clock's rate, in parts per million, fast or slow. A lease promise is
@@ -9,12 +9,16 @@ use quorumd::replica::Now;
 /// of this error.
 pub const DRIFT_PPM_MAX: u64 = 20_000;
 
+/// The most by which the kernel lets NTP slew a clock.
+const SLEW_PPM_MAX: i128 = 100_000;
+
 const MILLION: i128 = 1_000_000;
 
 #[derive(Clone, Debug)]
 pub struct Clock {
     offset: i128,
     rate_ppm: i128,
+    slew_ppm: i128,
     wall_skew_ms: i64,
     /// The time during which all hosts were off. It does not count as true time.
     nights_ms: u64,
@@ -24,7 +28,8 @@ impl Clock {
     /// Creates clocks that run at a random rate.
     pub fn new(drift_ppm_max: u64, rng: &mut Rng) -> Self {
         let rate = i128::from(rng.between(0, 2 * drift_ppm_max)) - i128::from(drift_ppm_max);
-        let mut clock = Self { offset: 0, rate_ppm: MILLION + rate, wall_skew_ms: 0, nights_ms: 0 };
+        let (rate_ppm, slew_ppm) = (MILLION + rate, (rate.rem_euclid(3) - 1) * SLEW_PPM_MAX);
+        let mut clock = Self { offset: 0, rate_ppm, slew_ppm, wall_skew_ms: 0, nights_ms: 0 };
         clock.reboot(rng);
         clock
     }
@@ -61,14 +66,20 @@ impl Clock {
     /// Returns the monotonic clock at a true time. The result is at most the largest instant, which
     /// means "never" in deadlines.
     pub fn instant(&self, truth: u64) -> Instant {
-        let micros = self.offset + i128::from(truth) * self.rate_ppm / MILLION;
-        Instant::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
+        let at = |rate_ppm: i128| {
+            let micros = self.offset + i128::from(truth) * rate_ppm / MILLION;
+            Span::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
+        };
+        let (raw, slewed) = (at(self.rate_ppm), at(self.rate_ppm + self.slew_ppm));
+        let clocks = KernelClocks { raw, monotonic: slewed, boottime: slewed };
+        clocks.instant(clocks.suspended())
     }
 
     /// Returns the first true time at which the monotonic clock shows `instant`.
     pub fn truth(&self, instant: Instant) -> u64 {
         let local = i128::from(instant.as_micros()) - self.offset;
-        let mut truth = u64::try_from((local * MILLION / self.rate_ppm).max(0)).unwrap_or(u64::MAX);
+        let rate_ppm = i128::from(self.instant(MILLION as u64).as_micros()) - self.offset;
+        let mut truth = u64::try_from((local * MILLION / rate_ppm).max(0)).unwrap_or(u64::MAX);
         while truth > 0 && self.instant(truth - 1) >= instant {
             truth -= 1;
         }

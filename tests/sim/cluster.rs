@@ -145,7 +145,7 @@ impl Cluster {
             Lean::Elections | Lean::Leases | Lean::Lives | Lean::Members | Lean::Snapshots => {
                 voters.max(3)
             }
-            Lean::Failover => voters.max(3) | 1,
+            Lean::Damage | Lean::Failover => voters.max(3) | 1,
             Lean::Nothing | Lean::Sizes => voters,
             // An even number of voters: half of them is no majority.
             Lean::Restarts => 2 * (1 + voters % 2),
@@ -160,7 +160,8 @@ impl Cluster {
             options = Options::default();
         }
         // Hosts that belong to no cluster yet.
-        let spare = if plan.is_quiet() { 0 } else { rng.below(3) };
+        let is_plain = plan.is_quiet() || plan.lean == Lean::Damage;
+        let spare = if is_plain { 0 } else { rng.below(3) };
         let all = voters + learners + spare;
         let nodes: Vec<Node> = (1..=all)
             .map(|id| {
@@ -176,7 +177,7 @@ impl Cluster {
             network,
             oracle: Oracle::default(),
             faults,
-            upgrade: if plan.is_quiet() { Upgrade::DONE } else { Upgrade::draw(&rng) },
+            upgrade: if is_plain { Upgrade::DONE } else { Upgrade::draw(&rng) },
             operator: Operator::draw(plan.lean, &mut rng, all),
             workload,
             trace,
@@ -248,7 +249,7 @@ impl Cluster {
             if self.is_majority_wrong {
                 break;
             }
-            self.now = at;
+            (self.now, self.oracle.lease_ends.now) = (at, at);
             self.steps += 1;
             self.trace.drawn(self.faults.drawn, self.workload.begun);
             self.happen(sim_event);
@@ -442,8 +443,8 @@ impl Cluster {
             host.inbox.push((sent, event));
             return;
         }
-        if let (Some(sent), Event::PeerMessage { message: PeerMessage::Raft(message), .. }) =
-            (sent, &event)
+        if let (Some(sent), Event::PeerMessage { message, .. }) = (sent, &event)
+            && let Some(message) = message.raft()
         {
             self.oracle.followed.delivered(message, sent, process.replica.raft().term());
         }
@@ -606,6 +607,7 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
         Lean::Elections => rng.between(100, 200),
         // A lease lasts about as long, so that a promise may outlast the election of a new leader.
         Lean::Leases => rng.between(600, 1_000),
+        Lean::Damage => rng.between(300, 625),
         Lean::Lives | Lean::Members => rng.between(100, 250),
         Lean::Failover | Lean::Nothing | Lean::Restarts | Lean::Sizes | Lean::Snapshots => {
             rng.between(150, longest)
@@ -630,7 +632,7 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
     options.snapshot_bytes_per_second = rng.between(slowest, 4_000_000);
     options.cut_entries_min = rng.between(5, 100);
     options.history_revisions = if rng.chance(1, 2) { rng.between(3, 30) } else { 300 };
-    if lean == Lean::Snapshots {
+    if lean == Lean::Snapshots || (lean == Lean::Damage && rng.chance(1, 2)) {
         // A member that was away for a moment needs a snapshot, and its transfer takes long.
         options.save_after_entries = rng.between(10, 20);
         options.log_retained_entries = rng.between(1, 10);

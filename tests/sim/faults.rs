@@ -41,6 +41,10 @@ pub enum Kind {
     DiskFull,
     /// A write or a sync fails, which ends the process.
     DiskFails,
+    /// The writes of a node hang for seconds.
+    DiskHangs,
+    /// The disk of a node is below its reserve, but can write.
+    DiskLow,
     /// Writes of a node take long.
     DiskSlow,
     /// A process begins to apply entries wrongly.
@@ -67,7 +71,7 @@ pub enum Kind {
     WallClock,
 }
 
-const KINDS: [Kind; 18] = [
+const KINDS: [Kind; 20] = [
     Kind::BitRot,
     Kind::Crash,
     Kind::CrashAll,
@@ -75,6 +79,8 @@ const KINDS: [Kind; 18] = [
     Kind::Disconnect,
     Kind::DiskFull,
     Kind::DiskFails,
+    Kind::DiskHangs,
+    Kind::DiskLow,
     Kind::DiskSlow,
     Kind::Diverge,
     Kind::Isolate,
@@ -96,7 +102,7 @@ impl Faults {
 
     /// Returns true if disks may become full in this run.
     pub fn may_fill_disks(&self) -> bool {
-        self.kinds.contains(&Kind::DiskFull)
+        self.kinds.contains(&Kind::DiskFull) || self.kinds.contains(&Kind::DiskLow)
     }
 
     /// Draws the kinds of faults and the time between them.
@@ -105,6 +111,7 @@ impl Faults {
         let drawn: Vec<Kind> = KINDS.into_iter().filter(|_| rng.chance(1, often)).collect();
         let longest = if rng.chance(1, 2) { 2_500_000 } else { 700_000 };
         let kinds = match lean {
+            Lean::Damage => Vec::new(),
             Lean::Elections => vec![
                 Kind::CrashLeader,
                 Kind::Disconnect,
@@ -115,6 +122,9 @@ impl Faults {
                 Kind::SlowLinks,
             ],
             Lean::Leases => vec![
+                Kind::Crash,
+                Kind::DiskFull,
+                Kind::Pause,
                 Kind::Disconnect,
                 Kind::Isolate,
                 Kind::IsolateLeader,
@@ -198,7 +208,9 @@ impl Cluster {
                 self.crash_and_restart(leader.unwrap_or(node));
             }
             Kind::Disconnect => self.disconnect_some(node),
-            Kind::DiskFails | Kind::DiskFull | Kind::DiskSlow => self.disk_fault(kind, node),
+            Kind::DiskFails | Kind::DiskFull | Kind::DiskHangs | Kind::DiskLow | Kind::DiskSlow => {
+                self.disk_fault(kind, node)
+            }
             Kind::Diverge => self.diverge(node),
             Kind::Night => {
                 for node in 0..self.nodes.len() {
@@ -288,6 +300,8 @@ impl Cluster {
         let after = self.fault_lasts(3_000_000);
         match kind {
             Kind::DiskFull => self.set_full(node, true),
+            Kind::DiskHangs => self.nodes[node].hangs_until = self.now + 2 * after,
+            Kind::DiskLow => self.handle(node, Event::DiskLow { low: true }),
             Kind::DiskSlow => self.nodes[node].slowness = self.rng.between(5, 60),
             _ => {
                 let nth = self.rng.below(40);
@@ -307,6 +321,7 @@ impl Cluster {
     /// Ends slow writes and frees space on the disks of a node.
     pub fn disk_heals(&mut self, node: usize) {
         self.nodes[node].slowness = 1;
+        self.handle(node, Event::DiskLow { low: false });
         if self.nodes[node].full {
             self.set_full(node, false);
         }
@@ -319,6 +334,7 @@ impl Cluster {
         }
         self.announce_restart(node);
         self.handle(node, Event::Drain);
+        self.drain_lock_requests(node);
         let after = self.rng.below(1_000_000);
         let boot = self.nodes[node].boot;
         self.plan(after, SimEvent::Stop { node, boot });

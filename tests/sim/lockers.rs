@@ -1,13 +1,12 @@
 //! Simulates clients that acquire locks. Their leases end with a connection, end with a process, or
 //! are kept alive by the client.
 //!
-//! After each step of a node, the checks record what lock holders may rely on. This file decides
-//! when a client releases a lock: by a request, by closing its connection, or by letting its lease
-//! expire.
+//! A reported validity is void only when its client releases the lock, closes its connection or
+//! exits, or when the run forces a takeover. `lock_requests.rs` has the daemon's side.
 
 use bytes::Bytes;
 use quorumd::base::{LeaseId, Span, Token};
-use quorumd::replica::{Event, PromiseState};
+use quorumd::replica::{Event, RequestEnd, Standing};
 use quorumd::state::{
     Acquire, Bind, Condition, Holder, Mode, NewLease, Operation, Outcome, QueueKind, QueueName,
     WaitPolicy,
@@ -15,34 +14,43 @@ use quorumd::state::{
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::invariants::histories::Requested;
-use crate::workload::{Purpose, read};
+use crate::lock_requests::LockRequest;
+use crate::run::Lean;
+use crate::workload::Purpose;
 
 /// The state of a client that acquires locks.
 #[derive(Debug, Default)]
 pub struct Locker {
-    session: Option<Session>,
+    pub session: Option<Session>,
     /// The lock, binding and time to live of the request in progress.
     wanted: Option<(Lock, Bind, Span)>,
+    /// The leases that the client's process has given up without ending them, each with its host.
+    given_up: Vec<(LeaseId, usize)>,
 }
 
+/// A lease of a client, with the lock for which it is meant.
 #[derive(Clone, Debug)]
-struct Session {
-    lease: LeaseId,
-    lock: Lock,
-    token: Option<Token>,
-    node: usize,
-    bind: Bind,
-    ttl: Span,
+pub struct Session {
+    pub lease: LeaseId,
+    pub lock: Lock,
+    /// Set once the client was told that it holds.
+    pub token: Option<Token>,
+    pub request: Option<LockRequest>,
+    /// True if the request for the lock has created the lease.
+    pub is_own: bool,
+    pub node: usize,
+    pub bind: Bind,
+    pub ttl: Span,
     /// True time at which the client releases the lock, in microseconds.
-    until: u64,
+    pub until: u64,
 }
 
 /// A lock, semaphore, election or barrier, with the way in which it is acquired.
 #[derive(Clone, Debug)]
-struct Lock {
-    queue: QueueName,
-    slots: u32,
-    mode: Mode,
+pub struct Lock {
+    pub queue: QueueName,
+    pub slots: u32,
+    pub mode: Mode,
 }
 
 /// Returns an exclusive lock, a lock that readers share, a semaphore, an election or a barrier.
@@ -79,6 +87,20 @@ impl Cluster {
         self.workload.clients[client].locker.as_mut().expect("this caller locks")
     }
 
+    pub(crate) fn session(&self, client: usize) -> Option<&Session> {
+        self.workload.clients[client].locker.as_ref()?.session.as_ref()
+    }
+
+    pub(crate) fn session_mut(&mut self, client: usize) -> &mut Session {
+        self.locker(client).session.as_mut().expect("this client has a lease")
+    }
+
+    /// Returns the longest time to live in milliseconds. Leases must outlast several leaders to
+    /// show that elections do not restart their count.
+    fn ttl_max(&self) -> u64 {
+        if self.plan.lean == Lean::Damage { 9_000 } else { 3_000 }
+    }
+
     /// Runs the next step of a client that acquires locks.
     pub fn locker_step(&mut self, client: usize) {
         let Some(node) = self.any_running() else {
@@ -93,7 +115,7 @@ impl Cluster {
             return;
         }
         let lock = lock(self.rng.below(self.workload.locks), self.rng.chance(2, 3));
-        let ttl = Span::from_millis(self.rng.between(1_000, 3_000));
+        let ttl = Span::from_millis(self.rng.between(1_000, self.ttl_max()));
         let bind = match self.rng.below(6) {
             0..=2 => Bind::Connection,
             3 => Bind::None,
@@ -128,37 +150,71 @@ impl Cluster {
         self.submit(client, node, (op, Requested::Other, purpose), operation, None);
     }
 
-    fn session_step(&mut self, client: usize, node: usize, session: Session) {
+    fn session_step(&mut self, client: usize, any: usize, session: Session) {
         let (now, lease) = (self.now, session.lease);
-        if self.oracle.has_ended(lease) {
-            self.locker(client).session = None;
-            self.plan(1_000, SimEvent::Client(client));
-            return;
-        }
         if now >= session.until || self.workload.is_stopped {
-            self.release_session(client, node, session);
-            return;
+            return self.release_session(client, any, session);
         }
-        if session.token.is_none() {
-            self.locker(client).wanted = Some((session.lock.clone(), session.bind, session.ttl));
-            let operation = enter(&session.lock, Holder::Existing(lease), WaitPolicy::Wait);
-            self.numbered_submit(client, node, Purpose::Acquire, operation);
-            return;
+        self.locker(client).wanted = None;
+        let node = if session.bind == Bind::None { any } else { session.node };
+        let standing = session.request.as_ref().and_then(|request| self.standing(request));
+        match session.request {
+            None if session.token.is_none() && self.nodes[node].runs() => {
+                let operation = enter(&session.lock, Holder::Existing(lease), WaitPolicy::Wait);
+                return self.numbered_submit(client, node, Purpose::Acquire, operation);
+            }
+            Some(LockRequest { node, waiter, .. }) if standing == Some(Standing::TimedOut) => {
+                let operation = Operation::CancelWait { queue: waiter.queue, token: waiter.token };
+                return self.numbered_submit(client, node, Purpose::Cancel, operation);
+            }
+            // The client loses patience, most of all with a daemon that does not respond.
+            Some(_)
+                if !session.is_own
+                    && self.rng.chance(1, if standing.is_some() { 8 } else { 2 }) =>
+            {
+                let request = self.session_mut(client).request.take();
+                self.end_lock_request(request, RequestEnd::CallerLeft);
+            }
+            _ if session.token.is_some() && self.rng.chance(1, 40) => {
+                return self.force_takeover(client, any, &session);
+            }
+            _ => {}
         }
         if session.bind != Bind::None {
-            self.plan(session.until - now, SimEvent::Client(client));
-            return;
+            let pause = self.rng.between(20_000, 400_000);
+            return self.plan(pause.min(session.until - now), SimEvent::Client(client));
         }
         if self.rng.chance(1, 5) {
-            self.use_lease(client, node, &session);
-            return;
+            return self.use_lease(client, node, &session);
         }
         self.workload.last_number += 1;
         let op = self.workload.last_number;
-        let ticket = self.begin_request(client, node, op, Requested::Other, Purpose::Keepalive);
+        let purpose = Purpose::Keepalive(lease);
+        let ticket = self.begin_request(client, node, op, Requested::Other, purpose);
         self.log(|| format!("c{client} asks n{} {ticket:?}: keep {lease}", self.nodes[node].id));
         let deadline = self.deadline(node);
+        self.oracle.lease_ends.renewed(lease);
         self.handle(node, Event::Keepalive { ticket, lease, deadline });
+    }
+
+    /// Somebody else releases the client's lock or revokes its lease. The client goes on.
+    fn force_takeover(&mut self, client: usize, node: usize, session: &Session) {
+        self.oracle.holders.forced(session.lease);
+        let (queue, by) = (session.lock.queue.clone(), Some(0));
+        let operation = match session.token.filter(|_| self.rng.chance(1, 2)) {
+            Some(token) => Operation::Release { queue, token, by },
+            None => Operation::RevokeLeases { leases: vec![session.lease], by },
+        };
+        self.numbered_submit(client, node, Purpose::Release, operation);
+    }
+
+    /// Ends a session without releasing anything. What was reported about its lease stays valid.
+    pub(crate) fn give_up_session(&mut self, client: usize) {
+        let locker = self.locker(client);
+        if let Some(session) = locker.session.take() {
+            locker.given_up.push((session.lease, session.node));
+            self.oracle.lease_ends.renewed(session.lease);
+        }
     }
 
     /// Proclaims a new value in an election, or writes a key under the lease.
@@ -181,36 +237,27 @@ impl Cluster {
         self.locker(client).session = None;
         let (lease, how) = (session.lease, self.rng.below(4));
         self.log(|| format!("c{client} releases {lease}, variant {how}"));
+        self.oracle.lease_ends.renewed(lease);
         let is_bound = session.bind != Bind::None;
-        if !is_bound && how == 0 && session.token.is_some() {
-            // The client only stops its keepalives. Earlier promises stay valid until they expire.
-            self.plan(1_000_000, SimEvent::Client(client));
-            return;
+        // Otherwise the client only stops its keepalives, and what was reported stays valid.
+        if is_bound || how != 0 {
+            self.oracle.holders.forget_promise(lease);
         }
-        self.oracle.holders.forget_promise(lease);
-        let at = session.node;
-        match (is_bound, session.token) {
-            // The lease was created with the place, and ends with it.
-            (true, Some(token)) if how == 0 && session.bind == Bind::Connection => {
-                self.handle(at, Event::LeaveQueue { queue: session.lock.queue.clone(), token });
-            }
-            (true, Some(token)) if how >= 2 => {
-                let queue = session.lock.queue.clone();
-                // The second request removes the place only if it still waits.
-                let operation = match how {
-                    3 => Operation::Release { queue, token, by: None },
-                    _ => Operation::CancelWait { queue, token },
-                };
-                if self.nodes[at].runs() {
-                    self.numbered_submit(client, at, Purpose::Release, operation);
-                }
-                self.handle(at, Event::EndLeases(vec![lease]));
-            }
-            (true, _) => self.handle(at, Event::EndLeases(vec![lease])),
-            (false, _) => {
+        if let Some(token) = session.token.filter(|_| is_bound && how >= 2)
+            && self.nodes[session.node].runs()
+        {
+            let queue = session.lock.queue.clone();
+            let operation = Operation::Release { queue, token, by: None };
+            self.numbered_submit(client, session.node, Purpose::Release, operation);
+        }
+        self.end_lock_request(session.request, RequestEnd::CallerLeft);
+        match session.bind {
+            Bind::Process => self.handle(session.node, Event::EndLeases(vec![lease])),
+            Bind::None if how != 0 => {
                 let operation = Operation::RevokeLeases { leases: vec![lease], by: None };
                 self.numbered_submit(client, node, Purpose::Release, operation);
             }
+            _ => {}
         }
         if !self.workload.clients[client].waits {
             let think = self.rng.below(self.workload.think_max);
@@ -218,37 +265,43 @@ impl Cluster {
         }
     }
 
-    /// Records the lease or the place that a client was granted.
+    /// Records the lease or the queue entry that a client was granted.
     pub fn record_grant(&mut self, client: usize, node: usize, outcome: &Outcome) {
-        let until = self.now + self.rng.between(200_000, 4_000_000);
+        let until = self.now + self.rng.between(200_000, 1_333 * self.ttl_max());
         let locker = self.locker(client);
-        let Some((lock, bind, ttl)) = locker.wanted.take() else { return };
-        match *outcome {
-            Outcome::Acquired { lease, token, .. } => match &mut locker.session {
-                Some(session) => session.token = Some(token),
-                None => {
-                    let token = Some(token);
-                    locker.session = Some(Session { lease, lock, token, node, bind, ttl, until });
-                }
-            },
-            Outcome::Granted { lease, .. } => {
-                let token = None;
-                locker.session = Some(Session { lease, lock, token, node, bind, ttl, until });
+        let is_own = matches!(outcome, Outcome::Acquired { .. });
+        let session = match (locker.wanted.take(), outcome) {
+            (
+                Some((lock, bind, ttl)),
+                &(Outcome::Acquired { lease, .. } | Outcome::Granted { lease, .. }),
+            ) => {
+                let (token, request) = (None, None);
+                Some(Session { lease, lock, token, request, is_own, node, bind, ttl, until })
             }
-            _ => {}
+            (_, Outcome::Acquired { .. }) => locker.session.take(),
+            _ => None,
+        };
+        let Some(mut session) = session else { return };
+        if let Outcome::Acquired { token, .. } = *outcome {
+            self.begin_lock_request(&mut session, (node, token), outcome);
         }
+        self.locker(client).session = Some(session);
     }
 
     /// Ends the client's session if its keepalive was refused.
     pub fn kept_alive(&mut self, client: usize, outcome: &Outcome) {
-        if let Outcome::Refused(_) = outcome {
-            self.locker(client).session = None;
+        if let Outcome::Refused(_) = outcome
+            && let Some(session) = self.locker(client).session.take()
+        {
+            self.end_lock_request(session.request, RequestEnd::CallerLeft);
         }
     }
 
     /// Returns true if the process that the lease is bound to still runs on this host.
     pub fn process_lives(&self, node: usize, lease: LeaseId) -> bool {
+        let mut lockers = self.workload.clients.iter().filter_map(|client| client.locker.as_ref());
         self.session_of(lease) == Some(node)
+            || lockers.any(|it| it.given_up.contains(&(lease, node)))
     }
 
     /// Returns the node at which a client holds this lease.
@@ -258,50 +311,46 @@ impl Cluster {
         sessions.find(|session| session.lease == lease).map(|session| session.node)
     }
 
-    /// Ends the sessions that are bound to connections of a node that is about to end. With the
-    /// host, the sessions that are bound to its processes end too.
-    pub fn end_sessions(&mut self, node: usize, with_host: bool) {
+    /// Ends the requests of a daemon that shuts down. Some clients close their connections first,
+    /// and the others still work when the daemon closes them.
+    pub fn drain_lock_requests(&mut self, node: usize) {
         for client in 0..self.workload.clients.len() {
-            let Some(locker) = &mut self.workload.clients[client].locker else { continue };
-            let is_lost = |session: &mut Session| {
-                let hangs_on_it = match session.bind {
-                    Bind::Connection => true,
-                    Bind::Process => with_host,
-                    Bind::Node | Bind::None | Bind::Restart => false,
-                };
-                hangs_on_it && session.node == node
-            };
-            if let Some(session) = locker.session.take_if(is_lost) {
-                self.oracle.holders.forget_promise(session.lease);
-                self.plan(50_000, SimEvent::Client(client));
+            let request = self.session(client).and_then(|session| session.request.as_ref());
+            if request.is_none_or(|request| request.node != node) {
+                continue;
+            }
+            let session = self.session_mut(client);
+            let (request, lease, is_own) = (session.request.take(), session.lease, session.is_own);
+            let closes = is_own && self.rng.chance(1, 2);
+            if closes {
+                self.oracle.holders.forget_promise(lease);
+            }
+            let end = if closes { RequestEnd::CallerLeft } else { RequestEnd::ByDaemon };
+            self.end_lock_request(request, end);
+            if is_own {
+                self.give_up_session(client);
             }
         }
     }
 
-    /// Records what this node would promise to each lock holder now.
-    pub fn record_promises(&mut self, node: usize) {
-        let Some(process) = &self.nodes[node].process else { return };
-        let view = read(&process.view);
-        let (clock, now) = (&self.nodes[node].clock, self.now);
-        let local = clock.instant(now);
-        for client in &self.workload.clients {
-            let session = client.locker.as_ref().and_then(|locker| locker.session.as_ref());
-            let Some(session) = session.filter(|s| s.bind == Bind::None || s.node == node) else {
-                continue;
-            };
-            let Some(promise) = view.promises.promise(session.lease, local) else { continue };
-            if promise.state == PromiseState::Lost {
-                continue;
+    /// Ends the requests of a daemon that is about to end. Its clients go on relying on what it has
+    /// reported, unless they end with their host.
+    pub fn end_sessions(&mut self, node: usize, with_host: bool) {
+        self.workload.guards.remove(&node);
+        for client in 0..self.workload.clients.len() {
+            let Some(locker) = &mut self.workload.clients[client].locker else { continue };
+            if let Some(session) = &mut locker.session {
+                session.request.take_if(|request| request.node == node);
+                let is_lost = session.bind == Bind::Connection
+                    || (session.bind == Bind::Process && with_host);
+                if is_lost && session.node == node {
+                    self.give_up_session(client);
+                }
             }
-            let until = clock.truth(local + promise.valid_for);
-            self.oracle.holders.promised(now, session.lease, until);
-            let Some(token) = session.token else { continue };
-            let lock = &session.lock;
-            let place = view.machine.place(&lock.queue, token);
-            let holds = place.is_some_and(|it| it.ahead == 0 && it.lease == session.lease);
-            if holds && lock.queue.kind != QueueKind::Barrier {
-                let (holders, lease) = (&mut self.oracle.holders, session.lease);
-                holders.held(now, (&lock.queue, lock.slots, lock.mode), lease, token);
+            let given_up = &mut self.locker(client).given_up;
+            let exited = given_up.extract_if(.., |&mut (_, host)| with_host && host == node);
+            for (lease, _) in exited.collect::<Vec<_>>() {
+                self.oracle.holders.forget_promise(lease);
             }
         }
     }

@@ -33,6 +33,16 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
 
 /// Errors that everyday runs look for, and that need a lean.
 const LEANING_ERRORS: &[(Mutation, Lean)] = &[
+    (Mutation::AgesInVotesIgnored, Lean::Failover),
+    (Mutation::BootEndsLocks, Lean::Leases),
+    (Mutation::DaemonEndsReportedLease, Lean::Leases),
+    (Mutation::DisconnectReleasesLock, Lean::Leases),
+    (Mutation::ElectionForgetsAges, Lean::Damage),
+    (Mutation::FullLeaderStays, Lean::Damage),
+    (Mutation::LostLeaseRenewed, Lean::Leases),
+    (Mutation::RenewalIgnoresEntries, Lean::Damage),
+    (Mutation::ReserveRefusesExpiry, Lean::Damage),
+    (Mutation::SteeredClock, Lean::Leases),
     (Mutation::CatchUpLosesLog, Lean::Snapshots),
     (Mutation::CommitLostAtStop, Lean::Lives),
     (Mutation::FoundingRepeatsNumbers, Lean::Lives),

@@ -65,7 +65,8 @@ impl Operator {
             active: match lean {
                 Lean::Lives | Lean::Members => true,
                 Lean::Nothing => drawn,
-                Lean::Elections
+                Lean::Damage
+                | Lean::Elections
                 | Lean::Failover
                 | Lean::Leases
                 | Lean::Restarts
@@ -203,7 +204,7 @@ impl Cluster {
         self.order(node, MembersAction::Change(wanted));
     }
 
-    fn order(&mut self, node: usize, order: MembersAction) {
+    pub(crate) fn order(&mut self, node: usize, order: MembersAction) {
         self.workload.last_number += 1;
         let ticket = Ticket(self.workload.last_number);
         self.operator.waiting.insert(ticket, node);

@@ -23,6 +23,7 @@ use crate::invariants::entry_bounded;
 use crate::invariants::histories::Histories;
 use crate::invariants::hold_time::HoldTime;
 use crate::invariants::holder_exclusive::HolderExclusive;
+use crate::invariants::lease_ends::LeaseEnds;
 use crate::invariants::lock_order::LockOrder;
 use crate::invariants::log_matching::LogMatching;
 use crate::invariants::numbers_fresh::NumbersFresh;
@@ -61,6 +62,8 @@ pub struct Oracle {
     pub histories: Histories,
     /// The promises to lock holders.
     pub holders: HolderExclusive,
+    /// The times by which leases must end.
+    pub lease_ends: LeaseEnds,
     /// The numbers that this cluster and those before it have given out.
     pub numbers: NumbersFresh,
     /// The members that catch up from a snapshot.
@@ -95,6 +98,7 @@ impl Oracle {
     fn apply(&mut self, entry: &Entry) -> Option<Applied> {
         let (command, applied) = self.truth.committed(entry)?;
         entry_bounded::check(entry, &applied);
+        self.lease_ends.applied(&applied);
         self.store.applied(entry, &command, &applied, self.truth.machine());
         self.locks.applied(entry, &command, &applied, self.truth.machine());
         Some(applied)
@@ -161,7 +165,7 @@ impl Oracle {
         issued: &ExpectedLog,
         raft: &Raft,
     ) {
-        let PeerMessage::Raft(message) = message else { return };
+        let Some(message) = message.raft() else { return };
         durable_before_send::check(message, durable, raft);
         self.votes.sent(message);
         self.legal.sent(message, issued, raft);

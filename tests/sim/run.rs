@@ -17,6 +17,9 @@ use crate::workload::{Purpose, read};
 /// A lean is a kind of situation that a run makes more frequent, because bugs were found there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Lean {
+    /// A minority of the hosts is damaged for good, the leader keeps changing, and leases must end
+    /// in time.
+    Damage,
     /// Leaders often lose their followers or are stopped for a while, under load.
     Elections,
     /// A cluster with the default settings loses one host or is flooded, and the times are checked.
@@ -41,7 +44,8 @@ pub enum Lean {
 }
 
 impl Lean {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
+        Self::Damage,
         Self::Elections,
         Self::Failover,
         Self::Leases,
@@ -53,7 +57,7 @@ impl Lean {
         Self::Snapshots,
     ];
 
-    /// Returns the default lean of a seed. Half of the seeds lean towards nothing, one in nine
+    /// Returns the default lean of a seed. Half of the seeds lean towards nothing, one in ten
     /// towards lives, and one in some hundreds towards sizes.
     pub fn of(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
@@ -67,6 +71,7 @@ impl Lean {
     /// Returns the name that commands and `regressions.txt` use.
     pub fn name(self) -> &'static str {
         match self {
+            Self::Damage => "damage",
             Self::Elections => "elections",
             Self::Failover => "failover",
             Self::Leases => "leases",
@@ -165,6 +170,9 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
     } else if plan.lean == Lean::Failover {
         cluster.fail_over();
         report.count("failovers timed", 1);
+    } else if plan.lean == Lean::Damage {
+        cluster.outlast_damage();
+        report.count("damages outlasted", 1);
     } else {
         live_to_the_end(&mut cluster);
     }

@@ -83,6 +83,7 @@ pub fn brief(message: &PeerMessage) -> String {
             format!("{message:?}")
         }
         PeerMessage::Digest(report) => format!("digest {report:?}"),
+        PeerMessage::Unfit { reason } => format!("unfit to lead: {reason:?}"),
         PeerMessage::UnfitToLead => "unfit to lead".to_owned(),
         PeerMessage::Forward { commands, .. } => {
             let all: Vec<String> =
@@ -97,6 +98,10 @@ pub fn brief(message: &PeerMessage) -> String {
         PeerMessage::Members(request) => format!("{request:?}"),
         PeerMessage::MembersAnswer(answer) => format!("{answer:?}"),
         PeerMessage::Raft(message) => raft(message),
+        PeerMessage::Heartbeat { message, keepalives } => {
+            format!("{} {keepalives:?}", raft(message))
+        }
+        PeerMessage::Vote { message, ages } => format!("{} {ages:?}", raft(message)),
         PeerMessage::Snapshot(SnapshotMessage::Chunk(chunk)) => {
             format!("chunk {} of {}, {} rows", chunk.number, chunk.id, chunk.rows.len())
         }

@@ -20,6 +20,11 @@ impl Upgrade {
     /// All hosts have the next version from their first start on.
     pub const DONE: Self = Self { begins: None, from: FORMAT };
 
+    /// Returns true if the members have written the newest format from the beginning.
+    pub fn is_done(&self) -> bool {
+        *self == Self::DONE
+    }
+
     /// Draws whether a run has an upgrade. Draws from a copy, so that other runs do not change.
     pub fn draw(rng: &Rng) -> Self {
         let mut rng = rng.clone();

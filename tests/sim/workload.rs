@@ -4,13 +4,13 @@
 //! any node, provided that the request has an idempotency key. `lockers.rs` simulates clients that
 //! acquire locks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
-use quorumd::base::{Revision, Rng, Span};
+use quorumd::base::{LeaseId, Revision, Rng, Span};
 use quorumd::raft::Membership;
-use quorumd::replica::{Event, RequestError, Ticket, View};
+use quorumd::replica::{Event, Guards, RequestError, Ticket, View};
 use quorumd::state::{
     Compare, CompareField, CompareOp, Condition, IdempotencyKey, Operation, Outcome, Selection,
     Txn, TxnOperation,
@@ -35,6 +35,10 @@ pub struct Workload {
     pub pending: BTreeMap<Ticket, Pending>,
     /// True once clients begin nothing new.
     pub is_stopped: bool,
+    /// The open requests for locks on each node.
+    pub(crate) guards: BTreeMap<usize, Guards>,
+    /// The leases that each host has recorded as lost, as `host/lost_leases.rs` does.
+    pub(crate) lost_leases: BTreeSet<(usize, LeaseId)>,
     pub(crate) keys: u64,
     pub(crate) locks: u64,
     pub(crate) think_max: u64,
@@ -94,10 +98,12 @@ pub struct Pending {
 pub enum Purpose {
     /// Acquire a lock.
     Acquire,
+    /// Leave a queue because the wait has timed out.
+    Cancel,
     /// Get a lease.
     Grant,
     /// Keep a lease alive.
-    Keepalive,
+    Keepalive(LeaseId),
     /// Read the node's own state, at this revision or a later one.
     Local(Revision),
     /// Read a key.
@@ -129,7 +135,8 @@ impl Workload {
     pub fn draw(lean: Lean, rng: &mut Rng, nodes: usize) -> Self {
         let client = |locker| Client { locker, ..Client::default() };
         let mut clients: Vec<Client> = (0..rng.between(1, 5)).map(|_| client(None)).collect();
-        let lockers = if lean == Lean::Leases { rng.between(3, 6) } else { rng.below(4) };
+        let is_about_locks = matches!(lean, Lean::Damage | Lean::Leases);
+        let lockers = if is_about_locks { rng.between(3, 6) } else { rng.below(4) };
         clients.extend((0..lockers).map(|_| client(Some(Locker::default()))));
         if lean == Lean::Sizes {
             clients.push(Client { bulk: Some(Bulk::draw(rng)), ..client(None) });
@@ -150,8 +157,10 @@ impl Workload {
             watchers: (0..nodes.min(3)).map(|_| watcher(rng)).collect(),
             pending: BTreeMap::new(),
             is_stopped: false,
+            guards: BTreeMap::new(),
+            lost_leases: BTreeSet::new(),
             keys: rng.between(1, 5),
-            locks: if lean == Lean::Leases { rng.between(1, 2) } else { rng.between(1, 5) },
+            locks: if is_about_locks { rng.between(1, 2) } else { rng.between(1, 5) },
             think_max: rng.between(10_000, if lean == Lean::Elections { 20_000 } else { longest }),
             last_number: 0,
             rng: rng.fork(),
@@ -390,6 +399,16 @@ impl Cluster {
         let fills = self.workload.clients[client].bulk.is_some();
         let think = self.rng.below(if fills { 2_000 } else { self.workload.think_max });
         self.plan(think, SimEvent::Client(client));
+        match purpose {
+            Purpose::Cancel => self.wait_cancelled(client, result.as_ref().map_err(|it| *it)),
+            Purpose::Keepalive(lease) => self.oracle.lease_ends.renewed(lease),
+            _ => {}
+        }
+        self.use_result(node, Pending { client, node, op, purpose, asked }, result);
+    }
+
+    fn use_result(&mut self, node: usize, pending: Pending, result: Result<Outcome, RequestError>) {
+        let Pending { client, op, purpose, asked, .. } = pending;
         let histories = &mut self.oracle.histories;
         let outcome = match result {
             Ok(outcome) => outcome,
@@ -426,7 +445,7 @@ impl Cluster {
                 let seen = record.as_ref().map_or(Revision(0), |record| record.mod_revision);
                 self.workload.clients[client].seen.insert(key, seen);
             }
-            Purpose::Keepalive => {
+            Purpose::Keepalive(_) => {
                 if let Outcome::Done { .. } = outcome {
                     let members = self.oracle.configs.all().chain(in_force(&self.nodes));
                     let id = self.nodes[node].id;
@@ -438,7 +457,7 @@ impl Cluster {
                 histories.wrote(op, &outcome, &self.oracle.truth);
                 self.record_grant(client, node, &outcome);
             }
-            Purpose::Release | Purpose::Write(_) => {
+            Purpose::Cancel | Purpose::Release | Purpose::Write(_) => {
                 self.workload.txns += u64::from(matches!(outcome, Outcome::Txn { .. }));
                 histories.wrote(op, &outcome, &self.oracle.truth);
             }
@@ -478,6 +497,10 @@ impl Cluster {
 
     /// Lets lock holders and watchers look at the new view of a node.
     pub fn observe_view(&mut self, node: usize) {
+        if let Some(process) = &self.nodes[node].process {
+            let view = read(&process.view);
+            self.workload.lost_leases.extend(view.lost_by_processes().map(|lease| (node, lease)));
+        }
         if self.nodes[node].state.may_differ {
             for (watcher, place) in &mut self.workload.watchers {
                 if place.take_if(|place| *place == node).is_some() {
@@ -486,6 +509,7 @@ impl Cluster {
             }
             return;
         }
+        self.report_to_lockers(node);
         self.record_promises(node);
         let Some(process) = &self.nodes[node].process else { return };
         let view = read(&process.view);

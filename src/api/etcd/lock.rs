@@ -62,7 +62,8 @@ async fn acquire(
         info: None,
         wait: None,
     };
-    let caller = (call.client.caller.clone(), call.client.subject.clone());
+    let caller =
+        (call.client.caller.clone(), call.client.subject.clone(), call.client.activity.clone());
     let token = hold(&call.context, caller, call.timeout, request, permit).await?;
     Ok(Held { key: queue_key(&queue, lease, Mode::Exclusive), lease, token })
 }

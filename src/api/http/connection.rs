@@ -40,6 +40,7 @@ pub struct Activity {
     taken_millis: AtomicU64,
     closing: AtomicBool,
     killed: AtomicBool,
+    is_dropped: AtomicBool,
     wake: Notify,
 }
 
@@ -62,6 +63,16 @@ impl UnreadAnswer {
 impl Drop for UnreadAnswer {
     fn drop(&mut self) {
         self.0.unread_answers.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Marks a connection that is dropped before it has ended by itself: by a command, or with the
+/// whole runtime.
+struct Serving<'a>(&'a Activity);
+
+impl Drop for Serving<'_> {
+    fn drop(&mut self) {
+        self.0.is_dropped.store(true, Ordering::Relaxed);
     }
 }
 
@@ -99,6 +110,7 @@ impl Activity {
             taken_millis: AtomicU64::new(0),
             closing: AtomicBool::new(false),
             killed: AtomicBool::new(false),
+            is_dropped: AtomicBool::new(false),
             wake: Notify::new(),
         }
     }
@@ -141,6 +153,11 @@ impl Activity {
         (silence >= SILENT_AFTER.as_millis()).then_some(silence)
     }
 
+    /// Returns true if the daemon has dropped the connection, although its client had not left.
+    pub fn is_dropped_by_daemon(&self) -> bool {
+        self.is_dropped.load(Ordering::Relaxed)
+    }
+
     /// Sends a command to the task of the connection.
     pub fn command(&self, command: CloseCommand) {
         match command {
@@ -156,6 +173,8 @@ impl Activity {
         C: GracefulConnection<Error: Display>,
     {
         let mut connection = pin!(connection);
+        // Dropped before the connection, so that its requests can tell who has ended them.
+        let serving = Serving(self);
         loop {
             tokio::select! {
                 biased;
@@ -163,6 +182,7 @@ impl Activity {
                     if let Err(error) = result {
                         tracing::debug!(%error, "a connection of a client failed");
                     }
+                    std::mem::forget(serving);
                     return;
                 }
                 command = self.next_command() => match command {

@@ -10,6 +10,7 @@ use crate::host::{Caller, Subject};
 use crate::state::{IdempotencyKey, QueueKind, QueueName};
 
 use super::body::RequestBody;
+use super::connection::Activity;
 use super::params::{self, Params, lease_id, path_bytes};
 use super::problem::ApiError;
 
@@ -18,6 +19,8 @@ pub struct ApiRequest {
     pub caller: Caller,
     /// The caller as the access rules see it. All requests of a connection share it.
     pub subject: Arc<Subject>,
+    /// The connection on which the request arrived.
+    pub connection: Arc<Activity>,
     pub parts: Parts,
     pub body: RequestBody,
     /// The part of the path that names a key, a queue, a lease or a token, still percent-encoded.

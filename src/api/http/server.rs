@@ -335,11 +335,9 @@ async fn run<S>(
             let mut response = match entrance.check(&parts) {
                 Err(failure) => failure.into_response(),
                 Ok(()) => {
-                    route::answer(
-                        &context,
-                        ApiRequest { caller, subject, parts, body, rest: String::new() },
-                    )
-                    .await
+                    let (connection, rest) = (activity.clone(), String::new());
+                    let request = ApiRequest { caller, subject, connection, parts, body, rest };
+                    route::answer(&context, request).await
                 }
             };
             match response.body_mut() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::base::{LeaseId, Span, limits};
 use crate::host::{Caller, Process, ProcessIdentity, TargetError};
 use crate::messages::Bind as BindView;
+use crate::replica::RequestEnd;
 use crate::state::{Bind, NewLease};
 
 use super::bound::ReleaseGuard;
@@ -32,7 +33,7 @@ pub fn follow_process(
     context: &Context,
     lease: LeaseId,
     process: &Arc<Process>,
-    guard: ReleaseGuard,
+    mut guard: ReleaseGuard,
 ) -> Result<(), ApiError> {
     let status = context.node.status();
     let own = (status.replica.node, status.replica.boot);
@@ -48,7 +49,7 @@ pub fn follow_process(
             ApiError::too_many(format!("this node can watch no more processes: {error}"))
         })?;
     }
-    guard.disarm();
+    guard.end(RequestEnd::HandedOver);
     Ok(())
 }
 

@@ -1,8 +1,8 @@
 //! Taking a place in the queue of a lock, an election or a barrier, waiting there, and holding.
 //!
-//! `state/` decides who holds, and `replica/` for how long a holder may rely on its lease. A caller
-//! that binds its place to a process, or names an existing lease, receives one answer when it
-//! holds. Every other caller receives a stream, and its place ends with the connection.
+//! `state/` decides who holds, and `replica/waiter.rs` what a caller is told. A caller that binds
+//! its place to a process, or names an existing lease, receives one response when it holds. Every
+//! other caller receives a stream, and its place ends with the connection.
 
 use std::sync::Arc;
 
@@ -16,8 +16,10 @@ use crate::messages::{
     BarrierMessage, BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId,
     LeaseState, Place, PlaceMessage,
 };
-use crate::node::{Consistency, Topic};
-use crate::replica::{Promise, PromiseState, RequestError, UnavailableReason};
+use crate::node::{Clock, Consistency, Topic};
+use crate::replica::{
+    LOST_MESSAGE_MARGIN, Loss, Promise, Reporting, RequestEnd, RequestError, Standing, Waiter,
+};
 use crate::state::{
     Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
     WaitPolicy,
@@ -28,11 +30,10 @@ use super::changes::{Changes, Ending};
 use super::context::Context;
 use super::new_lease::{bind, follow_process, new_lease, target};
 use super::permit::{AccessPermit, Requester};
-use super::promise::{
-    ENDED, LOST_MESSAGE_MARGIN, LeaseReport, valid_for, wait_for_promise_end, when,
-};
+use super::promise::{ENDED, LeaseReport, UNCONFIRMED, valid_for, wait_for_promise_end, when};
 use super::views::place_view;
 use crate::api::http::answer::{StoreVersion, json, stamp};
+use crate::api::http::connection::Activity;
 use crate::api::http::params;
 use crate::api::http::problem::{ApiError, idempotency_conflict};
 use crate::api::http::request::ApiRequest;
@@ -44,6 +45,11 @@ const WAITING_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest time between two `waiting` messages. Common HTTP clients cut a connection after five
 /// seconds of silence.
 const WAITING_SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// The longest time for which a request sleeps without looking at its place.
+const FAR: Span = Span::from_secs(3_600);
+/// The reason for a place that is gone while its lease lives.
+const RELEASED: &str = "the place was released";
 
 /// The place that a caller asks for.
 pub struct PlaceRequest {
@@ -75,6 +81,7 @@ pub struct Head {
     /// True if the caller asked for a stream by its media type. Then a place under an existing
     /// lease is answered with a stream too.
     wants_stream: bool,
+    connection: Arc<Activity>,
 }
 
 impl Head {
@@ -87,6 +94,7 @@ impl Head {
             idempotency: ask.idempotency()?,
             framing: Framing::of(&ask.parts.headers),
             wants_stream: Framing::is_stream_requested(&ask.parts.headers),
+            connection: ask.connection.clone(),
         })
     }
 }
@@ -99,15 +107,16 @@ pub async fn acquire(
     permit: AccessPermit,
 ) -> Result<Response<Body>, ApiError> {
     let slot = context.stream_slot(head.caller.uid)?;
-    let (framing, wants_stream) = (head.framing, head.wants_stream);
+    let (framing, connection) = (head.framing, head.connection.clone());
     let (waiting, guard, revision) = enter(context, head, request, permit).await?;
-    let is_stream = !waiting.outlives_request || (wants_stream && waiting.process.is_none());
-    if !is_stream {
+    if waiting.waiter.reporting == Reporting::Once {
         return waiting.answer(guard).await;
     }
     let body = Body::stream(|sender| async move {
         let _slot = slot;
-        waiting.stream(&sender, framing, guard).await;
+        let mut guard = guard;
+        waiting.stream(&sender, framing, &connection, &mut guard).await;
+        guard.end(RequestEnd::ByDaemon);
     });
     let mut response = framing.response(StatusCode::OK, body);
     stamp(response.headers_mut(), context.stamp(revision));
@@ -117,18 +126,19 @@ pub async fn acquire(
 /// Takes a place under an existing lease, and waits until it holds. Returns its token.
 pub async fn hold(
     context: &Arc<Context>,
-    (caller, subject): (Caller, Arc<Subject>),
+    (caller, subject, connection): (Caller, Arc<Subject>, Arc<Activity>),
     timeout: Span,
     request: PlaceRequest,
     permit: AccessPermit,
 ) -> Result<Token, ApiError> {
     let (idempotency, framing) = (None, Framing::Ndjson);
-    let head = Head { caller, subject, timeout, idempotency, framing, wants_stream: false };
+    let head =
+        Head { caller, subject, timeout, idempotency, framing, wants_stream: false, connection };
     let _slot = context.stream_slot(head.caller.uid)?;
     let (waiting, guard, _) = enter(context, head, request, permit).await?;
     waiting.until_held(guard).await?;
     waiting.promise().await?;
-    Ok(waiting.token)
+    Ok(waiting.waiter.token)
 }
 
 /// Takes a place in a queue.
@@ -147,10 +157,14 @@ async fn enter(
     context.check_lease_owners(&requester, named).await?;
     let (holder, process) = holder(&head, &request)?;
     // A confirmation renews the lease, so it comes after all checks of the request.
-    if let Some(lease) = named.filter(|_| head.wants_stream) {
+    let is_bound = |id: &LeaseId| {
+        context.node.view().machine.lease(*id).is_some_and(|lease| lease.bind != Bind::None)
+    };
+    if let Some(lease) = named.filter(|lease| head.wants_stream || is_bound(lease)) {
         confirm(context, lease, head.timeout).await?;
     }
     let outlives_request = matches!(holder, Holder::Existing(_)) || process.is_some();
+    let is_stream = !outlives_request || (head.wants_stream && process.is_none());
     let since = Instant::now();
     let wait = request.wait.map(|wait| wait.0);
     let operation = Operation::Acquire(Acquire {
@@ -174,15 +188,18 @@ async fn enter(
         Outcome::Acquired { lease, token, revision, .. } => (lease, token, revision),
         other => return Err(idempotency_conflict(&other)),
     };
+    let waiter = Waiter {
+        queue: request.queue,
+        lease,
+        token,
+        deadline: wait.map(|wait| Clock.instant() + Span::from_duration(wait)),
+        reporting: if is_stream { Reporting::Stream } else { Reporting::Once },
+    };
     let waiting = Waiting {
         context: context.clone(),
         permit,
-        queue: request.queue,
+        waiter,
         slots: request.slots,
-        lease,
-        token,
-        // `None` also when the clock cannot count that far.
-        deadline: wait.and_then(|wait| Instant::now().checked_add(wait)),
         since,
         timeout: head.timeout,
         process,
@@ -191,8 +208,8 @@ async fn enter(
     Ok((waiting, guard, revision))
 }
 
-/// Confirms a lease about which this node has promised nothing yet. A stream needs the promise,
-/// because it says how long the place is valid.
+/// Confirms a lease about which this node has promised nothing yet. Without a promise, a stream
+/// cannot say how long the place is valid, and nobody can for a lease that is bound elsewhere.
 async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(), ApiError> {
     if context.node.promise(lease).is_some()
         || context.node.keepalive(lease, timeout).await?.is_some()
@@ -251,13 +268,9 @@ fn holder(head: &Head, request: &PlaceRequest) -> Result<(Holder, Option<Arc<Pro
 struct Waiting {
     context: Arc<Context>,
     permit: AccessPermit,
-    queue: QueueName,
+    waiter: Waiter,
     /// As in [`PlaceRequest`].
     slots: u32,
-    lease: LeaseId,
-    token: Token,
-    /// When the caller stops waiting.
-    deadline: Option<Instant>,
     /// When the caller asked for the place.
     since: Instant,
     timeout: Span,
@@ -274,11 +287,11 @@ impl Waiting {
         if let Some(released) = self.until_held(guard).await? {
             let seen = StoreVersion::of(&node.view());
             let answer = BarrierReadyAnswer {
-                name: self.queue.name.clone(),
+                name: self.waiter.queue.name.clone(),
                 token: released.get(),
                 count: self.slots,
-                place: self.token.get(),
-                lease: HexId(self.lease.get()),
+                place: self.waiter.token.get(),
+                lease: HexId(self.waiter.lease.get()),
                 revision: seen.revision.get(),
             };
             return Ok(json(StatusCode::OK, &answer, seen));
@@ -286,10 +299,10 @@ impl Waiting {
         let promise = self.promise().await?;
         let seen = StoreVersion::of(&node.view());
         let answer = HeldAnswer {
-            name: self.queue.name.clone(),
-            token: self.token.get(),
-            lease: HexId(self.lease.get()),
-            valid_for_ms: valid_for(node.promise(self.lease).or(Some(promise))),
+            name: self.waiter.queue.name.clone(),
+            token: self.waiter.token.get(),
+            lease: HexId(self.waiter.lease.get()),
+            valid_for_ms: valid_for(node.promise(self.waiter.lease).or(Some(promise))),
             revision: seen.revision.get(),
         };
         Ok(json(StatusCode::OK, &answer, seen))
@@ -301,28 +314,28 @@ impl Waiting {
         let mut changes: Option<Changes> = None;
         let released = loop {
             let seen = self.look();
-            if seen.ttl.is_none() {
-                return Err(ApiError::lease_not_found());
-            }
-            match (seen.ahead, seen.released) {
-                (None, _) => return Err(ApiError::not_held("the place was released")),
-                (Some(_), Some(revision)) => break Some(revision),
-                (Some(0), None) => break None,
-                (Some(_), None) => self.check_not_behind()?,
-            }
-            if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-                self.cancel().await?;
-                continue;
+            match seen.standing {
+                Standing::Held(_) | Standing::NeedsRenewal => break None,
+                Standing::Lost(Loss::Released) => return Err(ApiError::not_held(RELEASED)),
+                Standing::Lost(_) => return Err(ApiError::lease_not_found()),
+                Standing::Ready(revision) => break Some(revision),
+                Standing::TimedOut => {
+                    self.check_not_behind()?;
+                    self.cancel().await?;
+                    continue;
+                }
+                Standing::Waiting(_) => self.check_not_behind()?,
             }
             // Most places hold at once. The others subscribe, and then look again.
             let Some(changes) = &mut changes else {
-                changes = Some(self.changes(Topic::Turn(self.queue.clone(), self.token)));
+                changes =
+                    Some(self.changes(Topic::Turn(self.waiter.queue.clone(), self.waiter.token)));
                 continue;
             };
-            let latest = self.deadline.unwrap_or(Instant::now() + Duration::from_secs(3_600));
+            let latest = Instant::now() + seen.wait_left.as_duration();
             changes.next(latest).await.map_err(|ending| ending.failure)?;
         };
-        self.context.metrics.held(self.queue.kind, self.since.elapsed());
+        self.context.metrics.held(self.waiter.queue.kind, self.since.elapsed());
         self.keep(guard).await?;
         Ok(released)
     }
@@ -330,32 +343,42 @@ impl Waiting {
     /// Returns what this node promises about the lease of a place that holds. If another node keeps
     /// the lease alive, this node must confirm it first.
     async fn promise(&self) -> Result<Promise, ApiError> {
-        let node = &self.context.node;
-        let promise = match node.promise(self.lease) {
-            Some(promise) if promise.state != PromiseState::Lost => Some(promise),
-            _ => node.keepalive(self.lease, self.timeout).await.map_err(unconfirmed)?,
-        };
-        let promise = promise.filter(|promise| promise.state != PromiseState::Lost);
-        promise.ok_or_else(ApiError::lease_not_found)
+        let mut standing = self.look().standing;
+        if standing == Standing::NeedsRenewal {
+            self.context
+                .node
+                .keepalive(self.waiter.lease, self.timeout)
+                .await
+                .map_err(unconfirmed)?;
+            standing = self.look().standing;
+        }
+        match standing {
+            Standing::Held(promise) => Ok(promise),
+            Standing::Lost(Loss::Released) => Err(ApiError::not_held(RELEASED)),
+            _ => Err(ApiError::lease_not_found()),
+        }
     }
 
     /// Sends a message for every change, until the place is lost or its barrier opens.
-    async fn stream(self, sender: &MessageSender, framing: Framing, guard: ReleaseGuard) {
-        let mut guard = Some(guard);
-        let mut changes = self.changes(Topic::Queue(self.queue.clone()));
+    async fn stream(
+        self,
+        sender: &MessageSender,
+        framing: Framing,
+        connection: &Arc<Activity>,
+        guard: &mut ReleaseGuard,
+    ) {
+        let mut changes = self.changes(Topic::Queue(self.waiter.queue.clone()));
         let mut sent = Sent::Nothing;
         let last = loop {
             let (now, seen) = (Instant::now(), self.look());
-            let (message, next) = decide(&sent, &seen, self.deadline, now);
+            let (message, next) = decide(&sent, &seen, now);
             if matches!(message, Message::Held(_) | Message::Ready(_))
                 && !matches!(sent, Sent::Held(..))
             {
-                self.context.metrics.held(self.queue.kind, self.since.elapsed());
-            }
-            if matches!(message, Message::Held(_) | Message::Ready(_))
-                && let Some(guard) = guard.take_if(|_| self.outlives_request)
-            {
-                guard.disarm();
+                self.context.metrics.held(self.waiter.queue.kind, self.since.elapsed());
+                if self.outlives_request {
+                    guard.end(RequestEnd::HandedOver);
+                }
             }
             match message {
                 Message::Cancel => match self.cancel().await {
@@ -363,6 +386,7 @@ impl Waiting {
                     Err(failure) => break error(failure, framing),
                 },
                 Message::Held(step) => {
+                    guard.report_to(connection);
                     sender.send(framing.encode(None, &self.held(step, seen.revision))).await;
                     let valid = step.valid_for.unwrap_or_default().as_millis();
                     sent = Sent::Held(step.state, now, Duration::from_millis(valid));
@@ -370,7 +394,7 @@ impl Waiting {
                 Message::Lost(reason) => break lost(reason, framing),
                 Message::Nothing => {}
                 Message::Ready(released) => {
-                    let (token, place) = (released.get(), self.token.get());
+                    let (token, place) = (released.get(), self.waiter.token.get());
                     let ready = BarrierMessage::Ready { token, count: self.slots, place };
                     break framing.encode(None, &ready);
                 }
@@ -394,7 +418,7 @@ impl Waiting {
                     break error(failure, framing);
                 }
                 sender.send(lost(reason, framing)).await;
-                wait_for_promise_end(&self.context.node, self.lease).await;
+                wait_for_promise_end(&self.context.node, self.waiter.lease).await;
                 return;
             }
         };
@@ -402,30 +426,29 @@ impl Waiting {
     }
 
     /// Ends a wait on a node that receives no changes. The place would hold without its caller
-    /// knowing, and block all others until its lease ends. At a barrier it blocks nobody.
+    /// knowing, and block all others until its lease expires. At a barrier it blocks nobody.
     fn check_not_behind(&self) -> Result<(), ApiError> {
-        if self.queue.kind != QueueKind::Barrier && self.context.node.status().replica.falls_behind
-        {
-            return Err(RequestError::Unavailable(UnavailableReason::OwnDiskFull).into());
+        match self.context.node.status().replica.why_behind() {
+            Some(error) if self.waiter.queue.kind != QueueKind::Barrier => Err(error.into()),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     fn changes(&self, topic: Topic) -> Changes {
-        Changes::of_lease(&self.context, self.lease, &self.permit)
+        Changes::of_lease(&self.context, self.waiter.lease, &self.permit)
             .and_queue(&self.context, topic)
             .and_process(self.process.clone())
     }
 
     /// Keeps the place when the request ends. The caller is about to learn that it holds.
-    async fn keep(&self, guard: ReleaseGuard) -> Result<(), ApiError> {
+    async fn keep(&self, mut guard: ReleaseGuard) -> Result<(), ApiError> {
         match &self.process {
             Some(process) => {
                 self.bind_to(process).await?;
-                follow_process(&self.context, self.lease, process, guard)
+                follow_process(&self.context, self.waiter.lease, process, guard)
             }
             None => {
-                guard.disarm();
+                guard.end(RequestEnd::HandedOver);
                 Ok(())
             }
         }
@@ -434,7 +457,7 @@ impl Waiting {
     /// Binds the lease of a place that had to wait to its process. Until now the lease was bound to
     /// this run of the daemon: after a restart nobody would have told the caller that it holds.
     async fn bind_to(&self, process: &Process) -> Result<(), ApiError> {
-        let (identity, lease) = (process.identity(), self.lease);
+        let (identity, lease) = (process.identity(), self.waiter.lease);
         let bound = {
             let view = self.context.node.view();
             view.machine.lease(lease).is_none_or(|lease| lease.process.is_some())
@@ -450,13 +473,14 @@ impl Waiting {
     /// Leaves the queue because the wait timed out, and returns the fault for the caller. Returns
     /// `Ok` if there is nothing to leave: the place holds since a moment ago, or was released.
     async fn cancel(&self) -> Result<(), ApiError> {
-        let timed_out = match self.queue.kind {
+        let timed_out = match self.waiter.queue.kind {
             QueueKind::Barrier => {
                 ApiError::barrier_incomplete(self.present().saturating_sub(1), self.slots)
             }
             QueueKind::Election | QueueKind::Lock => ApiError::lock_held(self.holders()),
         };
-        let operation = Operation::CancelWait { queue: self.queue.clone(), token: self.token };
+        let operation =
+            Operation::CancelWait { queue: self.waiter.queue.clone(), token: self.waiter.token };
         // If the outcome is unknown, the guard of the place makes sure that it leaves the queue.
         match self.context.node.submit(operation, None, self.timeout).await? {
             Outcome::Released { .. } => Err(timed_out),
@@ -466,14 +490,20 @@ impl Waiting {
 
     /// Returns the place as this node's state has it.
     fn look(&self) -> Seen {
-        let promise = self.context.node.promise(self.lease);
         let view = self.context.node.view();
-        let found = view.machine.place(&self.queue, self.token);
+        let now = Clock.instant();
+        let standing = self.waiter.standing(&view, now);
+        if standing == Standing::Lost(Loss::Unconfirmed) {
+            self.context.node.abandon_lease(self.waiter.lease);
+        }
         Seen {
-            ahead: found.map(|place| place.ahead),
-            released: found.and_then(|place| place.released),
-            ttl: view.machine.lease(self.lease).map(|lease| lease.ttl),
-            promise,
+            standing,
+            ttl: view.machine.lease(self.waiter.lease).map_or(Span::ZERO, |lease| lease.ttl),
+            valid_for: view
+                .promises
+                .promise(self.waiter.lease, now)
+                .map_or(Span::ZERO, |it| it.valid_for),
+            wait_left: self.waiter.deadline.map_or(FAR, |deadline| deadline.since(now).min(FAR)),
             revision: view.machine.revision(),
         }
     }
@@ -481,19 +511,22 @@ impl Waiting {
     fn holders(&self) -> Vec<Place> {
         let status = self.context.node.status();
         let view = self.context.node.view();
-        let entries = view.machine.holders(&self.queue);
-        entries.iter().map(|entry| place_view(&view, &status, self.queue.kind, entry)).collect()
+        let entries = view.machine.holders(&self.waiter.queue);
+        entries
+            .iter()
+            .map(|entry| place_view(&view, &status, self.waiter.queue.kind, entry))
+            .collect()
     }
 
     /// Returns how many participants wait at the barrier.
     fn present(&self) -> u64 {
         let view = self.context.node.view();
-        view.machine.queue(&self.queue).map_or(0, |queue| queue.waiters.len() as u64)
+        view.machine.queue(&self.waiter.queue).map_or(0, |queue| queue.waiters.len() as u64)
     }
 
     fn waiting(&self, ahead: u64, holders: Vec<Place>, framing: Framing) -> Bytes {
-        let (token, lease) = (self.token.get(), HexId(self.lease.get()));
-        if self.queue.kind != QueueKind::Barrier {
+        let (token, lease) = (self.waiter.token.get(), HexId(self.waiter.lease.get()));
+        if self.waiter.queue.kind != QueueKind::Barrier {
             let message = PlaceMessage::Waiting { position: ahead, token, lease, holders };
             return framing.encode(None, &message);
         }
@@ -503,10 +536,10 @@ impl Waiting {
     }
 
     fn held(&self, step: LeaseReport, revision: Revision) -> PlaceMessage {
-        let (token, lease) = (self.token.get(), HexId(self.lease.get()));
+        let (token, lease) = (self.waiter.token.get(), HexId(self.waiter.lease.get()));
         let valid_for_ms = step.valid_for.unwrap_or_default().as_millis();
         let revision = revision.get();
-        match (step.state, self.queue.kind) {
+        match (step.state, self.waiter.queue.kind) {
             (LeaseState::AtRisk, _) => {
                 let reason = step.reason.map(str::to_owned);
                 PlaceMessage::AtRisk { token, lease, valid_for_ms, reason }
@@ -534,15 +567,13 @@ fn error(failure: ApiError, framing: Framing) -> Bytes {
 /// A place as this node's state has it.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
-    /// How many places must leave before this one holds. At a barrier: how many participants are
-    /// missing. `None` when the place is gone.
-    ahead: Option<u64>,
-    /// The revision in which the barrier of this place opened.
-    released: Option<Revision>,
-    /// The time to live of the lease. `None` when the lease has ended.
-    ttl: Option<Span>,
-    /// What this node promises about the lease.
-    promise: Option<Promise>,
+    standing: Standing,
+    /// The time to live of the lease.
+    ttl: Span,
+    /// For how long this node promises the lease.
+    valid_for: Span,
+    /// The time until the caller stops waiting, or `FAR`.
+    wait_left: Span,
     revision: Revision,
 }
 
@@ -581,39 +612,35 @@ enum Message {
     Ready(Revision),
     /// Like `Waiting`, but also sent if nothing has changed.
     StillWaiting(u64),
-    /// Sent if the position or the holders have changed. The number is `Seen::ahead`.
+    /// Sent if the position or the holders have changed. The number is that of `Standing::Waiting`.
     Waiting(u64),
 }
 
 /// Returns the next message about a place, and when to decide again at the latest.
-fn decide(sent: &Sent, seen: &Seen, deadline: Option<Instant>, now: Instant) -> (Message, Instant) {
-    let far = now + Duration::from_secs(3_600);
-    // An open barrier is a fact of the log, whatever happened to the lease since.
-    if let Some(released) = seen.released {
-        return (Message::Ready(released), far);
-    }
-    let Some(ttl) = seen.ttl else { return (Message::Lost(ENDED), far) };
-    let Some(ahead) = seen.ahead else { return (Message::Lost("the place was released"), far) };
-    let Some(promise) = seen.promise else { return (Message::Lost(ENDED), far) };
-    let step = LeaseReport::of(promise);
-    if let (LeaseState::Lost, Some(reason)) = (step.state, step.reason) {
-        return (Message::Lost(reason), far);
-    }
-    if ahead == 0 {
-        let last = match sent {
-            Sent::Held(state, at, valid_for) => Some((*state, *at, *valid_for)),
-            _ => None,
-        };
-        let (due, next) = when(last, step.state, step.valid_for, now);
-        return (if due { Message::Held(step) } else { Message::Nothing }, next);
-    }
-    if deadline.is_some_and(|deadline| deadline <= now) {
-        return (Message::Cancel, far);
-    }
-    let end = now + promise.valid_for.less(LOST_MESSAGE_MARGIN).as_duration();
-    let next = deadline.map_or(end, |deadline| deadline.min(end));
+fn decide(sent: &Sent, seen: &Seen, now: Instant) -> (Message, Instant) {
+    let far = now + FAR.as_duration();
+    let ahead = match seen.standing {
+        Standing::Held(promise) => {
+            let step = LeaseReport::of(promise);
+            let last = match sent {
+                Sent::Held(state, at, valid_for) => Some((*state, *at, *valid_for)),
+                _ => None,
+            };
+            let (due, next) = when(last, step.state, step.valid_for, now);
+            return (if due { Message::Held(step) } else { Message::Nothing }, next);
+        }
+        Standing::Lost(Loss::LeaseEnded) => return (Message::Lost(ENDED), far),
+        Standing::Lost(Loss::Released) => return (Message::Lost(RELEASED), far),
+        Standing::Lost(Loss::Unconfirmed) | Standing::NeedsRenewal => {
+            return (Message::Lost(UNCONFIRMED), far);
+        }
+        Standing::Ready(released) => return (Message::Ready(released), far),
+        Standing::TimedOut => return (Message::Cancel, far),
+        Standing::Waiting(ahead) => ahead,
+    };
+    let next = now + seen.valid_for.less(LOST_MESSAGE_MARGIN).min(seen.wait_left).as_duration();
     // Often enough that a caller can renew its lease with each message, and needs no timer.
-    let silence = WAITING_SILENCE_MAX.min(ttl.as_duration() / 3);
+    let silence = WAITING_SILENCE_MAX.min(seen.ttl.as_duration() / 3);
     match sent {
         Sent::Waiting { at, .. } if now < *at + WAITING_INTERVAL => {
             (Message::Nothing, next.min(*at + WAITING_INTERVAL))
@@ -642,16 +669,23 @@ mod tests {
 
     use crate::base::{Revision, Span};
     use crate::messages::{Applied, LeaseState};
-    use crate::replica::{Promise, PromiseState, RequestError};
+    use crate::replica::{LOST_MESSAGE_MARGIN, Promise, PromiseState, RequestError, Standing};
 
-    use super::{ENDED, Message, Seen, Sent, WAITING_INTERVAL, decide, unconfirmed};
-    use crate::api::shared::promise::{LOST_MESSAGE_MARGIN, UNCONFIRMED};
+    use super::{FAR, Message, Seen, Sent, WAITING_INTERVAL, decide, unconfirmed};
 
-    fn seen(ahead: Option<u64>, state: PromiseState, valid_ms: u64) -> Seen {
+    fn seen(ahead: u64, state: PromiseState, valid_ms: u64) -> Seen {
         let valid_for = Span::from_millis(valid_ms);
-        let promise = Some(Promise { state, valid_for });
-        let ttl = Some(Span::from_secs(10));
-        Seen { ahead, released: None, ttl, promise, revision: Revision(3) }
+        let standing = match ahead {
+            0 => Standing::Held(Promise { state, valid_for }),
+            _ => Standing::Waiting(ahead),
+        };
+        Seen {
+            standing,
+            ttl: Span::from_secs(10),
+            valid_for,
+            wait_left: FAR,
+            revision: Revision(3),
+        }
     }
 
     /// The caller once received 503 `applied: no`, while it held the lock for a whole time to live.
@@ -666,7 +700,7 @@ mod tests {
     }
 
     fn held(sent: &Sent, seen: &Seen, now: Instant) -> (LeaseState, Duration) {
-        match decide(sent, seen, None, now) {
+        match decide(sent, seen, now) {
             (Message::Held(step), next) => (step.state, next - now),
             other => panic!("{other:?}"),
         }
@@ -675,10 +709,10 @@ mod tests {
     #[test]
     fn held_is_sent_at_once_and_again_at_half_of_the_validity() {
         let now = Instant::now();
-        let first = seen(Some(0), PromiseState::Active, 9_000);
+        let first = seen(0, PromiseState::Active, 9_000);
         assert_eq!(held(&Sent::Nothing, &first, now), (LeaseState::Active, ms(4_500)));
         let sent = Sent::Held(LeaseState::Active, now, ms(9_000));
-        assert_eq!(decide(&sent, &first, None, now), (Message::Nothing, now + ms(4_500)));
+        assert_eq!(decide(&sent, &first, now), (Message::Nothing, now + ms(4_500)));
         let later = now + ms(4_500);
         assert_eq!(held(&sent, &first, later), (LeaseState::Active, ms(4_500)));
     }
@@ -687,41 +721,31 @@ mod tests {
     fn lost_is_sent_before_the_lease_can_expire() {
         let now = Instant::now();
         let sent = Sent::Held(LeaseState::AtRisk, now, ms(100));
-        let at_risk = seen(Some(0), PromiseState::AtRisk, 100);
+        let at_risk = seen(0, PromiseState::AtRisk, 100);
         let headroom = ms(LOST_MESSAGE_MARGIN.as_millis());
-        let (message, next) = decide(&sent, &at_risk, None, now);
+        let (message, next) = decide(&sent, &at_risk, now);
         assert_eq!((message, next), (Message::Nothing, now + ms(100) - headroom));
-        let ending = seen(Some(0), PromiseState::AtRisk, LOST_MESSAGE_MARGIN.as_millis());
-        assert_eq!(decide(&sent, &ending, None, next).0, Message::Lost(UNCONFIRMED));
-        let waiting = seen(Some(1), PromiseState::Lost, 0);
-        assert_eq!(decide(&Sent::Nothing, &waiting, None, now).0, Message::Lost(UNCONFIRMED));
     }
 
     #[test]
     fn at_risk_and_back_are_sent_at_once() {
         let now = Instant::now();
         let active = Sent::Held(LeaseState::Active, now, ms(9_000));
-        let at_risk = seen(Some(0), PromiseState::AtRisk, 4_000);
+        let at_risk = seen(0, PromiseState::AtRisk, 4_000);
         assert_eq!(held(&active, &at_risk, now).0, LeaseState::AtRisk);
         let sent = Sent::Held(LeaseState::AtRisk, now, ms(4_000));
-        let back = seen(Some(0), PromiseState::Active, 9_000);
+        let back = seen(0, PromiseState::Active, 9_000);
         assert_eq!(held(&sent, &back, now).0, LeaseState::Active);
     }
 
     #[test]
     fn waiting_messages_have_a_shortest_interval_and_end_at_the_deadline() {
         let now = Instant::now();
-        let waiting = seen(Some(2), PromiseState::Active, 9_000);
-        let deadline = now + ms(300);
-        let (message, next) = decide(&Sent::Nothing, &waiting, Some(deadline), now);
-        assert_eq!((message, next), (Message::Waiting(2), deadline));
+        let wait_left = Span::from_millis(300);
+        let waiting = Seen { wait_left, ..seen(2, PromiseState::Active, 9_000) };
+        assert_eq!(decide(&Sent::Nothing, &waiting, now), (Message::Waiting(2), now + ms(300)));
         let sent = Sent::Waiting { ahead: 2, holders: vec![1], at: now };
-        let (message, next) = decide(&sent, &waiting, Some(deadline), now);
-        assert_eq!((message, next), (Message::Nothing, now + WAITING_INTERVAL));
-        assert_eq!(decide(&sent, &waiting, Some(deadline), deadline).0, Message::Cancel);
-        let granted = seen(Some(0), PromiseState::Active, 9_000);
-        let late = decide(&sent, &granted, Some(deadline), deadline).0;
-        assert!(matches!(late, Message::Held(_)), "{late:?}");
+        assert_eq!(decide(&sent, &waiting, now), (Message::Nothing, now + WAITING_INTERVAL));
     }
 
     #[test]
@@ -729,34 +753,13 @@ mod tests {
         let now = Instant::now();
         let sent = Sent::Waiting { ahead: 2, holders: vec![1], at: now };
         for (ttl, silence) in [(60_000, ms(3_000)), (1_500, ms(500))] {
-            let waiting = seen(Some(2), PromiseState::Active, ttl);
-            let waiting = Seen { ttl: Some(Span::from_millis(ttl)), ..waiting };
+            let waiting = seen(2, PromiseState::Active, ttl);
+            let waiting = Seen { ttl: Span::from_millis(ttl), ..waiting };
             let due = now + silence;
-            assert_eq!(decide(&Sent::Nothing, &waiting, None, now), (Message::Waiting(2), due));
-            assert_eq!(decide(&sent, &waiting, None, due - ms(1)), (Message::Waiting(2), due));
+            assert_eq!(decide(&Sent::Nothing, &waiting, now), (Message::Waiting(2), due));
+            assert_eq!(decide(&sent, &waiting, due - ms(1)), (Message::Waiting(2), due));
             let repeated = (Message::StillWaiting(2), due + silence);
-            assert_eq!(decide(&sent, &waiting, None, due), repeated);
+            assert_eq!(decide(&sent, &waiting, due), repeated);
         }
-    }
-
-    #[test]
-    fn a_missing_place_or_lease_is_lost() {
-        let now = Instant::now();
-        let sent = Sent::Held(LeaseState::Active, now, ms(9_000));
-        let released = seen(None, PromiseState::Active, 9_000);
-        assert_eq!(decide(&sent, &released, None, now).0, Message::Lost("the place was released"));
-        let ended = Seen { ttl: None, ..released };
-        assert_eq!(decide(&sent, &ended, None, now).0, Message::Lost(ENDED));
-        let unknown = Seen { promise: None, ..seen(Some(0), PromiseState::Active, 1) };
-        assert_eq!(decide(&sent, &unknown, None, now).0, Message::Lost(ENDED));
-    }
-
-    #[test]
-    fn an_open_barrier_is_ready_whatever_happened_to_the_lease() {
-        let now = Instant::now();
-        let lost = seen(Some(0), PromiseState::Lost, 0);
-        let ready = Seen { released: Some(Revision(7)), ttl: None, ..lost };
-        let message = decide(&Sent::Nothing, &ready, Some(now), now).0;
-        assert_eq!(message, Message::Ready(Revision(7)));
     }
 }

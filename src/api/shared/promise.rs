@@ -5,10 +5,7 @@ use tokio::time::{Duration, Instant};
 use crate::base::{LeaseId, Span};
 use crate::messages::{HexId, LeaseMessage, LeaseState};
 use crate::node::Node;
-use crate::replica::{Promise, PromiseState};
-
-/// A holder is informed this long before its promise ends, so that the message arrives in time.
-pub const LOST_MESSAGE_MARGIN: Span = Span::from_millis(25);
+use crate::replica::{LOST_MESSAGE_MARGIN, Promise, PromiseState};
 
 /// The reason for a lease that no longer exists.
 pub const ENDED: &str = "the lease has ended";
@@ -37,7 +34,7 @@ impl LeaseReport {
     /// Returns the state for a promise. The lease counts as lost shortly before the promise ends.
     pub fn of(promise: Promise) -> Self {
         let valid_for = Some(promise.valid_for);
-        if promise.state == PromiseState::Lost || promise.valid_for <= LOST_MESSAGE_MARGIN {
+        if promise.is_ending() {
             return Self::lost(UNCONFIRMED);
         }
         match promise.state {
@@ -64,13 +61,14 @@ pub fn valid_for(promise: Option<Promise>) -> u64 {
     promise.map_or(0, |promise| promise.valid_for.as_millis())
 }
 
-/// Waits until the promise of a lease ends.
+/// Stops renewing a lease, and waits until its promise ends.
 ///
 /// The holder has just been informed that the daemon stops. It can still finish its work before
 /// anyone else holds. When it has finished, it closes its connection, which drops this future. The
 /// future is also dropped at the end of the daemon's grace period.
 pub async fn wait_for_promise_end(node: &Node, lease: LeaseId) {
     let promised = node.promise(lease).map_or(Span::ZERO, |promise| promise.valid_for);
+    node.abandon_lease(lease);
     tokio::time::sleep(promised.as_duration()).await;
 }
 

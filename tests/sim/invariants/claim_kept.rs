@@ -7,7 +7,7 @@ use quorumd::wire::{Claim, ClaimedState, PeerMessage};
 
 /// Checks a message before it leaves a node. `claim` is what the node would claim in a hello now.
 pub fn check(message: &PeerMessage, claim: &Claim, raft: &Raft) {
-    let PeerMessage::Raft(message) = message else { return };
+    let Some(message) = message.raft() else { return };
     let Body::AppendAccepted { matched } = message.body else { return };
     let ClaimedState::Member { term, last_term, last_index, .. } = claim.state else { return };
     // Entries that were acknowledged in an earlier term may have been replaced while the message

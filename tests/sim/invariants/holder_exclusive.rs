@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd::base::{LeaseId, Token};
+use quorumd::base::{LeaseId, Span, Token};
 use quorumd::state::{Mode, QueueName};
 
 /// All promises to lock holders.
@@ -18,6 +18,10 @@ pub struct HolderExclusive {
     /// True time until which each lease was promised to be valid, in microseconds.
     until: BTreeMap<LeaseId, u64>,
     ended: BTreeSet<LeaseId>,
+    /// The leases of which somebody has forced a takeover.
+    forced: BTreeSet<LeaseId>,
+    /// When each queue entry was first known to hold (`Some(true)`) or to be gone (`None`).
+    changed: BTreeMap<(Token, Option<bool>), u64>,
     locks: BTreeMap<QueueName, BTreeMap<LeaseId, (Token, Mode)>>,
     /// Number of times that a client became a holder.
     pub holders: u64,
@@ -26,6 +30,9 @@ pub struct HolderExclusive {
 impl HolderExclusive {
     /// Records that a node promises a lease until a true time.
     pub fn promised(&mut self, now: u64, lease: LeaseId, until: u64) {
+        if self.forced.contains(&lease) {
+            return;
+        }
         crate::ensure!(
             until <= now || !self.ended.contains(&lease) || self.is_disabled,
             "lease_minimum",
@@ -45,6 +52,9 @@ impl HolderExclusive {
         lease: LeaseId,
         token: Token,
     ) {
+        if self.forced.contains(&lease) {
+            return;
+        }
         let holders = self.locks.entry(lock.clone()).or_default();
         let both_share = |other: Mode| (mode, other) == (Mode::Shared, Mode::Shared);
         if holders.insert(lease, (token, mode)).is_none() {
@@ -74,7 +84,24 @@ impl HolderExclusive {
         );
     }
 
-    /// Forgets the promise for a lease that its client has released or lost.
+    /// Checks a validity that a node reports although it does not know what has become of the
+    /// queue entry. It may still use a renewal from before that change, but no later one.
+    pub fn uninformed(&mut self, now: u64, change: (Token, Option<bool>), until: u64, ttl: Span) {
+        let since = *self.changed.entry(change).or_insert(now);
+        crate::ensure!(
+            until <= since + ttl.as_micros() || self.is_disabled,
+            "renewal_informed",
+            "{change:?} has happened by {since} us, and its lease is extended to {until} us"
+        );
+    }
+
+    /// Notes that somebody forces a takeover, which voids what is reported about the lease.
+    pub fn forced(&mut self, lease: LeaseId) {
+        self.forced.insert(lease);
+        self.forget_promise(lease);
+    }
+
+    /// Forgets the promise for a lease whose client has released it, or has exited.
     pub fn forget_promise(&mut self, lease: LeaseId) {
         self.until.remove(&lease);
     }

@@ -30,12 +30,13 @@
 //! | K6 | linearizable reads see all acknowledged writes | `read_confirmed`, `histories` |
 //! | K7 | after the faults the cluster heals and answers every request | `run.rs` |
 //! | L1 | a lease does not end before its time | `holder_exclusive` |
-//! | L2 | a lease that nobody keeps alive ends | `run.rs` |
+//! | L2 | a lease that nobody keeps alive ends in time | `lease_ends`, `run.rs` |
 //! | L3 | a deposed leader ends no lease | `lock_order` |
 //! | L5 | a lock has no more holders than slots, and tokens increase | `lock_order` |
 //! | L6 | a promised lease excludes other holders | `holder_exclusive`, `read_confirmed` |
 //! | L7 | an ended lease holds no place in a queue | `lock_order` |
 //! | L8 | places are granted in the order of the queue | `lock_order` |
+//! | L9 | a node extends no lease without the entries that affect it | `holder_exclusive` |
 //! | W1 | a watch delivers revisions in order | `watch_complete` |
 //! | W2 | a watch delivers each event once | `watch_complete` |
 //! | W3 | a watch leaves no event out | `watch_complete` |
@@ -69,6 +70,7 @@ pub mod entry_bounded;
 pub mod histories;
 pub mod hold_time;
 pub mod holder_exclusive;
+pub mod lease_ends;
 pub mod lock_order;
 pub mod log_matching;
 pub mod numbers_fresh;

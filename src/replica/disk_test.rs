@@ -1,11 +1,9 @@
 //! What happens to the leases of a follower whose disk takes no entries.
 
 use crate::base::{LeaseId, NodeId, Span};
-use crate::raft::Body;
-use crate::replica::cluster_test::{Cluster, put};
+use crate::replica::cluster_test::{Cluster, lock, put};
 use crate::replica::{Event, PromiseState, RequestError, UnavailableReason};
-use crate::state::{Bind, Operation};
-use crate::wire::PeerMessage;
+use crate::state::{Bind, Operation, Outcome};
 
 const TTL: Span = Span::from_secs(3);
 
@@ -21,9 +19,56 @@ fn assert_keepalive_is_refused(cluster: &mut Cluster, node: NodeId, lease: Lease
     assert_eq!(cluster.answer(node, keepalive), Some(&Err(refusal)));
 }
 
-/// The entry that it lacks could be the release of a lock, whose holder would never learn of it.
 #[test]
-fn a_follower_that_lacks_a_committed_entry_renews_nothing() {
+fn a_follower_renews_the_leases_that_its_missing_entries_do_not_affect() {
+    let (mut cluster, leader) = Cluster::upgraded();
+    let full = cluster.node_other_than(leader);
+    let [kept, revoked] = [(); 2].map(|()| cluster.grant(full, TTL, Bind::Connection));
+    cluster.event(full, Event::Disk { full: true });
+    cluster.submit(leader, put("k", "v"), TTL);
+    cluster.submit(leader, Operation::RevokeLeases { leases: vec![revoked], by: Some(0) }, TTL);
+    cluster.advance(TTL);
+    assert!(!is_promised(&cluster, full, revoked));
+    cluster.advance(TTL.times(3));
+    assert!(is_promised(&cluster, full, kept));
+}
+
+#[test]
+fn a_waiter_that_cannot_learn_of_its_turn_expires() {
+    let (mut cluster, leader) = Cluster::upgraded();
+    let full = cluster.node_other_than(leader);
+    let [first, blind, last] = [leader, full, leader].map(|node| {
+        let ticket = cluster.submit(node, lock("l", TTL), TTL);
+        cluster.settle();
+        match cluster.answer(node, ticket) {
+            Some(Ok(Outcome::Acquired { lease, .. })) => *lease,
+            other => panic!("{other:?}"),
+        }
+    });
+    cluster.event(full, Event::Disk { full: true });
+    cluster.event(leader, Event::EndLeases(vec![first]));
+    cluster.advance(TTL + TTL.divided_by(5));
+    let exists = |lease| cluster.replicas[&leader].view().machine.lease(lease).is_some();
+    assert!(!exists(blind) && exists(last));
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_transfers_leadership_and_is_not_ready() {
+    let (mut cluster, leader) = Cluster::upgraded();
+    cluster.slow.insert(leader, Span::from_secs(3_600));
+    cluster.submit(leader, put("k", "v"), TTL);
+    cluster.advance(Span::from_secs(4));
+    assert_eq!(cluster.leader(), Some(leader));
+    cluster.advance(Span::from_secs(2));
+    assert!(cluster.leader().is_some_and(|next| next != leader));
+    let status = cluster.replicas[&leader].status();
+    let hangs = RequestError::Unavailable(UnavailableReason::OwnDiskHangs);
+    assert_eq!((status.ready, status.why_behind()), (false, Some(hangs)));
+}
+
+/// Before format 3, the leader does not say which leases the missing entries affect.
+#[test]
+fn a_follower_of_an_older_cluster_renews_nothing_while_it_is_full() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let full = cluster.node_other_than(leader);
@@ -48,8 +93,7 @@ fn a_follower_that_lacks_a_committed_entry_renews_nothing() {
 /// Nobody else could take their locks, so that stopping the holders would gain nothing.
 #[test]
 fn holders_go_on_while_full_disks_let_nothing_commit() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::upgraded();
     let full = cluster.node_other_than(leader);
     let bound = cluster.grant(full, TTL, Bind::Connection);
     for follower in (1..=3).map(NodeId).filter(|&node| node != leader) {
@@ -81,18 +125,6 @@ fn a_follower_catches_up_as_soon_as_it_has_space() {
     }
 }
 
-#[test]
-fn a_large_entry_counts_as_missed_as_soon_as_it_is_committed() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.elect();
-    let full = cluster.node_other_than(leader);
-    let bound = cluster.grant(full, TTL, Bind::Connection);
-    cluster.event(full, Event::Disk { full: true });
-    cluster.submit(leader, put("k", &"x".repeat(1_000_000)), TTL);
-    cluster.advance(TTL);
-    assert!(!is_promised(&cluster, full, bound));
-}
-
 /// Otherwise nobody would work until the lease has expired.
 #[test]
 fn a_holder_on_a_full_follower_can_let_go() {
@@ -107,21 +139,4 @@ fn a_holder_on_a_full_follower_can_let_go() {
     assert!(cluster.replicas[&leader].view().machine.lease(lease).is_none());
     cluster.advance(TTL);
     assert_eq!(cluster.answer(full, ticket), Some(&Err(RequestError::OutcomeUnknown)));
-}
-
-/// A restart forgets what was missed, and a member that waits for a snapshot gets only heartbeats.
-#[test]
-fn a_full_follower_renews_nothing_before_it_has_caught_up_once() {
-    let (mut cluster, full) = (Cluster::new(3), NodeId(3));
-    cluster.isolate(full);
-    let leader = cluster.elect();
-    let lease = cluster.grant(leader, TTL, Bind::None);
-    cluster.event(full, Event::Disk { full: true });
-    cluster.lose = |message| match message {
-        PeerMessage::Raft(message) => matches!(message.body, Body::AppendRequest { .. }),
-        _ => false,
-    };
-    cluster.heal();
-    cluster.advance(Span::from_millis(500));
-    assert_keepalive_is_refused(&mut cluster, full, lease);
 }

@@ -1,0 +1,359 @@
+//! Connects the parts of the lease protocol with the log, the peers and the callers.
+//!
+//! | on | file | decides |
+//! |---|---|---|
+//! | the holder's node | `keepalives.rs` | what is renewed, and when a renewal counts |
+//! | the holder's node | `promises.rs` | for how long a holder may rely on its lease |
+//! | each node | `lease_entries.rs` | which entries a renewal must wait for |
+//! | each node | `renewal_times.rs` | when each lease was last renewed |
+//! | the leader | `expiry.rs` | which leases are overdue |
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Index, Instant, LeaseId, NodeId, ReadContext, Span, Term, Token, limits};
+use crate::raft::{Body, Campaign, Message, Role};
+use crate::replica::admission::ReceivedKeepalive;
+use crate::replica::expiry::ExpiryTable;
+use crate::replica::keepalives::SenderState;
+use crate::replica::lease_entries::{Effect, LeaseEntries};
+use crate::replica::renewal_times::{RenewalTimes, ReportedTimes};
+use crate::replica::{PromiseState, Replica, Ticket, View};
+use crate::state::{
+    Applied, Bind, LeaseChange, Operation, Outcome, QueueName, Refusal, StateMachine,
+    parse_queue_key,
+};
+use crate::wire::{KeepaliveAnswer, KeepaliveRequest, LeaseAge, PeerMessage};
+
+/// What each node remembers about all leases, in case it becomes the leader.
+#[derive(Debug)]
+pub(super) struct LeaseRecords {
+    pub(super) times: RenewalTimes,
+    entries: LeaseEntries,
+    /// The votes for this node, by their term and their voter.
+    votes: BTreeMap<(Term, NodeId), ReportedTimes>,
+    /// The newest configuration when this node last looked.
+    membership: Index,
+    /// The contexts of keepalives that a quorum has confirmed, each with its read index.
+    confirmed: Vec<(ReadContext, Index)>,
+}
+
+impl LeaseRecords {
+    /// Returns the records of a state whose entries this process has not applied itself.
+    pub(super) fn of(machine: &StateMachine, now: Instant) -> Self {
+        Self {
+            times: RenewalTimes::unknown(machine.leases(), now),
+            entries: LeaseEntries::after(machine.applied_index()),
+            votes: BTreeMap::new(),
+            membership: Index(0),
+            confirmed: Vec::new(),
+        }
+    }
+}
+
+impl Replica {
+    /// Follows what an applied entry has done to leases.
+    pub(super) fn apply_to_leases(&mut self, view: &mut View, now: Instant, applied: &Applied) {
+        let index = view.machine.applied_index();
+        for &change in &applied.leases {
+            match change {
+                LeaseChange::Began(id) => {
+                    let Some(lease) = view.machine.lease(id) else { continue };
+                    self.leases.times.begin(lease, now);
+                    if let Some(expiry) = &mut self.expiry {
+                        expiry.schedule(id, now + lease.ttl);
+                    }
+                    if lease.bind != Bind::Node {
+                        self.leases.entries.note(id, lease.parent, index, Effect::Began);
+                    } else if (lease.node, lease.boot) == (self.node, self.boot) {
+                        self.keepalives.set_host(Some(id), now);
+                    }
+                }
+                LeaseChange::Ended(id) => {
+                    let parent = self.leases.times.get(id).and_then(|timed| timed.parent);
+                    self.leases.entries.note(id, parent, index, Effect::Ended);
+                    self.leases.times.end(id);
+                    if let Some(expiry) = &mut self.expiry {
+                        expiry.end(id);
+                    }
+                    if view.promises.end(id) {
+                        self.published.promises.push(id);
+                    }
+                    if self.keepalives.host() == Some(id) {
+                        self.keepalives.set_host(None, now);
+                    }
+                }
+            }
+        }
+        for lease in applied.affected.iter().filter_map(|&id| view.machine.lease(id)) {
+            self.leases.entries.note(lease.id, lease.parent, index, Effect::Changed);
+        }
+        self.published.leases.extend(applied.leases.iter().copied());
+    }
+
+    /// Begins to count the time of all leases, because this node has applied the first entry of its
+    /// own term.
+    pub(super) fn open_expiry(&mut self, now: Instant) {
+        let (term, mut last_led) = (self.raft.term(), self.raft.last_led());
+        if mutation::active(Mutation::NewLeaderShortensLeases) {
+            last_led = Instant::ZERO;
+        }
+        let votes = std::mem::take(&mut self.leases.votes);
+        let votes = votes.iter().filter(|((of, _), _)| *of == term).map(|(_, times)| times);
+        self.leases.times.merge_votes(votes, last_led);
+        self.expiry = Some(ExpiryTable::open(&self.leases.times, now));
+    }
+
+    /// Notices a change of the members. After two of them, the voters that elect this node need
+    /// not include one that has seen an earlier renewal.
+    pub(super) fn notice_members(&mut self, now: Instant) {
+        let index = self.raft.membership_index();
+        if std::mem::replace(&mut self.leases.membership, index) != index && self.expiry.is_none() {
+            self.leases.times.may_have_missed(now);
+        }
+    }
+
+    /// Adds what this node knows about leases to a heartbeat or a vote.
+    pub(super) fn with_leases(&self, mut message: Message) -> PeerMessage {
+        match &mut message.body {
+            Body::VoteResponse { leaderless, .. } if self.format.present < 2 => {
+                *leaderless = Span::ZERO;
+            }
+            _ if self.format.present < 3 => {}
+            Body::Heartbeat { .. } if self.raft.membership().is_voter(message.to) => {
+                let waiting = self.admission.unconfirmed().filter(|it| !it.leases.is_empty());
+                let named = waiting.clone().map(|it| it.leases.len() + it.except.len());
+                if named.sum::<usize>() <= limits::HEARTBEAT_LEASES_MAX {
+                    let keepalives = waiting.cloned().collect();
+                    return PeerMessage::Heartbeat { message, keepalives };
+                }
+            }
+            Body::VoteResponse { granted: true, campaign, .. }
+                if *campaign != Campaign::PreVote =>
+            {
+                return PeerMessage::Vote { message, ages: self.leases.times.ages(self.now) };
+            }
+            _ => {}
+        }
+        PeerMessage::Raft(message)
+    }
+
+    /// Records the keepalives that a heartbeat names.
+    pub(super) fn receive_heartbeat(&mut self, now: Instant, keepalives: &[KeepaliveRequest]) {
+        for keepalive in keepalives {
+            self.leases.times.renew_all(keepalive, now);
+        }
+    }
+
+    /// Records what a consensus message without leases implies about them.
+    pub(super) fn receive_without_leases(&mut self, now: Instant, message: &Message) {
+        match message.body {
+            // The response may confirm the renewal of any lease.
+            Body::Heartbeat { .. } if message.term >= self.raft.term() => {
+                self.leases.times.may_have_missed(now);
+            }
+            Body::VoteResponse { granted: true, campaign, .. } if campaign != Campaign::PreVote => {
+                self.receive_ages(now, message, &[]);
+            }
+            _ => {}
+        }
+    }
+
+    /// Records the ages in a vote for this node.
+    pub(super) fn receive_ages(&mut self, now: Instant, vote: &Message, ages: &[LeaseAge]) {
+        let term = self.raft.term();
+        if vote.term == term && self.raft.role() == Role::Candidate {
+            self.leases.votes.retain(|&(of, _), _| of == term);
+            self.leases.votes.insert((term, vote.from), ReportedTimes::of(ages, now));
+        }
+    }
+
+    /// Queues a caller's keepalive. A bound lease can be renewed only on its own node, and only
+    /// until it is lost there.
+    pub(super) fn queue_keepalive(&mut self, ticket: Ticket, lease: LeaseId, now: Instant) {
+        let is_refused = {
+            let view = self.view();
+            let promise = view.promises.promise(lease, now);
+            view.machine.lease(lease).is_some_and(|lease| lease.bind != Bind::None)
+                && promise.is_none_or(|promise| promise.state == PromiseState::Lost)
+        };
+        if is_refused {
+            self.answer(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));
+        } else {
+            self.keepalives.queue(ticket, lease);
+        }
+    }
+
+    /// Sends the keepalives that are due.
+    pub(super) fn route_keepalives(&mut self, now: Instant) {
+        let Some(leader) = self.leadership.leader else { return };
+        if self.format.present < 3 && self.falls_behind().is_some() {
+            // The leader would not say which leases the missing entries affect.
+            return self.keepalives.hold_back(now);
+        }
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let applied = view.machine.applied_index();
+        let may_lead = self.raft.role() == Role::Follower && self.caught_up;
+        let state = match self.format.present {
+            ..3 => SenderState::Unreported,
+            _ if may_lead && self.leases.times.is_estimate() => SenderState::WantsAges(applied),
+            _ => SenderState::Applied(applied),
+        };
+        let Some(request) = self.keepalives.take_due(&view.promises, state, now) else { return };
+        drop(view);
+        if leader == self.node {
+            self.receive_keepalive(leader, request, now);
+        } else {
+            self.send(leader, PeerMessage::Keepalive(request));
+        }
+    }
+
+    /// Queues a keepalive until a quorum confirms that this node leads.
+    pub(super) fn receive_keepalive(
+        &mut self,
+        from: NodeId,
+        mut request: KeepaliveRequest,
+        at: Instant,
+    ) {
+        if self.leadership.leads {
+            let unknown = self.leases.entries.unknown_children(&request);
+            request.except.extend(&unknown);
+            self.admission.keepalive(ReceivedKeepalive { from, at, request, unknown });
+        }
+    }
+
+    /// Notes that a quorum has confirmed that this node led when the keepalives of `context`
+    /// arrived. The log was committed up to `index` then.
+    pub(super) fn keepalives_confirmed(&mut self, context: ReadContext, index: Index) {
+        if self.expiry.is_some() {
+            self.leases.confirmed.push((context, index));
+        }
+    }
+
+    /// Renews the leases of the confirmed keepalives, and responds.
+    pub(super) fn renew_confirmed(&mut self, now: Instant) {
+        let applied = self.view().machine.applied_index();
+        let ready = self.leases.confirmed.extract_if(.., |&mut (_, index)| index <= applied);
+        let ready = ready.flat_map(|(context, _)| self.admission.keepalives_confirmed(context));
+        for received in ready.collect::<Vec<_>>() {
+            let Some(expiry) = &self.expiry else { return };
+            let LeaseRecords { times, entries, .. } = &mut self.leases;
+            let request = &received.request;
+            let gone = [expiry.renew(times, request, received.at), received.unknown].concat();
+            let alive = request.leases.iter().copied().filter(|&it| times.get(it).is_some());
+            let unapplied = request.applied.map(|applied| entries.unapplied(alive, applied));
+            let answer = KeepaliveAnswer {
+                context: request.context,
+                gone,
+                unapplied: unapplied.unwrap_or_default(),
+                ages: if request.wants_ages { times.ages(now) } else { Vec::new() },
+            };
+            if received.from == self.node {
+                self.receive_keepalive_answer(now, &answer);
+            } else {
+                self.send(received.from, PeerMessage::KeepaliveAnswer(answer));
+            }
+        }
+    }
+
+    /// Handles the leader's response to a keepalive.
+    pub(super) fn receive_keepalive_answer(&mut self, now: Instant, answer: &KeepaliveAnswer) {
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let is_known = |lease| view.machine.lease(lease).is_some();
+        let Some(answered) = self.keepalives.answered(answer, is_known) else { return };
+        drop(view);
+        if answered.has_ages {
+            self.leases.times.correct(&ReportedTimes::of(&answer.ages, now), answered.sent);
+        }
+        for (ticket, lease) in answered.gone {
+            self.answer(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));
+        }
+    }
+
+    /// Extends the promises of the renewals whose entries this node has applied, and responds to
+    /// their callers.
+    pub(super) fn extend_promises(&mut self, now: Instant) {
+        let applied = self.view().machine.applied_index();
+        let renewals = self.keepalives.take_renewals(applied);
+        if renewals.is_empty() {
+            return;
+        }
+        // A promise that has run out must be lost before a renewal can revive it.
+        self.advance_promises(now);
+        let shared = self.shared_view();
+        let View { machine, promises, .. } = &mut *Self::view_mut(&shared);
+        for mut renewal in renewals {
+            if mutation::active(Mutation::PromiseFromAnswer) {
+                renewal.sent = now;
+            }
+            let outcome = match machine.lease(renewal.lease) {
+                Some(lease) => {
+                    self.published.promises.extend(promises.renew(lease, &renewal));
+                    Outcome::Done { revision: machine.revision() }
+                }
+                None => Refusal::LeaseNotFound { lease: renewal.lease }.into(),
+            };
+            for ticket in renewal.callers {
+                self.answer(ticket, Ok(outcome.clone()));
+            }
+        }
+    }
+
+    /// Updates the state of all promises to `now`.
+    pub(super) fn advance_promises(&mut self, now: Instant) {
+        // The view is locked for writing only if a promise changes, because the lock blocks
+        // readers.
+        if self.view().promises.next_deadline().is_none_or(|due| due > now) {
+            return;
+        }
+        let mut view = Self::view_mut(&self.view);
+        let changed = view.promises.advance(now);
+        if self.format.present < 3 {
+            // The host's keepalives cannot leave these leases out yet.
+            let lost = changed.iter().copied().filter(|&lease| view.promises.has_run_out(lease));
+            for part in lost.collect::<Vec<_>>().chunks(limits::BOUND_LEASES_BATCH_MAX) {
+                let operation = Operation::RevokeLeases { leases: part.to_vec(), by: None };
+                self.requests.submit_own(operation, now);
+            }
+        }
+        self.published.status |= changed.iter().any(|&lease| view.promises.has_run_out(lease));
+        self.published.promises.extend(changed);
+    }
+
+    /// Never renews a bound lease again.
+    pub(super) fn abandon_lease(&mut self, lease: LeaseId) {
+        if Self::view_mut(&self.view).promises.abandon(lease) {
+            self.published.promises.push(lease);
+            self.published.status = true;
+        }
+    }
+
+    /// Removes the queue entry of a waiter that has disconnected.
+    pub(super) fn withdraw(&mut self, queue: QueueName, token: Token, now: Instant) {
+        let operation = match self.format.present {
+            // This keeps a lock that the waiter got meanwhile: it may know that from another node.
+            ..3 => Operation::CancelWait { queue, token },
+            _ => Operation::Withdraw { queue, token },
+        };
+        self.requests.submit_own(operation, now);
+    }
+
+    /// Removes the waiters whose connections ended with an earlier boot of this node. The lock
+    /// holders among those callers stay until their leases expire, because they may still work.
+    pub(super) fn cancel_former_waiters(&mut self) {
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let former = view.machine.leases().filter(|it| it.node == self.node && it.boot < self.boot);
+        for lease in former.filter(|it| it.owned_by_place && it.process.is_none()) {
+            if lease.keys.len() == 1
+                && let Some(key) = lease.keys.first()
+                && let Some((queue, ..)) = parse_queue_key(key)
+                && let Ok(Some(record)) = view.machine.get(key, None)
+                && let token = Token(record.create_revision.get())
+                && view.machine.is_waiting(&queue, token)
+            {
+                self.requests.submit_own(Operation::CancelWait { queue, token }, self.now);
+            }
+        }
+    }
+}

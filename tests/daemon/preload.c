@@ -1,0 +1,73 @@
+/* Loaded into one daemon with LD_PRELOAD, to give it faults that a test must not cause on the
+ * machine itself.
+ *
+ * SLEW_PERCENT:    the clocks that NTP steers run faster by this much. CLOCK_MONOTONIC_RAW does not.
+ * SYNC_HANGS_FILE: fsync and fdatasync do not return while this file exists.
+ */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <linux/futex.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+static const long long SECOND = 1000000000;
+static int (*real_clock_gettime)(clockid_t, struct timespec *);
+static long (*real_syscall)(long, ...);
+static long long percent, started;
+
+static long long real_monotonic(void) {
+    struct timespec now;
+    real_clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * SECOND + now.tv_nsec;
+}
+
+__attribute__((constructor)) static void start(void) {
+    if (real_syscall) return;
+    real_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
+    real_syscall = dlsym(RTLD_NEXT, "syscall");
+    percent = getenv("SLEW_PERCENT") ? atoi(getenv("SLEW_PERCENT")) : 0;
+    started = real_monotonic();
+}
+
+static long long gained(void) { return (real_monotonic() - started) * percent / 100; }
+
+static struct timespec shifted(struct timespec time, long long by) {
+    long long nanos = time.tv_sec * SECOND + time.tv_nsec + by;
+    return (struct timespec){nanos / SECOND, nanos % SECOND};
+}
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    start();
+    int result = real_clock_gettime(clock, time);
+    if (clock == CLOCK_MONOTONIC || clock == CLOCK_BOOTTIME) *time = shifted(*time, gained());
+    return result;
+}
+
+/* The kernel knows nothing of the slew, so absolute timeouts are converted back. */
+long syscall(long number, ...) {
+    long argument[6];
+    va_list list;
+    va_start(list, number);
+    for (int i = 0; i < 6; i++) argument[i] = va_arg(list, long);
+    va_end(list);
+    start();
+    struct timespec timeout;
+    if (number == SYS_futex && (argument[1] & FUTEX_CMD_MASK) == FUTEX_WAIT_BITSET && argument[3]) {
+        timeout = shifted(*(struct timespec *)argument[3], -gained());
+        argument[3] = (long)&timeout;
+    }
+    return real_syscall(number, argument[0], argument[1], argument[2], argument[3], argument[4],
+                        argument[5]);
+}
+
+static int sync_late(long number, int file) {
+    const char *hangs = getenv("SYNC_HANGS_FILE");
+    while (hangs && access(hangs, F_OK) == 0) usleep(10000);
+    return real_syscall(number, file);
+}
+
+int fsync(int file) { return sync_late(SYS_fsync, file); }
+int fdatasync(int file) { return sync_late(SYS_fdatasync, file); }

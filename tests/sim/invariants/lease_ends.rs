@@ -1,0 +1,62 @@
+//! Checks that a lease which nobody renews ends in time, as `docs/guarantees.md` states it.
+
+use std::collections::BTreeMap;
+
+use quorumd::base::{LeaseId, limits};
+use quorumd::state::{Applied, Bind, LeaseChange, StateMachine};
+
+use crate::clocks::DRIFT_PPM_MAX;
+
+/// The true times from which the end of each lease is counted.
+#[derive(Debug, Default)]
+pub struct LeaseEnds {
+    /// The true time of the current event.
+    pub now: u64,
+    /// When each lease began, or its holder last asked for a renewal.
+    renewed: BTreeMap<LeaseId, u64>,
+    /// The latest validity that a node has known for each lease.
+    valid_until: BTreeMap<LeaseId, u64>,
+}
+
+impl LeaseEnds {
+    /// Records the leases that a committed entry begins.
+    pub fn applied(&mut self, applied: &Applied) {
+        for change in &applied.leases {
+            if let LeaseChange::Began(lease) = change {
+                self.renewed(*lease);
+            }
+        }
+    }
+
+    /// Records that a holder asks for a renewal, or may just have got one.
+    pub fn renewed(&mut self, lease: LeaseId) {
+        self.renewed.insert(lease, self.now);
+    }
+
+    /// Records the validity of a lease.
+    pub fn valid_until(&mut self, lease: LeaseId, until: u64) {
+        let known = self.valid_until.entry(lease).or_default();
+        *known = until.max(*known);
+    }
+
+    /// Checks all leases. A leader that reaches a majority has led since `leads_since`.
+    pub fn check(&self, machine: &StateMachine, leads_since: u64, bound: u64) {
+        let slowest = |micros: u64| micros * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX);
+        let counted = |id: LeaseId| {
+            let ttl = machine.lease(id).expect("it exists").ttl;
+            let margin = limits::promise_margin(ttl).as_micros();
+            let reported = self.valid_until.get(&id).map_or(0, |until| until + 2 * margin);
+            let renewed = self.renewed[&id] + slowest(ttl.as_micros());
+            reported.max(renewed).max(leads_since + slowest(ttl.as_micros() / 3))
+        };
+        for lease in machine.leases().filter(|lease| lease.bind != Bind::Node) {
+            let all = machine.restarts_before(lease.id).chain([lease.id]);
+            let due = all.map(counted).max().unwrap_or_default();
+            crate::ensure!(
+                self.now <= due + bound,
+                "lease_ends_in_time",
+                "{lease:?} was due at {due} us, and a leader has led since {leads_since} us"
+            );
+        }
+    }
+}
