@@ -174,7 +174,7 @@ pub(super) fn copy_in_memory(
     let io = |source| StorageError::Io { file, source };
     let handle = std::fs::OpenOptions::new().read(true).open(path).map_err(io)?;
     handle.try_lock_shared().map_err(|error| not_locked(file, error))?;
-    let copy = InMemoryBackend::new();
+    let copy = MemoryFile(InMemoryBackend::new());
     copy.set_len(handle.metadata().map_err(io)?.len()).map_err(io)?;
     let (mut piece, mut offset) = (vec![0; 1024 * 1024], 0);
     loop {
@@ -184,6 +184,33 @@ pub(super) fn copy_in_memory(
         }
         copy.write(offset, &piece[..count]).map_err(io)?;
         offset += count as u64;
+    }
+}
+
+/// A copy of a file in memory. Like a file, it grows with a write beyond its end.
+#[derive(Debug)]
+struct MemoryFile(InMemoryBackend);
+
+impl StorageBackend for MemoryFile {
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read(offset, out)
+    }
+
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        self.0.set_len(length)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.set_len(self.len()?.max(offset + data.len() as u64))?;
+        self.0.write(offset, data)
     }
 }
 

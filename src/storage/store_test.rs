@@ -61,6 +61,17 @@ fn a_single_entry_costs_one_page_and_one_sync() {
     assert_eq!(store.file_bytes(), disk.content().len() as u64);
 }
 
+/// Opening writes a record, for which the copy may have to grow.
+#[test]
+fn a_copy_opens_however_full_the_file_is() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("raft.log");
+    for starts in 1..40 {
+        assert_eq!(RaftStore::open_path(&path, || identity(1)).unwrap().1.boot, Boot(starts));
+        assert_eq!(RaftStore::open_copy(&path).unwrap().1.boot, Boot(starts + 1));
+    }
+}
+
 #[test]
 fn boots_are_counted_and_content_comes_back() {
     let disk = Disk::new();
