@@ -71,6 +71,8 @@ mod keepalives;
 mod known_peers;
 mod last_member;
 mod lease_entries;
+#[cfg(test)]
+mod lease_model_test;
 mod lease_time;
 mod leases;
 mod log_clock;
