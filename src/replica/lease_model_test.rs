@@ -86,6 +86,8 @@ enum Event {
     Restart(usize),
     /// The daemon ends the holder's stream, and so reports the lease lost before its time.
     Abandon,
+    /// The holder itself asks to renew its bound lease.
+    HolderKeepalive,
 }
 
 /// What an entry of the log asks for.
@@ -700,6 +702,11 @@ impl LeaseModel {
             Step::Script(Event::Abandon) => {
                 let lease = world.last().lease?;
                 world.nodes[HOLDER].promises.abandon(lease);
+            }
+            Step::Script(Event::HolderKeepalive) => {
+                let lease = world.last().lease?;
+                world.nodes[HOLDER].valid_until(lease, world.now(HOLDER))?;
+                world.nodes[HOLDER].keepalives.queue(Ticket(1), lease);
             }
             Step::Script(Event::Election) => unreachable!("an election names its majority"),
         }

@@ -177,6 +177,17 @@ fn restarts_of_a_voter_keep_the_properties() {
 }
 
 #[test]
+fn a_keepalive_of_the_holder_does_not_renew_a_lease_that_was_lost_meanwhile() {
+    explore(Scenario {
+        name: "a holder's keepalive that waits for a leader",
+        script: &[Event::HolderKeepalive],
+        budget: budget(2, 1),
+        late: &[Hop::Response],
+        ..BOUND
+    });
+}
+
+#[test]
 fn restarts_of_the_holder_keep_the_properties() {
     [ANNOUNCED, ANNOUNCED_UNBOUND, ADOPTED].into_iter().for_each(explore);
 }
