@@ -41,6 +41,9 @@ pub(super) async fn readyz(
     if let Some(error) = status.replica.why_behind() {
         return Err(error.into());
     }
+    if status.replica.disk_hangs {
+        return Err(RequestError::Unavailable(UnavailableReason::OwnDiskHangs).into());
+    }
     if !status.replica.ready {
         return Err(RequestError::NotReady.into());
     }

@@ -221,6 +221,14 @@ pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
     }
 }
 
+fn full_disk_consequence(status: &NodeStatus) -> &'static str {
+    match status.replica.role {
+        crate::replica::Role::Leader => "new data is refused until then",
+        _ if status.replica.falls_behind => "this host receives no changes until then",
+        _ => "this host should not lead, and stops receiving changes when its log cannot grow",
+    }
+}
+
 /// Returns the problems that an operator should know about. Empty if there are none.
 fn health(status: &NodeStatus) -> Vec<HealthNote> {
     let mut notes = Vec::new();
@@ -255,11 +263,7 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
         note("change_waits", waits);
     }
     if status.replica.disk_full {
-        let consequence = match status.replica.role {
-            crate::replica::Role::Leader => "writes are refused until then",
-            _ if status.replica.falls_behind => "this host receives no changes until then",
-            _ => "this host cannot lead, and stops receiving changes when its log cannot grow",
-        };
+        let consequence = full_disk_consequence(status);
         let detail = format!(
             "{} bytes are free on the disk of {}, but {} are required: free some space, because \
              {consequence}",

@@ -15,6 +15,11 @@ pub const JOB_KEY_PREFIX: &str = "quorumd-once/";
 /// The key in which `quorumctl reboot` records the reboot slots.
 pub const REBOOT_KEY: &str = "quorumd-reboot";
 
+/// Returns true if the key records the runs of a job, or the reboot slots.
+pub fn is_activity_record(key: &[u8]) -> bool {
+    key.starts_with(JOB_KEY_PREFIX.as_bytes()) || key == REBOOT_KEY.as_bytes()
+}
+
 /// Returns true if a key belongs to the daemon: it begins with `_` and a lowercase letter. In
 /// format 1 no other key begins with `_`.
 pub fn is_reserved(key: &[u8]) -> bool {

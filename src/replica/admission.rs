@@ -14,7 +14,10 @@ use super::log_clock::LogClock;
 use super::reservations::{Origin, PREFIX, Reservations};
 use super::upgrade::exceeds_format_1;
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Instant, LeaseId, NodeId, ReadContext, RequestId, Sequence, WallMillis, limits};
+use crate::base::{
+    Instant, LeaseId, NodeId, ReadContext, RequestId, Sequence, WallMillis, is_activity_record,
+    limits,
+};
 use crate::replica::Now;
 use crate::state::{Command, Holder, Operation, RevisionEvents, StateMachine, Txn, TxnOperation};
 use crate::wire::{ForwardRefusal, ForwardedCommand, KeepaliveRequest, decode_command};
@@ -106,8 +109,8 @@ impl Admission {
             // that the write was not applied, although it was.
             return Ok(());
         }
-        // The reserve is there for locks, leases, and what frees space.
-        if pressure.disk_low && adds_data(&command.operation) {
+        // The reserve is there for locks, leases, jobs, reboots, and what frees space.
+        if pressure.disk_low && adds_data(&command.operation, |key| !is_activity_record(key)) {
             return Err(ForwardRefusal::DiskFull);
         }
         if mutation::active(Mutation::ReserveRefusesExpiry) && pressure.disk_low {
@@ -123,7 +126,7 @@ impl Admission {
             Operation::RestoreKeys { .. } => machine.staged_bytes(now) / 9 * 8,
             _ => machine.history_bytes(),
         };
-        if stored_bytes >= pressure.store_bytes_max && adds_data(&command.operation) {
+        if stored_bytes >= pressure.store_bytes_max && adds_data(&command.operation, |_| true) {
             return Err(ForwardRefusal::Quota);
         }
         if grants_lease(&command.operation) && machine.lease_count() >= limits::LEASES_MAX {
@@ -227,21 +230,22 @@ impl Admission {
     }
 }
 
-/// Returns true if one of the lists of a transaction sets a key.
-fn puts_key(txn: &Txn) -> bool {
+/// Returns true if one of the lists of a transaction sets a key that `counts`.
+fn puts_key(txn: &Txn, counts: fn(&[u8]) -> bool) -> bool {
     txn.then.iter().chain(&txn.or_else).any(|operation| match operation {
         TxnOperation::Delete(_) | TxnOperation::Get(_) => false,
-        TxnOperation::Put { .. } => true,
-        TxnOperation::Txn(txn) => puts_key(txn),
+        TxnOperation::Put { key, .. } => counts(key),
+        TxnOperation::Txn(txn) => puts_key(txn, counts),
     })
 }
 
-fn adds_data(operation: &Operation) -> bool {
+fn adds_data(operation: &Operation, counts: fn(&[u8]) -> bool) -> bool {
     match operation {
-        Operation::Proclaim { .. } | Operation::Put { .. } | Operation::RestoreKeys { .. } => true,
-        Operation::Txn(txn) => puts_key(txn),
-        // Locks and leases must stay usable when configuration has filled the store or the disk, and
-        // operations that free space must always be possible.
+        Operation::Proclaim { .. } | Operation::RestoreKeys { .. } => true,
+        Operation::Put { key, .. } => counts(key),
+        Operation::Txn(txn) => puts_key(txn, counts),
+        // Locks and leases must stay usable when configuration has filled the store or the disk,
+        // and operations that free space must always be possible.
         Operation::AbortRestore { .. }
         | Operation::Acquire(_)
         | Operation::AdoptLeases { .. }

@@ -187,6 +187,7 @@ impl Replica {
         let at = now.instant;
         self.now = at;
         self.step_deferred(at);
+        self.vote_late(at);
         self.raft_timeout(at);
         self.expire_overdue(at);
         self.notice_hang(at);
@@ -238,6 +239,7 @@ impl Replica {
             self.view().promises.next_deadline(),
             leading.and_then(|(expiry, _)| expiry.next_deadline()),
             leading.and_then(|(_, retention)| retention.next_deadline()),
+            self.late_vote_deadline(),
             self.snapshot_deadline(),
             self.save_deadline(),
             self.group_deadline(),
@@ -296,6 +298,7 @@ impl Replica {
             ready: self.caught_up
                 && status.leader.is_some()
                 && self.falls_behind().is_none()
+                && !self.disk.hangs
                 && !self.needs_snapshot()
                 && self.own_membership.removal().is_none(),
             disk_full: self.disk.refuses_writes(),
@@ -326,7 +329,7 @@ impl Replica {
         if ticket == CAUGHT_UP {
             self.caught_up = result.is_ok();
             self.published.status = true;
-            self.cancel_former_waiters();
+            self.leases_caught_up();
         } else {
             self.actions.push(Action::Answer { ticket, result });
         }
@@ -461,7 +464,9 @@ impl Replica {
         if let (Body::Heartbeat { .. }, Role::Learner) = (&message.body, self.raft.role()) {
             self.keepalives.heartbeat_arrived(now);
         }
-        self.step_or_defer(now, message);
+        if let Some(message) = self.pass_or_delay(now, message) {
+            self.step_or_defer(now, message);
+        }
     }
 
     fn mark_promise(&mut self, from: NodeId, term: Term, matched: Index) {

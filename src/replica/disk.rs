@@ -70,8 +70,6 @@ impl Replica {
                 let leaves_gap = *prev_index > self.raft.last_index();
                 self.receiver.is_installing() || (self.disk.full && !leaves_gap)
             }
-            // This node could not help the winner commit, and knows too little about the leases.
-            Body::VoteRequest { .. } if self.falls_behind().is_some() => return,
             _ => false,
         };
         if must_wait {

@@ -140,3 +140,19 @@ fn a_holder_on_a_full_follower_can_let_go() {
     cluster.advance(TTL);
     assert_eq!(cluster.answer(full, ticket), Some(&Err(RequestError::OutcomeUnknown)));
 }
+
+/// The successor does not know yet that its disk hangs, and a transfer blocks all entries.
+#[test]
+fn a_leader_below_its_reserve_ends_leases_although_its_transfer_fails() {
+    let (mut cluster, leader) = Cluster::upgraded();
+    let hanging = cluster.node_other_than(leader);
+    let lease = cluster.grant(leader, Span::from_secs(1), Bind::None);
+    cluster.slow.insert(hanging, Span::from_secs(3_600));
+    cluster.submit(leader, put("k", "v"), TTL);
+    cluster.settle();
+    for low in (1..=3).map(NodeId).filter(|&node| node != hanging) {
+        cluster.event(low, Event::DiskLow { low: true });
+    }
+    cluster.advance(Span::from_secs(2));
+    assert!(cluster.replicas[&leader].view().machine.lease(lease).is_none());
+}

@@ -14,8 +14,8 @@ use crate::replica::renewal_times::{RenewalTimes, Timed};
 use crate::state::{Bind, StateMachine};
 use crate::wire::KeepaliveRequest;
 
-/// A new leader leaves each lease at least this part of its time, so that the leases of living
-/// holders do not all end after a long time without a leader.
+/// A new leader leaves each lease as much time as the cluster was without a leader, up to this part
+/// of its time to live. Otherwise the leases of living holders would all end after an outage.
 const PART_LEFT_BY_NEW_LEADER: u64 = 3;
 
 /// When to look at each lease, by the clock of one leader during one term.
@@ -34,12 +34,14 @@ pub(super) struct ExpiryTable {
     departed: BTreeSet<LeaseId>,
     /// Leases that were last renewed before this time were not renewed by this leader.
     elected: Instant,
+    /// For how long no lease could be renewed before that.
+    leaderless: Span,
 }
 
 impl ExpiryTable {
     /// Creates the table of a leader that has just applied the first entry of its own term.
-    pub(super) fn open(times: &RenewalTimes, now: Instant) -> Self {
-        let mut table = Self { elected: now, ..Self::default() };
+    pub(super) fn open(times: &RenewalTimes, leaderless: Span, now: Instant) -> Self {
+        let mut table = Self { elected: now, leaderless, ..Self::default() };
         for (lease, timed) in times.all() {
             table.schedule(lease, times.renewed(lease) + timed.ttl);
         }
@@ -148,7 +150,7 @@ impl ExpiryTable {
         if mutation::active(Mutation::NewLeaderRestartsLeases) {
             return end.max(self.elected + ttl);
         }
-        end.max(self.elected + ttl.divided_by(PART_LEFT_BY_NEW_LEADER))
+        end.max(self.elected + self.leaderless.min(ttl.divided_by(PART_LEFT_BY_NEW_LEADER)))
     }
 }
 
@@ -204,14 +206,20 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_leaves_a_third_of_the_ttl() {
+    fn a_new_leader_makes_up_for_the_outage_with_at_most_a_third_of_the_ttl() {
         let mut leader = Leader::default();
         leader.begin(5, 30, None, 0);
         leader.begin(6, 30, None, 15);
-        leader.table = ExpiryTable::open(&leader.times, at(25));
+        leader.table = ExpiryTable::open(&leader.times, Span::from_secs(20), at(25));
         assert_eq!(leader.overdue(34), NONE);
         assert_eq!(leader.overdue(35), [5]);
         assert_eq!(leader.overdue(45), [6], "the election has added nothing");
+
+        let mut leader = Leader::default();
+        leader.begin(5, 30, None, 0);
+        leader.table = ExpiryTable::open(&leader.times, Span::from_secs(2), at(29));
+        assert_eq!(leader.overdue(30), NONE);
+        assert_eq!(leader.overdue(31), [5]);
     }
 
     #[test]

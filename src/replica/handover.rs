@@ -36,6 +36,8 @@ pub(super) struct LeadershipTransfer {
     is_stopping: bool,
     /// No transfer is tried before this time.
     retry_at: Option<Instant>,
+    /// The voter to which this node has last tried to transfer leadership in this term.
+    attempted: Option<NodeId>,
     /// The time of this node's last report to the present leader.
     reported_at: Option<Instant>,
     /// The last report of each voter to this node. Empty unless this node leads.
@@ -46,7 +48,7 @@ impl LeadershipTransfer {
     /// Forgets all reports, because they concern the previous leader.
     pub(super) fn leader_changed(&mut self, now: Instant) {
         self.unfit.clear();
-        self.reported_at = None;
+        (self.reported_at, self.attempted) = (None, None);
         self.retry_at = Some(now + RETRY_INTERVAL);
     }
 
@@ -118,6 +120,11 @@ impl Replica {
             return;
         }
         self.transfer.retry_at = Some(now + RETRY_INTERVAL);
+        if let Some(failed) = self.transfer.attempted.take() {
+            // A transfer blocks all entries, so the next one must not follow at once.
+            self.transfer.unfit.insert(failed, (Unfitness::CannotWrite, now));
+            return;
+        }
         let is_counting = |it: &ExpiryTable| it.has_unrenewed(&self.leases.times, AWAITED_TTL_MAX);
         if !is_stopping
             && own == Some(Unfitness::Witness)
@@ -133,6 +140,7 @@ impl Replica {
         if let Some(to) = successor
             && self.raft.transfer(now, to).is_ok()
         {
+            self.transfer.attempted = Some(to);
             let why = match own.filter(|_| !is_stopping) {
                 None => "this node stops",
                 Some(Unfitness::Witness) => "this node is a witness",

@@ -33,7 +33,7 @@ pub(super) struct Keepalives {
     /// When this node last asked for the ages of all leases.
     ages_asked: Option<Instant>,
     queued: Vec<(Ticket, LeaseId)>,
-    /// Callers whose lease waits for an entry.
+    /// Callers whose lease waits for an entry, or was lost while they waited.
     held_back: Vec<(Ticket, LeaseId)>,
     unanswered: BTreeMap<u64, SentKeepalive>,
     /// The confirmed renewals, by the entry that must be applied first.
@@ -182,8 +182,10 @@ impl Keepalives {
             self.host_due = Some(now + Self::interval(promises.shortest_bound_ttl()));
         }
         let host = host.filter(|host| !self.behind.contains_key(host));
-        let is_behind = |(_, lease): &mut (Ticket, LeaseId)| self.behind.contains_key(lease);
-        self.held_back.extend(self.queued.extract_if(.., is_behind));
+        let must_wait = |&mut (_, lease): &mut (Ticket, LeaseId)| {
+            self.behind.contains_key(&lease) || promises.is_lost(lease)
+        };
+        self.held_back.extend(self.queued.extract_if(.., must_wait));
         let wants_ages = matches!(state, SenderState::WantsAges(_))
             && self.ages_asked.is_none_or(|asked| now.since(asked) >= AGES_INTERVAL);
         if host.is_none() && self.queued.is_empty() && !wants_ages {

@@ -667,7 +667,7 @@ impl LeaseModel {
             observer: Shared::new(Observer::default()),
             facts: 0,
         };
-        let expiry = ExpiryTable::open(&node.times, Clock::START);
+        let expiry = ExpiryTable::open(&node.times, TTL, Clock::START);
         world.nodes[FIRST_LEADER].expiry = Some(expiry);
         for &request in self.scenario.before {
             self.request(&mut world, request);
@@ -1022,7 +1022,7 @@ impl LeaseModel {
         let before = node.renewed(lease);
         node.last_led = node.last_led.max(now - leaderless);
         node.times.merge_votes([&vote].into_iter(), node.last_led);
-        node.expiry = Some(ExpiryTable::open(&node.times, now));
+        node.expiry = Some(ExpiryTable::open(&node.times, TTL, now));
         let is_later = node.renewed(lease) > before.map(|before| before + TICK.divided_by(2));
         world.note(Fact::VoteKnewBetter, is_later);
         self.request(world, Request::Unrelated);

@@ -6,16 +6,16 @@
 //! | the holder's node | `promises.rs` | for how long a holder may rely on its lease |
 //! | each node | `lease_entries.rs` | which entries a renewal must wait for |
 //! | each node | `renewal_times.rs` | when each lease was last renewed |
+//! | the voters | `lease_elections.rs` | how these times reach the next leader |
 //! | the leader | `expiry.rs` | which leases are overdue |
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Index, Instant, LeaseId, NodeId, ReadContext, Span, Term, Token, limits};
-use crate::raft::{Body, Campaign, Message, Role};
+use crate::base::{Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits};
+use crate::raft::{Message, Role};
 use crate::replica::admission::ReceivedKeepalive;
-use crate::replica::expiry::ExpiryTable;
 use crate::replica::keepalives::SenderState;
 use crate::replica::lease_entries::{Effect, LeaseEntries};
 use crate::replica::renewal_times::{RenewalTimes, ReportedTimes};
@@ -24,7 +24,7 @@ use crate::state::{
     Applied, Bind, LeaseChange, Operation, Outcome, QueueName, Refusal, StateMachine,
     parse_queue_key,
 };
-use crate::wire::{KeepaliveAnswer, KeepaliveRequest, LeaseAge, PeerMessage};
+use crate::wire::{KeepaliveAnswer, KeepaliveRequest, PeerMessage};
 
 /// What each node remembers about all leases, in case it becomes the leader.
 #[derive(Debug)]
@@ -32,9 +32,13 @@ pub(super) struct LeaseRecords {
     pub(super) times: RenewalTimes,
     entries: LeaseEntries,
     /// The votes for this node, by their term and their voter.
-    votes: BTreeMap<(Term, NodeId), ReportedTimes>,
+    pub(super) votes: BTreeMap<(Term, NodeId), ReportedTimes>,
+    /// When this node last led or received a heartbeat; the start of its clock if it never has.
+    pub(super) leader_seen: Instant,
+    /// A request for a vote that waits until the given time.
+    pub(super) late_vote: Option<(Instant, Message)>,
     /// The newest configuration when this node last looked.
-    membership: Index,
+    pub(super) membership: Index,
     /// The contexts of keepalives that a quorum has confirmed, each with its read index.
     confirmed: Vec<(ReadContext, Index)>,
 }
@@ -46,6 +50,8 @@ impl LeaseRecords {
             times: RenewalTimes::unknown(machine.leases(), now),
             entries: LeaseEntries::after(machine.applied_index()),
             votes: BTreeMap::new(),
+            leader_seen: Instant::ZERO,
+            late_vote: None,
             membership: Index(0),
             confirmed: Vec::new(),
         }
@@ -92,81 +98,13 @@ impl Replica {
         self.published.leases.extend(applied.leases.iter().copied());
     }
 
-    /// Begins to count the time of all leases, because this node has applied the first entry of its
-    /// own term.
-    pub(super) fn open_expiry(&mut self, now: Instant) {
-        let (term, mut last_led) = (self.raft.term(), self.raft.last_led());
-        if mutation::active(Mutation::NewLeaderShortensLeases) {
-            last_led = Instant::ZERO;
+    /// Notes that this node has caught up since its start.
+    pub(super) fn leases_caught_up(&mut self) {
+        if !self.leadership.leads {
+            // The grants that it has applied on the way count from now, until the leader knows better.
+            self.leases.times.may_have_missed(self.now);
         }
-        let votes = std::mem::take(&mut self.leases.votes);
-        let votes = votes.iter().filter(|((of, _), _)| *of == term).map(|(_, times)| times);
-        self.leases.times.merge_votes(votes, last_led);
-        self.expiry = Some(ExpiryTable::open(&self.leases.times, now));
-    }
-
-    /// Notices a change of the members. After two of them, the voters that elect this node need
-    /// not include one that has seen an earlier renewal.
-    pub(super) fn notice_members(&mut self, now: Instant) {
-        let index = self.raft.membership_index();
-        if std::mem::replace(&mut self.leases.membership, index) != index && self.expiry.is_none() {
-            self.leases.times.may_have_missed(now);
-        }
-    }
-
-    /// Adds what this node knows about leases to a heartbeat or a vote.
-    pub(super) fn with_leases(&self, mut message: Message) -> PeerMessage {
-        match &mut message.body {
-            Body::VoteResponse { leaderless, .. } if self.format.present < 2 => {
-                *leaderless = Span::ZERO;
-            }
-            _ if self.format.present < 3 => {}
-            Body::Heartbeat { .. } if self.raft.membership().is_voter(message.to) => {
-                let waiting = self.admission.unconfirmed().filter(|it| !it.leases.is_empty());
-                let named = waiting.clone().map(|it| it.leases.len() + it.except.len());
-                if named.sum::<usize>() <= limits::HEARTBEAT_LEASES_MAX {
-                    let keepalives = waiting.cloned().collect();
-                    return PeerMessage::Heartbeat { message, keepalives };
-                }
-            }
-            Body::VoteResponse { granted: true, campaign, .. }
-                if *campaign != Campaign::PreVote =>
-            {
-                return PeerMessage::Vote { message, ages: self.leases.times.ages(self.now) };
-            }
-            _ => {}
-        }
-        PeerMessage::Raft(message)
-    }
-
-    /// Records the keepalives that a heartbeat names.
-    pub(super) fn receive_heartbeat(&mut self, now: Instant, keepalives: &[KeepaliveRequest]) {
-        for keepalive in keepalives {
-            self.leases.times.renew_all(keepalive, now);
-        }
-    }
-
-    /// Records what a consensus message without leases implies about them.
-    pub(super) fn receive_without_leases(&mut self, now: Instant, message: &Message) {
-        match message.body {
-            // The response may confirm the renewal of any lease.
-            Body::Heartbeat { .. } if message.term >= self.raft.term() => {
-                self.leases.times.may_have_missed(now);
-            }
-            Body::VoteResponse { granted: true, campaign, .. } if campaign != Campaign::PreVote => {
-                self.receive_ages(now, message, &[]);
-            }
-            _ => {}
-        }
-    }
-
-    /// Records the ages in a vote for this node.
-    pub(super) fn receive_ages(&mut self, now: Instant, vote: &Message, ages: &[LeaseAge]) {
-        let term = self.raft.term();
-        if vote.term == term && self.raft.role() == Role::Candidate {
-            self.leases.votes.retain(|&(of, _), _| of == term);
-            self.leases.votes.insert((term, vote.from), ReportedTimes::of(ages, now));
-        }
+        self.cancel_former_waiters();
     }
 
     /// Queues a caller's keepalive. A bound lease can be renewed only on its own node, and only
@@ -341,7 +279,7 @@ impl Replica {
 
     /// Removes the waiters whose connections ended with an earlier boot of this node. The lock
     /// holders among those callers stay until their leases expire, because they may still work.
-    pub(super) fn cancel_former_waiters(&mut self) {
+    fn cancel_former_waiters(&mut self) {
         let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
         let former = view.machine.leases().filter(|it| it.node == self.node && it.boot < self.boot);
         for lease in former.filter(|it| it.owned_by_place && it.process.is_none()) {

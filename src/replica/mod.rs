@@ -70,6 +70,7 @@ mod handover_test;
 mod keepalives;
 mod known_peers;
 mod last_member;
+mod lease_elections;
 mod lease_entries;
 #[cfg(test)]
 mod lease_model_test;

@@ -203,6 +203,11 @@ impl Promises {
         self.lost.iter().copied().filter(move |_| !is_renewed)
     }
 
+    /// Returns true if the lease is bound, and must not be renewed any more.
+    pub(super) fn is_lost(&self, lease: LeaseId) -> bool {
+        self.lost.contains(&lease)
+    }
+
     /// Returns true if all that was reported about a bound lease has run out.
     pub(super) fn has_run_out(&self, lease: LeaseId) -> bool {
         self.lost.contains(&lease) && self.promised[&lease].last_state == PromiseState::Lost

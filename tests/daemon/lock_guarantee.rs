@@ -166,6 +166,40 @@ fn a_leader_whose_fsync_hangs_transfers_leadership() {
 }
 
 #[test]
+fn a_leader_whose_fsync_hangs_is_not_ready_even_if_it_has_no_successor() {
+    if !has(&["cc"]) {
+        return;
+    }
+    let mut cluster = with_preload("SYNC_HANGS_FILE", |directory| directory.join("hangs"));
+    lead(&cluster, 0);
+    cluster.nodes[2].kill();
+    let library = cluster.directory.path().join("preload.so");
+    cluster.nodes[1].kill();
+    let (mut command, hangs) = (quorumd(), cluster.directory.path().join("hangs"));
+    command.env("LD_PRELOAD", library).env("SYNC_HANGS_FILE", &hangs);
+    cluster.nodes[1].run_as(command);
+    let leader = cluster.agreed_leader(&[0, 1]);
+    cluster.nodes[..2].iter_mut().for_each(Node::until_ready);
+    fs::write(hangs, "").unwrap();
+    cluster.nodes[leader].put("k", "v").expect(504);
+    let hangs = || cluster.nodes[leader].get("/readyz").text().contains("does not respond");
+    wait_until("it says why it is not ready", || hangs().then_some(()));
+}
+
+/// The other host may not even have applied the grant yet.
+#[test]
+fn a_lease_that_is_bound_on_another_host_acquires_nothing() {
+    let cluster = Cluster::start();
+    let leader = cluster.leader();
+    let (own, other) = (&cluster.nodes[leader], &cluster.nodes[(leader + 1) % 3]);
+    for _ in 0..20 {
+        let lease = grant(own, &json!({"bind": "process"}));
+        post(&other.socket, "/v1/locks/l", &json!({"lease": lease}).to_string()).expect(503);
+    }
+    assert_eq!(queue(own, "l", "holders"), [""; 0]);
+}
+
+#[test]
 fn a_late_disconnect_releases_no_lock_that_was_acquired_through_another_node() {
     let cluster = Cluster::start();
     let leader = cluster.leader();
@@ -299,6 +333,8 @@ fn locks_move_while_the_remaining_voters_are_below_their_disk_reserve() {
     ask(&node.socket, "DELETE /v1/kv/k", &[], b"").expect(200);
     drop(next);
     lock(node, "l", "10s", "held");
+    let job = quorumctl(&node.socket).args(["once", "j", "--every", "1d", "--", "true"]).output();
+    assert!(job.as_ref().unwrap().status.success(), "a job must record its run: {job:?}");
 }
 
 #[test]

@@ -56,7 +56,7 @@ impl Cluster {
         }
         let bound = 2 * self.options.raft.election_timeout.as_micros() + BOUND_BEYOND_ELECTIONS;
         let term_length = self.rng.between(2 * SECOND, 8 * SECOND);
-        let (mut term, mut since) = (Term(0), self.now);
+        let (mut term, mut since) = (Term(0), (self.now, 0));
         let (mut change_at, mut led_at) = (self.now + term_length, self.now);
         while self.now < healthy + 16 * SECOND {
             self.keep_damages(&damages, self.now - healthy);
@@ -70,10 +70,10 @@ impl Cluster {
                 crate::ensure!(waited < LEADERLESS_MAX, "lease_ends_in_time", "nobody leads");
                 continue;
             };
-            led_at = self.now;
+            let waited = self.now - std::mem::replace(&mut led_at, self.now);
             let raft = self.nodes[leader].process.as_ref().expect("it leads").replica.raft();
             if std::mem::replace(&mut term, raft.term()) != term {
-                since = self.now;
+                since = (self.now, waited);
             }
             self.oracle.lease_ends.check(self.oracle.truth.machine(), since, bound);
             if self.now >= change_at {
@@ -87,7 +87,8 @@ impl Cluster {
         let (voters, members) = self.listed;
         let mut damages = BTreeMap::new();
         if self.rng.chance(1, 2) {
-            let low = (0..voters).filter(|_| self.rng.chance(2, 3));
+            let all = self.rng.chance(1, 2);
+            let low = (0..voters).filter(|_| all || self.rng.chance(1, 2));
             damages.extend(low.map(|node| (node, Damage::DiskLow)));
         }
         let minority = self.rng.below((voters as u64).div_ceil(2) + 1).min((voters as u64 - 1) / 2);
@@ -130,6 +131,9 @@ impl Cluster {
             if matches!(damage, Damage::DiskFull | Damage::DiskLow | Damage::DiskLowAndBehind) {
                 self.handle(node, Event::DiskLow { low: true });
             }
+            if *damage == Damage::DiskFull {
+                self.handle(node, Event::Disk { full: true });
+            }
         }
     }
 
@@ -138,9 +142,13 @@ impl Cluster {
         let can_write = |node: usize| damages.get(&node).is_none_or(|it| *it == Damage::DiskLow);
         let others = (0..self.listed.0).filter(|&node| node != leader && can_write(node));
         let others: Vec<usize> = others.filter(|&node| self.nodes[node].runs()).collect();
-        if others.len() > self.listed.0 / 2 && can_write(leader) && self.rng.chance(1, 2) {
+        // A damaged leader must find a successor by itself.
+        if !can_write(leader) {
+            return;
+        }
+        if others.len() > self.listed.0 / 2 && self.rng.chance(1, 2) {
             self.crash(leader);
-            let after = self.rng.between(SECOND, 3 * SECOND / 2);
+            let after = self.rng.between(1_000, SECOND);
             self.plan(after, SimEvent::Start(leader));
         } else if let Some(&to) = others.get(self.rng.below(others.len() as u64 + 1) as usize) {
             self.order(leader, MembersAction::Transfer { to: Some(self.nodes[to].id) });

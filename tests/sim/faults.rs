@@ -111,7 +111,8 @@ impl Faults {
         let drawn: Vec<Kind> = KINDS.into_iter().filter(|_| rng.chance(1, often)).collect();
         let longest = if rng.chance(1, 2) { 2_500_000 } else { 700_000 };
         let kinds = match lean {
-            Lean::Damage => Vec::new(),
+            // These come from `damage.rs`, and never heal.
+            Lean::Damage => vec![Kind::DiskFull, Kind::DiskHangs, Kind::DiskLow],
             Lean::Elections => vec![
                 Kind::CrashLeader,
                 Kind::Disconnect,
@@ -166,7 +167,7 @@ impl Faults {
             kinds,
             pause_between: rng.between(200_000, longest),
             short: rng.chance(1, 2) || lean == Lean::Elections,
-            is_stopped: false,
+            is_stopped: lean == Lean::Damage,
             rng: rng.fork(),
             drawn: 0,
             counts: BTreeMap::new(),

@@ -157,10 +157,10 @@ async fn enter(
     context.check_lease_owners(&requester, named).await?;
     let (holder, process) = holder(&head, &request)?;
     // A confirmation renews the lease, so it comes after all checks of the request.
-    let is_bound = |id: &LeaseId| {
-        context.node.view().machine.lease(*id).is_some_and(|lease| lease.bind != Bind::None)
+    let may_be_bound = |id: &LeaseId| {
+        context.node.view().machine.lease(*id).is_none_or(|lease| lease.bind != Bind::None)
     };
-    if let Some(lease) = named.filter(|lease| head.wants_stream || is_bound(lease)) {
+    if let Some(lease) = named.filter(|lease| head.wants_stream || may_be_bound(lease)) {
         confirm(context, lease, head.timeout).await?;
     }
     let outlives_request = matches!(holder, Holder::Existing(_)) || process.is_some();

@@ -39,15 +39,16 @@ impl LeaseEnds {
         *known = until.max(*known);
     }
 
-    /// Checks all leases. A leader that reaches a majority has led since `leads_since`.
-    pub fn check(&self, machine: &StateMachine, leads_since: u64, bound: u64) {
+    /// Checks all leases. A leader that reaches a majority has led since `leads_since`, after
+    /// the cluster was `leaderless` for some time.
+    pub fn check(&self, machine: &StateMachine, (leads_since, leaderless): (u64, u64), bound: u64) {
         let slowest = |micros: u64| micros * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX);
         let counted = |id: LeaseId| {
             let ttl = machine.lease(id).expect("it exists").ttl;
             let margin = limits::promise_margin(ttl).as_micros();
             let reported = self.valid_until.get(&id).map_or(0, |until| until + 2 * margin);
             let renewed = self.renewed[&id] + slowest(ttl.as_micros());
-            reported.max(renewed).max(leads_since + slowest(ttl.as_micros() / 3))
+            reported.max(renewed).max(leads_since + slowest(leaderless.min(ttl.as_micros() / 3)))
         };
         for lease in machine.leases().filter(|lease| lease.bind != Bind::Node) {
             let all = machine.restarts_before(lease.id).chain([lease.id]);
