@@ -24,6 +24,7 @@ use crate::replica::members::Members;
 use crate::replica::output::Unwritten;
 use crate::replica::own_membership::OwnMembership;
 use crate::replica::reads::Reads;
+use crate::replica::renewal_times::ReportedTimes;
 use crate::replica::requests::PendingRequests;
 use crate::replica::retention::Retention;
 use crate::replica::snapshot_receiver::Receiver;
@@ -82,6 +83,8 @@ pub struct Replica {
     pub(super) written_term: Term,
     /// The term and index of the last entry in that write.
     pub(super) written_last: (Term, Index),
+    /// The newest term that is durable here.
+    pub(super) durable_term: Term,
     /// The term and index of the last entry that is durable here.
     pub(super) durable_last: (Term, Index),
     pub(super) writes: u64,
@@ -187,7 +190,6 @@ impl Replica {
         let at = now.instant;
         self.now = at;
         self.step_deferred(at);
-        self.vote_late(at);
         self.raft_timeout(at);
         self.expire_overdue(at);
         self.notice_hang(at);
@@ -239,7 +241,6 @@ impl Replica {
             self.view().promises.next_deadline(),
             leading.and_then(|(expiry, _)| expiry.next_deadline()),
             leading.and_then(|(_, retention)| retention.next_deadline()),
-            self.late_vote_deadline(),
             self.snapshot_deadline(),
             self.save_deadline(),
             self.group_deadline(),
@@ -446,8 +447,8 @@ impl Replica {
                 self.receive_heartbeat(now, &keepalives);
                 self.raft_message(now, from, message);
             }
-            PeerMessage::Vote { message, ages } => {
-                self.receive_ages(now, &message, &ages);
+            PeerMessage::WithAges { message, members, ages } => {
+                self.receive_vote(&message, members, ReportedTimes::of(&ages, now));
                 self.raft_message(now, from, message);
             }
             PeerMessage::Raft(message) => {
@@ -464,9 +465,10 @@ impl Replica {
         if let (Body::Heartbeat { .. }, Role::Learner) = (&message.body, self.raft.role()) {
             self.keepalives.heartbeat_arrived(now);
         }
-        if let Some(message) = self.pass_or_delay(now, message) {
-            self.step_or_defer(now, message);
+        if matches!(message.body, Body::Heartbeat { .. }) && message.term >= self.raft.term() {
+            self.leases.leader_seen = now;
         }
+        self.step_or_defer(now, message);
     }
 
     fn mark_promise(&mut self, from: NodeId, term: Term, matched: Index) {

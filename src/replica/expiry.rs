@@ -23,8 +23,8 @@ const PART_LEFT_BY_NEW_LEADER: u64 = 3;
 /// Invariants:
 /// - `timers` and `due` have the same elements: one for each lease that is not expiring, at or
 ///   before its end.
-/// - The end of a lease only moves later. The exception is the host lease of a removed host: nobody
-///   relies on it.
+/// - A lease never ends before its last confirmed renewal plus its time to live. The exception is
+///   the host lease of a removed host: nobody relies on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ExpiryTable {
     timers: BTreeMap<LeaseId, Instant>,
@@ -59,6 +59,15 @@ impl ExpiryTable {
             self.due.remove(&(before, lease));
         }
         self.due.insert((at, lease));
+    }
+
+    /// Sets the timers again, because the renewal times have turned out to be earlier.
+    pub(super) fn reschedule(&mut self, times: &RenewalTimes) {
+        for (lease, timed) in times.all() {
+            if let Some(&at) = self.timers.get(&lease) {
+                self.schedule(lease, at.min(times.renewed(lease) + timed.ttl));
+            }
+        }
     }
 
     /// Removes a lease that has ended.

@@ -184,18 +184,18 @@ fn leader_is_elected_although_each_write_takes_longer_than_the_election_timeout(
 
 /// Its vote would say that every lease may have been renewed until its start.
 #[test]
-fn a_voter_that_knows_no_ages_votes_after_the_others() {
+fn the_vote_of_a_node_that_knows_no_ages_restarts_no_count() {
     let (mut cluster, first) = Cluster::upgraded();
     let lease = cluster.grant(first, Span::from_secs(30), Bind::None);
     cluster.advance(Span::from_secs(29));
     let next = NodeId(if first == NodeId(3) { 2 } else { 3 });
-    // Of the two other voters, this one receives the request first.
-    let uninformed = cluster.replicas.get_mut(&NodeId(1)).expect("it is a member");
+    let third = NodeId(6 - first.get() - next.get());
+    let uninformed = cluster.replicas.get_mut(&third).expect("it is a member");
     uninformed.leases.times.may_have_missed(cluster.now);
     cluster.lose = |message| matches!(message, crate::wire::PeerMessage::KeepaliveAnswer(_));
-    cluster.submit(first, put("k", "v"), TTL);
+    cluster.advance(MOMENT);
     cluster.order(first, crate::wire::MembersAction::Transfer { to: Some(next) }, TTL);
-    cluster.advance(Span::from_millis(1_100));
+    cluster.advance(Span::from_secs(1));
     assert_eq!(cluster.leader(), Some(next));
     assert!(cluster.replicas[&next].view().machine.lease(lease).is_none());
 }

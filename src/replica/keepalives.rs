@@ -24,7 +24,7 @@ use crate::wire::{KeepaliveAnswer, KeepaliveRequest};
 /// - A context is never used twice, not even by another boot, so that a late response confirms only
 ///   the keepalive that it belongs to.
 /// - A confirmation counts from an instant before the keepalive was sent.
-/// - `behind` has the greatest index in `confirmed` of each lease that waits for an entry.
+/// - `behind` has the last entry for which each lease waits, and `confirmed` has that index too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Keepalives {
     host: Option<LeaseId>,
@@ -259,11 +259,12 @@ impl Keepalives {
             }
         }
         for (lease, renewal) in renewals {
-            let index = unapplied.get(&lease).copied();
-            if let Some(index) = index {
-                self.behind.entry(lease).and_modify(|it| *it = index.max(*it)).or_insert(index);
-            }
-            self.confirmed.entry(index.unwrap_or_default()).or_default().push(renewal);
+            let index = unapplied.get(&lease).copied().unwrap_or_default();
+            self.confirmed.entry(index).or_default().push(renewal);
+        }
+        for (lease, index) in unapplied {
+            self.behind.entry(lease).and_modify(|it| *it = index.max(*it)).or_insert(index);
+            self.confirmed.entry(index).or_default();
         }
         Some(Answered { sent, gone, has_ages: wants_ages })
     }
@@ -272,15 +273,14 @@ impl Keepalives {
     /// log up to `applied`.
     pub(super) fn take_renewals(&mut self, applied: Index) -> Vec<Renewal> {
         let mut renewals = Vec::new();
-        let behind = self.behind.len();
+        if self.confirmed.first_key_value().is_none_or(|(&index, _)| index > applied) {
+            return renewals;
+        }
         while let Some(entry) = self.confirmed.first_entry().filter(|it| *it.key() <= applied) {
             renewals.append(&mut entry.remove());
         }
-        for Renewal { lease, .. } in &renewals {
-            if self.behind.get(lease).is_some_and(|&index| index <= applied) {
-                self.behind.remove(lease);
-            }
-        }
+        let behind = self.behind.len();
+        self.behind.retain(|_, index| *index > applied);
         if self.behind.len() < behind {
             self.queued.append(&mut self.held_back);
         }
@@ -339,7 +339,8 @@ mod tests {
             keepalives.answered(&answer, |_| true),
             Some(Answered { sent: at(0), gone, has_ages: false })
         );
-        let renewal = Renewal { lease: HOST, sent: at(0), except: vec![], callers: vec![] };
+        let except = vec![LeaseId(7)];
+        let renewal = Renewal { lease: HOST, sent: at(0), except, callers: vec![] };
         assert_eq!(keepalives.take_renewals(Index(3)), [renewal], "counted from the sending");
         assert_eq!(keepalives.answered(&answer, |_| true), None, "an answer counts once");
     }

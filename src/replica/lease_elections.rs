@@ -3,12 +3,21 @@
 //! `renewal_times.rs` explains why the result is never earlier than a confirmed renewal.
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Instant, Span, limits};
+use crate::base::{Index, Instant, Span, limits};
 use crate::raft::{Body, Campaign, Message, Role};
 use crate::replica::Replica;
 use crate::replica::expiry::ExpiryTable;
 use crate::replica::renewal_times::ReportedTimes;
-use crate::wire::{KeepaliveRequest, LeaseAge, PeerMessage};
+use crate::wire::{KeepaliveRequest, PeerMessage};
+
+/// A voter's response to this node's campaign or first append.
+#[derive(Debug)]
+pub(super) struct Vote {
+    is_granted: bool,
+    /// The voter's [`settled_members`](Replica::settled_members).
+    members: Option<Index>,
+    times: ReportedTimes,
+}
 
 impl Replica {
     /// Begins to count the time of all leases, because this node has applied the first entry of its
@@ -18,16 +27,45 @@ impl Replica {
         if mutation::active(Mutation::NewLeaderShortensLeases) {
             last_led = Instant::ZERO;
         }
-        let votes = std::mem::take(&mut self.leases.votes);
-        let votes = votes.iter().filter(|((of, _), _)| *of == term).map(|(_, times)| times);
-        self.leases.times.merge_votes(votes, last_led);
-        self.expiry =
-            Some(ExpiryTable::open(&self.leases.times, now.since(self.leases.leader_seen), now));
+        let own = ReportedTimes::of(&self.leases.times.ages(now), now);
+        let votes = self.leases.votes.iter().filter(|((of, _), it)| *of == term && it.is_granted);
+        self.leases.times.merge_votes(votes.map(|(_, vote)| &vote.times), last_led);
+        let leaderless = now.since(self.leases.leader_seen);
+        self.expiry = Some(ExpiryTable::open(&self.leases.times, leaderless, now));
+        let own = Vote { is_granted: true, members: self.settled_members(), times: own };
+        self.leases.votes.insert((term, self.node), own);
+        self.count_from_best_quorum();
+    }
+
+    /// Counts each lease from the earliest time for which any quorum vouches. The voters that were
+    /// fastest, and this node itself, may have restarted or fallen behind, and know little.
+    fn count_from_best_quorum(&mut self) {
+        // A voter with the same configuration has allowed for the changes that led to it.
+        let (term, members) = (self.raft.term(), self.settled_members());
+        let Some(expiry) = self.expiry.as_mut().filter(|_| members.is_some()) else { return };
+        let votes = self.leases.votes.iter();
+        let votes = votes.filter(|((of, _), vote)| (*of, vote.members) == (term, members));
+        let votes = votes.map(|(&(_, voter), vote)| (voter, &vote.times)).collect();
+        if mutation::active(Mutation::ElectionForgetsAges) {
+            return;
+        }
+        let best = ReportedTimes::of_best_quorum(&votes, self.raft.membership());
+        self.leases.times.lower(&best, self.leases.role_since);
+        expiry.reschedule(&self.leases.times);
+    }
+
+    /// Returns the index of the newest configuration, if it is committed and the renewal times
+    /// allow for it.
+    fn settled_members(&self) -> Option<Index> {
+        let noticed = self.leases.members_in_log;
+        let all = [self.raft.committed_membership().0, self.raft.membership_index()];
+        (all == [noticed; 2]).then_some(self.leases.membership)
     }
 
     /// Keeps the records up to date with this node's role and the members.
     pub(super) fn notice_members(&mut self, now: Instant) {
-        let index = self.raft.membership_index();
+        let index = self.members_index();
+        self.leases.members_in_log = self.raft.membership_index();
         let has_changed = std::mem::replace(&mut self.leases.membership, index) != index;
         if self.expiry.is_some() {
             self.leases.leader_seen = now;
@@ -38,38 +76,8 @@ impl Replica {
         }
     }
 
-    /// Returns a consensus message for the core, unless it must wait. A voter that knows little
-    /// about the leases votes late: its vote would restart their count, and others may be faster.
-    pub(super) fn pass_or_delay(&mut self, now: Instant, message: Message) -> Option<Message> {
-        let knows_little =
-            || self.leases.times.is_estimate() || !self.caught_up || self.falls_behind().is_some();
-        match message.body {
-            Body::Heartbeat { .. } if message.term >= self.raft.term() => {
-                self.leases.leader_seen = now
-            }
-            Body::VoteRequest { campaign: Campaign::Vote | Campaign::Transfer, .. }
-                if self.format.present >= 3
-                    && self.leases.late_vote.is_none()
-                    && self.view().machine.lease_count() > 0
-                    && knows_little() =>
-            {
-                self.leases.late_vote = Some((now + self.options.raft.heartbeat_interval, message));
-                return None;
-            }
-            _ => {}
-        }
-        Some(message)
-    }
-
-    /// Gives the delayed request for a vote to the core when its time has come.
-    pub(super) fn vote_late(&mut self, now: Instant) {
-        if let Some((_, request)) = self.leases.late_vote.take_if(|(due, _)| *due <= now) {
-            self.raft.step(now, request);
-        }
-    }
-
     /// Adds what this node knows about leases to a heartbeat or a vote.
-    pub(super) fn with_leases(&self, mut message: Message) -> PeerMessage {
+    pub(super) fn with_leases(&mut self, mut message: Message) -> PeerMessage {
         match &mut message.body {
             Body::VoteResponse { leaderless, .. } if self.format.present < 2 => {
                 *leaderless = Span::ZERO;
@@ -83,14 +91,26 @@ impl Replica {
                     return PeerMessage::Heartbeat { message, keepalives };
                 }
             }
-            Body::VoteResponse { granted: true, campaign, .. }
-                if *campaign != Campaign::PreVote =>
+            // Until the term is durable, a restart could make this node follow the old leader.
+            _ if message.term > self.durable_term => {}
+            Body::VoteResponse { campaign, .. } if *campaign != Campaign::PreVote => {
+                return self.with_ages(message);
+            }
+            // A voter that still followed the old leader has ignored the campaign.
+            Body::AppendAccepted { .. }
+                if message.term > self.leases.ages_sent && self.raft.role() == Role::Follower =>
             {
-                return PeerMessage::Vote { message, ages: self.leases.times.ages(self.now) };
+                self.leases.ages_sent = message.term;
+                return self.with_ages(message);
             }
             _ => {}
         }
         PeerMessage::Raft(message)
+    }
+
+    fn with_ages(&self, message: Message) -> PeerMessage {
+        let (members, ages) = (self.settled_members(), self.leases.times.ages(self.now));
+        PeerMessage::WithAges { message, members, ages }
     }
 
     /// Records the keepalives that a heartbeat names.
@@ -108,23 +128,29 @@ impl Replica {
                 self.leases.times.may_have_missed(now);
             }
             Body::VoteResponse { granted: true, campaign, .. } if campaign != Campaign::PreVote => {
-                self.receive_ages(now, message, &[]);
+                self.receive_vote(message, None, ReportedTimes::default());
             }
             _ => {}
         }
     }
 
-    /// Records the ages in a vote for this node.
-    pub(super) fn receive_ages(&mut self, now: Instant, vote: &Message, ages: &[LeaseAge]) {
+    /// Records what a voter knows about the leases, also if that arrives after the election.
+    pub(super) fn receive_vote(
+        &mut self,
+        vote: &Message,
+        members: Option<Index>,
+        times: ReportedTimes,
+    ) {
         let term = self.raft.term();
-        if vote.term == term && self.raft.role() == Role::Candidate {
+        if vote.term == term && matches!(self.raft.role(), Role::Candidate | Role::Leader) {
+            let is_granted = matches!(vote.body, Body::VoteResponse { granted: true, .. });
             self.leases.votes.retain(|&(of, _), _| of == term);
-            self.leases.votes.insert((term, vote.from), ReportedTimes::of(ages, now));
+            self.leases
+                .votes
+                .entry((term, vote.from))
+                .or_insert(Vote { is_granted: false, members, times })
+                .is_granted |= is_granted;
+            self.count_from_best_quorum();
         }
-    }
-
-    /// Returns when to call [`vote_late`](Self::vote_late).
-    pub(super) fn late_vote_deadline(&self) -> Option<Instant> {
-        self.leases.late_vote.as_ref().map(|&(due, _)| due)
     }
 }

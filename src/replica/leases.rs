@@ -14,9 +14,10 @@ use std::sync::PoisonError;
 
 use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits};
-use crate::raft::{Message, Role};
+use crate::raft::Role;
 use crate::replica::admission::ReceivedKeepalive;
 use crate::replica::keepalives::SenderState;
+use crate::replica::lease_elections::Vote;
 use crate::replica::lease_entries::{Effect, LeaseEntries};
 use crate::replica::renewal_times::{RenewalTimes, ReportedTimes};
 use crate::replica::{PromiseState, Replica, Ticket, View};
@@ -31,14 +32,18 @@ use crate::wire::{KeepaliveAnswer, KeepaliveRequest, PeerMessage};
 pub(super) struct LeaseRecords {
     pub(super) times: RenewalTimes,
     entries: LeaseEntries,
-    /// The votes for this node, by their term and their voter.
-    pub(super) votes: BTreeMap<(Term, NodeId), ReportedTimes>,
+    /// The responses to this node's campaign, by their term and their voter.
+    pub(super) votes: BTreeMap<(Term, NodeId), Vote>,
+    /// The last term whose leader has received this node's ages.
+    pub(super) ages_sent: Term,
+    /// When this node's role or its leader last changed.
+    pub(super) role_since: Instant,
     /// When this node last led or received a heartbeat; the start of its clock if it never has.
     pub(super) leader_seen: Instant,
-    /// A request for a vote that waits until the given time.
-    pub(super) late_vote: Option<(Instant, Message)>,
     /// The newest configuration when this node last looked.
     pub(super) membership: Index,
+    /// Its index in this node's log, which also changes when the log is cut.
+    pub(super) members_in_log: Index,
     /// The contexts of keepalives that a quorum has confirmed, each with its read index.
     confirmed: Vec<(ReadContext, Index)>,
 }
@@ -51,8 +56,10 @@ impl LeaseRecords {
             entries: LeaseEntries::after(machine.applied_index()),
             votes: BTreeMap::new(),
             leader_seen: Instant::ZERO,
-            late_vote: None,
+            ages_sent: Term(0),
+            role_since: now,
             membership: Index(0),
+            members_in_log: Index(0),
             confirmed: Vec::new(),
         }
     }
@@ -101,7 +108,7 @@ impl Replica {
     /// Notes that this node has caught up since its start.
     pub(super) fn leases_caught_up(&mut self) {
         if !self.leadership.leads {
-            // The grants that it has applied on the way count from now, until the leader knows better.
+            // The grants that it applied on the way count from now, unless the leader knows better.
             self.leases.times.may_have_missed(self.now);
         }
         self.cancel_former_waiters();
@@ -132,7 +139,9 @@ impl Replica {
         }
         let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
         let applied = view.machine.applied_index();
-        let may_lead = self.raft.role() == Role::Follower && self.caught_up;
+        // A new leader first needs the ages of all other voters.
+        let is_settled = now.since(self.leases.role_since) >= self.options.raft.heartbeat_interval;
+        let may_lead = self.raft.role() == Role::Follower && self.caught_up && is_settled;
         let state = match self.format.present {
             ..3 => SenderState::Unreported,
             _ if may_lead && self.leases.times.is_estimate() => SenderState::WantsAges(applied),

@@ -156,6 +156,7 @@ impl Replica {
                 if !front.is_outdated {
                     self.durable_last = (durable.1, durable.2);
                 }
+                self.durable_term = durable.0;
                 self.known_peers().set_durable(durable);
             }
             for message in front.messages {

@@ -120,6 +120,7 @@ impl Replica {
             lazy_hard_state: None,
             written_term: log.hard_state.term,
             written_last: last,
+            durable_term: log.hard_state.term,
             durable_last: last,
             writes: 0,
             leadership: Leadership::default(),

@@ -6,12 +6,14 @@
 //!
 //! Every time here may be too late, but never earlier than a renewal that this node has
 //! acknowledged. A node that may have missed renewals, for example before its start, assumes that
-//! all leases were renewed then. It asks the leader for the true ages afterwards.
+//! all leases were renewed then. It asks the leader for the true ages afterwards, and a new leader
+//! takes the majority that knows best.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::mutation::{self, Mutation};
-use crate::base::{Instant, LeaseId, Span, limits};
+use crate::base::{Instant, LeaseId, NodeId, Span, limits};
+use crate::raft::Membership;
 use crate::state::{Bind, Lease};
 use crate::wire::{KeepaliveRequest, LeaseAge};
 
@@ -49,6 +51,18 @@ impl ReportedTimes {
     /// Converts ages that arrived at `now`. Their time in transit only makes the result later.
     pub(super) fn of(ages: &[LeaseAge], now: Instant) -> Self {
         Self(ages.iter().map(|it| ((it.lease, it.generation), now - it.age)).collect())
+    }
+
+    /// Returns for each lease the earliest time for which a quorum of these voters vouches.
+    pub(super) fn of_best_quorum(voters: &BTreeMap<NodeId, &Self>, members: &Membership) -> Self {
+        let leases: BTreeSet<_> = voters.values().flat_map(|it| it.0.keys().copied()).collect();
+        let best = leases.into_iter().filter_map(|lease| {
+            let time = |voter| voters.get(&voter)?.0.get(&lease).copied();
+            let vouches =
+                |&at: &Instant| members.is_quorum(|it| time(it).is_some_and(|it| it <= at));
+            Some((lease, voters.keys().filter_map(|&voter| time(voter)).filter(vouches).min()?))
+        });
+        Self(best.collect())
     }
 
     /// A node that has not applied an adoption attributes the new host's keepalives to no lease.
@@ -124,11 +138,16 @@ impl RenewalTimes {
     /// everything that this node saw or missed before it `asked`, and nothing later.
     pub(super) fn correct(&mut self, leader: &ReportedTimes, asked: Instant) {
         if self.unseen_until.is_some_and(|unseen| unseen < asked) {
-            self.replace_all(|id, timed, own| match leader.get(id, timed) {
-                Some(reported) if own < asked => own.min(reported),
-                _ => own,
-            });
+            self.lower(leader, asked);
         }
+    }
+
+    /// Takes over earlier times for the leases that were last renewed `before` the given time.
+    pub(super) fn lower(&mut self, better: &ReportedTimes, before: Instant) {
+        self.replace_all(|id, timed, own| match better.get(id, timed) {
+            Some(reported) if own < before => own.min(reported),
+            _ => own,
+        });
     }
 
     /// Takes over the times of the voters that have elected this node. No lease was renewed after

@@ -33,6 +33,7 @@ impl Replica {
                 self.restart_snapshots();
             }
             self.leadership = current;
+            self.leases.role_since = now;
             self.format.proposed = 0;
             self.forwarding_paused_until = None;
             self.published.status = true;

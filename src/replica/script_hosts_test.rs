@@ -578,7 +578,7 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
         PeerMessage::MembersAnswer(answer) => format!("replies {:?}", answer.reply),
         PeerMessage::Heartbeat { message, .. }
         | PeerMessage::Raft(message)
-        | PeerMessage::Vote { message, .. } => describe_body(&message.body),
+        | PeerMessage::WithAges { message, .. } => describe_body(&message.body),
     }
 }
 

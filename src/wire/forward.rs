@@ -71,10 +71,12 @@ pub enum PeerMessage {
     },
     /// The same before format 3, without a reason.
     UnfitToLead,
-    /// A granted vote, with the ages of the leases. Format 3.
-    Vote {
-        /// The vote.
+    /// A voter's response to a candidate or a new leader, with the ages of the leases. Format 3.
+    WithAges {
+        /// The response.
         message: Message,
+        /// The index of the voter's newest configuration, if that is committed.
+        members: Option<Index>,
         /// The ages that the voter knows.
         ages: Vec<LeaseAge>,
     },
@@ -84,9 +86,9 @@ impl PeerMessage {
     /// Returns the consensus message in this message, if there is one.
     pub fn raft(&self) -> Option<&Message> {
         match self {
-            Self::Heartbeat { message, .. } | Self::Raft(message) | Self::Vote { message, .. } => {
-                Some(message)
-            }
+            Self::Heartbeat { message, .. }
+            | Self::Raft(message)
+            | Self::WithAges { message, .. } => Some(message),
             _ => None,
         }
     }

@@ -215,7 +215,7 @@ fn of_leases(line: &mut impl FnMut(&str, &[u8])) {
         PeerMessage::Keepalive(request.clone()),
         PeerMessage::KeepaliveAnswer(answer),
         PeerMessage::Heartbeat { message: message.clone(), keepalives: vec![request] },
-        PeerMessage::Vote { message, ages },
+        PeerMessage::WithAges { message, members: Some(Index(4)), ages },
         PeerMessage::Unfit { reason: Unfitness::DiskLow },
     ] {
         line("frame", &encode_frame(&frame));

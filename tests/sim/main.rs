@@ -65,7 +65,7 @@ macro_rules! ensure {
 }
 
 /// Number of seeds in each test run. They are the same every time.
-const SEEDS: u64 = 50;
+const SEEDS: u64 = 70;
 /// Number of random seeds in each test run.
 const FRESH_SEEDS: u64 = 3;
 

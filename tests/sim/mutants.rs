@@ -22,6 +22,9 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::PromiseFromAnswer, Lean::Leases),
     (Mutation::ReadBeforeOwnCommit, Lean::Elections),
     (Mutation::SharedOvertakes, Lean::Leases),
+    (Mutation::DisconnectReleasesLock, Lean::Leases),
+    (Mutation::FullLeaderStays, Lean::Damage),
+    (Mutation::StartTrustsPageCache, Lean::Restarts),
     (Mutation::ChangeBeforeOwnCommit, Lean::Members),
     (Mutation::ChangeOverUncommitted, Lean::Members),
     (Mutation::InstallKeepsLog, Lean::Members),
@@ -36,9 +39,7 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::AgesInVotesIgnored, Lean::Failover),
     (Mutation::BootEndsLocks, Lean::Leases),
     (Mutation::DaemonEndsReportedLease, Lean::Leases),
-    (Mutation::DisconnectReleasesLock, Lean::Leases),
     (Mutation::ElectionForgetsAges, Lean::Damage),
-    (Mutation::FullLeaderStays, Lean::Damage),
     (Mutation::LostLeaseRenewed, Lean::Leases),
     (Mutation::RenewalIgnoresEntries, Lean::Damage),
     (Mutation::ReserveRefusesExpiry, Lean::Damage),
@@ -52,7 +53,6 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::NewLeaderRestartsLeases, Lean::Failover),
     (Mutation::RestartEndsLeases, Lean::Leases),
     (Mutation::RestoreIgnoresBackup, Lean::Lives),
-    (Mutation::StartTrustsPageCache, Lean::Restarts),
     (Mutation::StateHeadNotCopied, Lean::Restarts),
 ];
 

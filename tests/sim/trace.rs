@@ -101,7 +101,7 @@ pub fn brief(message: &PeerMessage) -> String {
         PeerMessage::Heartbeat { message, keepalives } => {
             format!("{} {keepalives:?}", raft(message))
         }
-        PeerMessage::Vote { message, ages } => format!("{} {ages:?}", raft(message)),
+        PeerMessage::WithAges { message, ages, .. } => format!("{} {ages:?}", raft(message)),
         PeerMessage::Snapshot(SnapshotMessage::Chunk(chunk)) => {
             format!("chunk {} of {}, {} rows", chunk.number, chunk.id, chunk.rows.len())
         }
