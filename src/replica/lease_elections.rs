@@ -30,7 +30,8 @@ impl Replica {
         let own = ReportedTimes::of(&self.leases.times.ages(now), now);
         let votes = self.leases.votes.iter().filter(|((of, _), it)| *of == term && it.is_granted);
         self.leases.times.merge_votes(votes.map(|(_, vote)| &vote.times), last_led);
-        let leaderless = now.since(self.leases.leader_seen);
+        // After a restart of this node, only its voters know that there was a leader.
+        let leaderless = now.since(self.leases.leader_seen.max(last_led));
         self.expiry = Some(ExpiryTable::open(&self.leases.times, leaderless, now));
         let own = Vote { is_granted: true, members: self.settled_members(), times: own };
         self.leases.votes.insert((term, self.node), own);

@@ -84,7 +84,11 @@ impl Replica {
                     }
                 }
                 LeaseChange::Ended(id) => {
-                    let parent = self.leases.times.get(id).and_then(|timed| timed.parent);
+                    let timed = self.leases.times.get(id).copied();
+                    if timed.is_some_and(|timed| timed.bind == Bind::Restart) {
+                        self.revoke_run_out(view, view.promises.lost());
+                    }
+                    let parent = timed.and_then(|timed| timed.parent);
                     self.leases.entries.note(id, parent, index, Effect::Ended);
                     self.leases.times.end(id);
                     if let Some(expiry) = &mut self.expiry {
@@ -254,18 +258,30 @@ impl Replica {
         if self.view().promises.next_deadline().is_none_or(|due| due > now) {
             return;
         }
-        let mut view = Self::view_mut(&self.view);
+        let shared = self.shared_view();
+        let mut view = Self::view_mut(&shared);
         let changed = view.promises.advance(now);
-        if self.format.present < 3 {
-            // The host's keepalives cannot leave these leases out yet.
-            let lost = changed.iter().copied().filter(|&lease| view.promises.has_run_out(lease));
-            for part in lost.collect::<Vec<_>>().chunks(limits::BOUND_LEASES_BATCH_MAX) {
-                let operation = Operation::RevokeLeases { leases: part.to_vec(), by: None };
-                self.requests.submit_own(operation, now);
-            }
-        }
+        self.revoke_run_out(&view, changed.iter().copied());
         self.published.status |= changed.iter().any(|&lease| view.promises.has_run_out(lease));
         self.published.promises.extend(changed);
+    }
+
+    /// Revokes those of `leases` that are lost, and on which nobody can rely any more. Before
+    /// format 3, the host's keepalives cannot leave them out, and would renew them forever.
+    pub(super) fn revoke_run_out(&mut self, view: &View, leases: impl Iterator<Item = LeaseId>) {
+        if self.format.present >= 3 {
+            return;
+        }
+        // An earlier boot may have told the holder that the lease outlasts an announced restart.
+        let is_over = |&lease: &LeaseId| {
+            view.promises.has_run_out(lease) && view.machine.restarts_before(lease).next().is_none()
+        };
+        for part in
+            leases.filter(is_over).collect::<Vec<_>>().chunks(limits::BOUND_LEASES_BATCH_MAX)
+        {
+            let operation = Operation::RevokeLeases { leases: part.to_vec(), by: None };
+            self.requests.submit_own(operation, self.now);
+        }
     }
 
     /// Never renews a bound lease again.

@@ -277,6 +277,7 @@ impl Replica {
                 self.published.promises.push(lease);
             }
         }
+        self.revoke_run_out(&view, view.promises.lost());
         drop(view);
         self.keepalives.set_host(host, now);
         if !orphans.is_empty() {

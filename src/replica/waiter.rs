@@ -96,3 +96,79 @@ impl Waiter {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
+    use crate::base::{NodeId, Span};
+    use crate::replica::cluster_test::{Cluster, lock};
+    use crate::state::{Acquire, Bind, Holder, Operation, Outcome, QueueKind};
+
+    const TTL: Span = Span::from_secs(10);
+    const NODE: NodeId = NodeId(1);
+
+    fn enqueue(cluster: &mut Cluster, change: impl FnOnce(&mut Acquire)) -> Waiter {
+        let Operation::Acquire(mut acquire) = lock("l", TTL) else { unreachable!() };
+        change(&mut acquire);
+        let queue = acquire.queue.clone();
+        let ticket = cluster.submit(NODE, Operation::Acquire(acquire), TTL);
+        cluster.settle();
+        let Some(&Ok(Outcome::Acquired { lease, token, .. })) = cluster.answer(NODE, ticket) else {
+            panic!("the request was not applied");
+        };
+        Waiter { queue, lease, token, deadline: None, reporting: Reporting::Stream }
+    }
+
+    fn standing(cluster: &Cluster, waiter: &Waiter, after: Span) -> Standing {
+        waiter.standing(&cluster.replicas[&NODE].view(), cluster.now + after)
+    }
+
+    fn elected() -> Cluster {
+        let mut cluster = Cluster::new(3);
+        cluster.elect();
+        cluster
+    }
+
+    #[test]
+    fn only_a_waiter_times_out() {
+        let cluster = &mut elected();
+        let deadline = Some(cluster.now + Span::from_secs(1));
+        let [holder, waiter] = [(); 2].map(|()| Waiter { deadline, ..enqueue(cluster, |_| {}) });
+        assert_eq!(standing(cluster, &waiter, Span::ZERO), Standing::Waiting(1));
+        assert_eq!(standing(cluster, &waiter, Span::from_secs(1)), Standing::TimedOut);
+        assert!(matches!(standing(cluster, &holder, Span::from_secs(1)), Standing::Held(_)));
+    }
+
+    #[test]
+    fn a_loss_is_reported_before_the_lease_can_expire() {
+        let cluster = &mut elected();
+        for caller in [(); 2].map(|()| enqueue(cluster, |_| {})) {
+            let valid_for = cluster.promise(NODE, caller.lease).unwrap().valid_for;
+            let last_moment = valid_for.less(LOST_MESSAGE_MARGIN);
+            assert_eq!(standing(cluster, &caller, last_moment), Standing::Lost(Loss::Unconfirmed));
+        }
+    }
+
+    #[test]
+    fn a_release_and_the_end_of_the_lease_are_told_apart() {
+        let cluster = &mut elected();
+        let lease = cluster.grant(NODE, TTL, Bind::None);
+        let holder = enqueue(cluster, |acquire| acquire.holder = Holder::Existing(lease));
+        let (queue, token) = (holder.queue.clone(), holder.token);
+        for (operation, loss) in [
+            (Operation::Release { queue, token, by: None }, Loss::Released),
+            (Operation::RevokeLeases { leases: vec![lease], by: None }, Loss::LeaseEnded),
+        ] {
+            cluster.submit(NODE, operation, TTL);
+            cluster.settle();
+            assert_eq!(standing(cluster, &holder, Span::ZERO), Standing::Lost(loss));
+        }
+    }
+
+    #[test]
+    fn an_open_barrier_stays_open_when_the_lease_is_lost() {
+        let cluster = &mut elected();
+        let party = enqueue(cluster, |acquire| acquire.queue.kind = QueueKind::Barrier);
+        assert!(matches!(standing(cluster, &party, TTL), Standing::Ready(_)));
+    }
+}
