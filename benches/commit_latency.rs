@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use quorumd::base::{Index, NodeId, Term};
-use quorumd::raft::{Entry, HardState, Payload};
-use quorumd::storage::{Identity, LogBatch, RaftStore};
+use quorumd::engine::raft::{Entry, HardState, Payload};
+use quorumd::engine::storage::{Identity, LogBatch, RaftStore};
 
 const ENTRY_BYTES: usize = 310;
 

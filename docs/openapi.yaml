@@ -1,4 +1,4 @@
-# The local API of quorumd. After a change in src/messages/, write its schemas again with
+# The local API of quorumd. After a change in src/client/messages/, write its schemas again with
 #     UPDATE_GOLDENFILES=1 cargo test --features schema --test openapi
 openapi: "3.1.1"
 
@@ -1664,7 +1664,7 @@ components:
       minimum: 0
       maximum: 18446744073709551615
       examples: [42]
-    # tests/openapi.rs writes the rest from src/messages/, and keeps only the examples.
+    # tests/openapi.rs writes the rest from src/client/messages/, and keeps only the examples.
     AccessAnswer:
       description: "The answer to `GET /v1/access`."
       examples:

@@ -3,11 +3,11 @@
 //! | to see how | read |
 //! |---|---|
 //! | a request finds its handler | `api/http/route.rs` |
-//! | a key is written | `api/kv.rs`, `replica/requests.rs`, `state/keys.rs` |
-//! | a lock is taken | `api/lock.rs`, `api/shared/place.rs`, `state/queue.rs` |
-//! | a lease expires | `replica/expiry.rs` |
+//! | a key is written | `api/kv.rs`, `replica/requests/mod.rs`, `state/keys/mod.rs` |
+//! | a lock is taken | `api/lock.rs`, `api/shared/place.rs`, `state/queue/mod.rs` |
+//! | a lease expires | `replica/leases/expiry.rs` |
 //! | a certificate is renewed | `enroll/renew.rs` asks, `enroll/issuer.rs` signs |
-//! | `quorumctl lock` kills its command | `cli/under_hold/`: `keep.rs`, else `guard.rs` |
+//! | `quorumctl lock` kills its command | `supervisor/`: `keep.rs`, else `guard.rs` |
 //! | the daemon starts | `daemon/run.rs`, `daemon/services.rs` |
 //!
 //! The modules, lowest layer first. `tests/tidy/layers.rs` lists what each one may use. A module
@@ -56,59 +56,37 @@
 #[cfg(test)]
 extern crate self as quorumd;
 
+pub mod client;
+pub use client::messages;
+
+#[doc(hidden)]
+pub mod base;
 #[cfg(feature = "daemon")]
-mod address;
+#[doc(hidden)]
+pub mod ctl;
 #[cfg(feature = "daemon")]
-pub mod api;
-/// Only the JSON of the local API, for the client.
+#[doc(hidden)]
+pub mod engine;
+#[cfg(feature = "daemon")]
+#[doc(hidden)]
+pub mod server;
+#[cfg(feature = "daemon")]
+#[doc(hidden)]
+pub mod supervisor;
+mod support;
+
+// The paths that released programs import.
+#[doc(hidden)]
+pub use support::os;
+#[cfg(feature = "daemon")]
+#[doc(hidden)]
+pub use {
+    ctl as cli,
+    engine::{raft, replica, state, storage, watch, wire},
+    server::{api, config, daemon, enroll, host, node, peer, pki, telemetry},
+};
 #[cfg(not(feature = "daemon"))]
+#[doc(hidden)]
 pub mod api {
     pub use crate::messages as types;
 }
-#[deny(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod base;
-#[cfg(feature = "daemon")]
-pub mod cli;
-pub mod client;
-#[cfg(feature = "daemon")]
-pub mod config;
-#[cfg(feature = "daemon")]
-pub mod daemon;
-#[cfg(feature = "daemon")]
-pub mod enroll;
-#[cfg(feature = "daemon")]
-mod file_watch;
-#[cfg(feature = "daemon")]
-mod files;
-#[cfg(feature = "daemon")]
-pub mod host;
-pub mod messages;
-#[cfg(feature = "daemon")]
-pub mod node;
-pub mod os;
-#[cfg(feature = "daemon")]
-pub mod peer;
-#[cfg(feature = "daemon")]
-pub mod pki;
-#[cfg(feature = "daemon")]
-#[deny(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod raft;
-#[cfg(feature = "daemon")]
-#[deny(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod replica;
-#[cfg(feature = "daemon")]
-#[deny(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod state;
-#[cfg(feature = "daemon")]
-#[deny(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod storage;
-#[cfg(feature = "daemon")]
-pub mod telemetry;
-#[cfg(feature = "daemon")]
-#[deny(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod watch;
-#[cfg(feature = "daemon")]
-#[deny(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod wire;
-#[cfg(feature = "daemon")]
-mod yaml;

@@ -3,6 +3,8 @@
 //! A type belongs here when two folders need it that may not import each other. Nothing here
 //! decides anything: there is no protocol rule, no encoding, no input or output.
 
+#![deny(clippy::disallowed_types, clippy::disallowed_methods)]
+
 mod duration;
 #[cfg(test)]
 pub(crate) mod fuzz_test;

@@ -1,12 +1,12 @@
 //! The `quorumd` program: parses the command line. The code of its commands is in
-//! `quorumd::daemon`.
+//! `quorumd::server::daemon`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 
-use quorumd::daemon;
+use quorumd::server::daemon;
 
 /// Returns freed memory to the system, while the allocator of glibc keeps most of it.
 #[global_allocator]
@@ -14,7 +14,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Cluster coordination as a sidecar: one daemon per host.
 #[derive(Parser)]
-#[command(name = "quorumd", version = quorumd::cli::VERSION)]
+#[command(name = "quorumd", version = quorumd::ctl::VERSION)]
 enum Command {
     /// Run one node in the foreground
     Run {

@@ -12,7 +12,7 @@ use super::connection::Lines;
 use super::error::Error;
 use super::hold::Hold;
 use super::own_lease::{Lease, OwnLease};
-use crate::messages::{
+use crate::client::messages::{
     AcquireRequest, CampaignRequest, Code, DurationText, HexId, Mode, Place, PlaceMessage,
 };
 

@@ -18,8 +18,8 @@ use super::clock::BootInstant;
 use super::connection::{Answer, Connections, Lines, RequestBody};
 use super::error::Error;
 use super::retry::{REPEAT_WITHIN, Retries};
-use crate::messages::{Applied, DurationText, Problem};
-use crate::os::random_bytes;
+use crate::client::messages::{Applied, DurationText, Problem};
+use crate::support::os::random_bytes;
 
 /// The bytes of names and values that are percent-encoded in a path or a query.
 const ESCAPED: &AsciiSet =

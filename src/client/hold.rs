@@ -16,7 +16,7 @@ use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
 use super::own_lease::{Lease, OwnLease};
-use crate::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, RevokeAnswer};
+use crate::client::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, RevokeAnswer};
 
 /// Why a hold ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

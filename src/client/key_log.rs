@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::error::Error;
 use super::kv::{DeleteOptions, PutCondition, PutOptions};
-use crate::messages::{CompactAnswer, KeyChange, KeyChangeKind, LogAnswer, Target};
+use crate::client::messages::{CompactAnswer, KeyChange, KeyChangeKind, LogAnswer, Target};
 
 /// The options for reading the log of a key.
 #[derive(Clone, Copy, Debug, Default)]

@@ -6,7 +6,7 @@ use hyper::Method;
 
 use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::error::Error;
-use crate::messages::{
+use crate::client::messages::{
     Code, DeleteAnswer, HexId, ListAnswer, PutAnswer, Record, TxnAnswer, TxnRequest,
 };
 

@@ -9,7 +9,7 @@ use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
 use super::error::Error;
 use super::stream::Messages;
-use crate::messages::{
+use crate::client::messages::{
     ElectionMessage, ElectionView, ElectionsAnswer, GrantLeaseRequest, HexId, KeepaliveAnswer,
     LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer, LockView, LocksAnswer, ReleaseAnswer,
     RevokeAnswer,
@@ -66,7 +66,7 @@ impl Client {
         &self,
         request: &GrantLeaseRequest,
     ) -> Result<LeaseEvents, Error> {
-        let bind = Some(crate::messages::Bind::Connection);
+        let bind = Some(crate::client::messages::Bind::Connection);
         let request = GrantLeaseRequest { bind, ..request.clone() };
         let call = Call::new(Method::POST, "/v1/leases").json(&request)?;
         self.messages(&call).await

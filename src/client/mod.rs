@@ -30,6 +30,7 @@ mod hold;
 mod key_log;
 mod kv;
 mod lease;
+pub mod messages;
 mod node;
 mod own_lease;
 mod pages;
@@ -43,7 +44,7 @@ mod client_test;
 #[cfg(test)]
 mod scripted_daemon;
 
-pub use crate::messages::{
+pub use crate::client::messages::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView,
     AccessSubject, AcquireRequest, Applied, BarrierLeaveAnswer, BarrierView, BarriersAnswer, Bind,
     CampaignRequest, ChangeDone, ChangePhase, Code, CompactAnswer, Compare, CompareOp,
@@ -56,12 +57,12 @@ pub use crate::messages::{
     RoleAfterChange, StatusAnswer, Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
     WantedMember, WatchEvent, WatchEventKind, WatchMessage,
 };
-pub use crate::messages::{CaAnswer, CaMemberView, CaPhase};
-pub use crate::messages::{
+pub use crate::client::messages::{CaAnswer, CaMemberView, CaPhase};
+pub use crate::client::messages::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView,
 };
-pub use crate::messages::{KeyChange, KeyChangeKind, LogAnswer};
-pub use crate::messages::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
+pub use crate::client::messages::{KeyChange, KeyChangeKind, LogAnswer};
+pub use crate::client::messages::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
 pub use acquire::{AcquireOptions, Acquiring, CampaignOptions, Turn};
 pub use backup::Backup;
 pub use barrier::{BarrierOptions, BarrierState, BarrierWait};

@@ -7,7 +7,7 @@ use hyper::Method;
 use super::call::{Call, Client, WriteOptions};
 use super::error::Error;
 use super::stream::Messages;
-use crate::messages::{
+use crate::client::messages::{
     ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, LeaderAnswer, LeaderRequest,
     MembersAnswer, MembersMessage, MembersRequest, ReloadAnswer, StatusAnswer,
 };

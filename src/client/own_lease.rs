@@ -10,7 +10,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::call::{Client, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
 use super::error::Error;
-use crate::messages::{Bind, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
+use crate::client::messages::{Bind, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
 
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
 /// daemon keeps a lease over its own restart, so this is longer than any restart.

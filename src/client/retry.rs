@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::clock::BootInstant;
 use super::error::Error;
-use crate::messages::Applied;
-use crate::os::Backoff;
+use crate::client::messages::Applied;
+use crate::support::os::Backoff;
 
 /// All attempts end within this time from the first one that may have been applied. The cluster
 /// remembers a key for ten minutes, which leaves a minute for an attempt that is delayed.

@@ -7,8 +7,8 @@ use hyper::Method;
 use super::call::{Call, Client, message};
 use super::connection::Lines;
 use super::error::Error;
-use crate::messages::{Code, Target, WatchMessage};
-use crate::os::Backoff;
+use crate::client::messages::{Code, Target, WatchMessage};
+use crate::support::os::Backoff;
 
 /// Maximum time without a message before the client reconnects. The daemon sends a message at least
 /// every 10 s.

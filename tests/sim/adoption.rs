@@ -3,7 +3,7 @@
 //! process still runs, and ended otherwise.
 
 use quorumd::base::LeaseId;
-use quorumd::replica::{Event, RestartNotice, Ticket};
+use quorumd::engine::replica::{Event, RestartNotice, Ticket};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::workload::read;

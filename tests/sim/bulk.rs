@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use quorumd::base::Rng;
-use quorumd::state::{Condition, Operation, Selection, Txn, TxnOperation};
+use quorumd::engine::state::{Condition, Operation, Selection, Txn, TxnOperation};
 
 /// Number of keys that one transaction writes.
 const KEYS_AT_ONCE: u64 = 100;

@@ -2,7 +2,7 @@
 //! that NTP slews, and a wall clock that may be wrong.
 
 use quorumd::base::{Instant, KernelClocks, Rng, Span, WallMillis};
-use quorumd::replica::Now;
+use quorumd::engine::replica::Now;
 
 /// Largest error of a clock's rate, in parts per million, fast or slow. A lease promise is
 /// shortened by a sixteenth to allow for the difference of two clocks. Real clocks have a hundredth

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 use quorumd::base::{NodeId, Rng, Span};
-use quorumd::replica::{Action, Event, Options, Ticket};
-use quorumd::storage::LogBatch;
-use quorumd::wire::{FrameDecoder, Hello, HelloAnswer, PeerMessage, encode_frame};
+use quorumd::engine::replica::{Action, Event, Options, Ticket};
+use quorumd::engine::storage::LogBatch;
+use quorumd::engine::wire::{FrameDecoder, Hello, HelloAnswer, PeerMessage, encode_frame};
 
 use crate::clocks::Clock;
 use crate::disks::StateWork;
@@ -478,7 +478,7 @@ impl Cluster {
         process.poll_planned = false;
         let actions = host.state.poll(&mut process.replica, now);
         if !self.oracle.committed_only {
-            quorumd::raft::check(process.replica.raft());
+            quorumd::engine::raft::check(process.replica.raft());
         }
         let nodes = &self.nodes;
         let wiped_logs = &self.operator.wiped_logs;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use quorumd::base::Term;
-use quorumd::replica::Event;
-use quorumd::wire::MembersAction;
+use quorumd::engine::replica::Event;
+use quorumd::engine::wire::MembersAction;
 
 use crate::cluster::{Cluster, SimEvent};
 

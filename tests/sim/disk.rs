@@ -1,7 +1,7 @@
 //! Simulates a disk with one file. After a crash, only some of the unsynced writes are there.
 //!
 //! This file needs only redb, std and the seeded generator, so that the crash tests of
-//! `src/storage/` and the simulator can both include it. The tests decide when the disk crashes,
+//! `src/engine/storage/` and the simulator can both include it. The tests decide when the disk crashes,
 //! fails or is full.
 //!
 //! A write changes the live image and is remembered. `sync_data` makes all earlier writes durable.

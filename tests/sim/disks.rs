@@ -3,9 +3,9 @@
 //! again. Any other disk error ends the process.
 
 use quorumd::base::{Index, Term};
-use quorumd::replica::{Event, SnapshotDone, SnapshotJob, SnapshotStatus};
-use quorumd::state::{Row, RowChange};
-use quorumd::storage::{Identity, RaftStore, StateStore, StorageError};
+use quorumd::engine::replica::{Event, SnapshotDone, SnapshotJob, SnapshotStatus};
+use quorumd::engine::state::{Row, RowChange};
+use quorumd::engine::storage::{Identity, RaftStore, StateStore, StorageError};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::node::{CLUSTER, Node};

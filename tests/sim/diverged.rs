@@ -7,9 +7,9 @@
 
 use quorumd::base::Index;
 use quorumd::base::mutation::{self, Mutation};
-use quorumd::raft::Role;
-use quorumd::replica::{Action, Divergence, Event, Now, Replica, SnapshotJob};
-use quorumd::state::Outcome;
+use quorumd::engine::raft::Role;
+use quorumd::engine::replica::{Action, Divergence, Event, Now, Replica, SnapshotJob};
+use quorumd::engine::state::Outcome;
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::disks::StateWork;

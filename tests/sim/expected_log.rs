@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use quorumd::base::{Index, Term};
-use quorumd::raft::{Entry, HardState};
-use quorumd::storage::{LogBatch, RecoveredLog};
+use quorumd::engine::raft::{Entry, HardState};
+use quorumd::engine::storage::{LogBatch, RecoveredLog};
 
 /// The log that a sequence of batches produces.
 #[derive(Clone, Debug, Default, PartialEq)]

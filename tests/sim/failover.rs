@@ -3,7 +3,7 @@
 //! hangs.
 
 use quorumd::base::{LeaseId, Span};
-use quorumd::state::{Bind, NewLease, Operation};
+use quorumd::engine::state::{Bind, NewLease, Operation};
 
 use crate::clocks::DRIFT_PPM_MAX;
 use crate::cluster::{Cluster, SimEvent};

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use quorumd::base::{Boot, ClusterId, Index, NodeId};
-use quorumd::replica::{Bootstrap, BootstrapStep, Seed};
-use quorumd::state::EpochStart;
-use quorumd::wire::{Claim, ClaimedState, HelloAnswer};
+use quorumd::engine::replica::{Bootstrap, BootstrapStep, Seed};
+use quorumd::engine::state::EpochStart;
+use quorumd::engine::wire::{Claim, ClaimedState, HelloAnswer};
 
 use crate::cluster::Cluster;
 use crate::oracle::Oracle;

@@ -2,10 +2,10 @@
 //! decides what each request reports (`Waiter`) and what its end cleans up (`Guards`).
 
 use quorumd::base::{Span, Token, limits};
-use quorumd::replica::{
+use quorumd::engine::replica::{
     Creates, Event, Guarded, Loss, Reporting, RequestEnd, RequestError, Standing, Waiter,
 };
-use quorumd::state::{Bind, Outcome, QueueKind};
+use quorumd::engine::state::{Bind, Outcome, QueueKind};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::lockers::Session;

@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use quorumd::base::{LeaseId, Span, Token};
-use quorumd::replica::{Event, RequestEnd, Standing};
-use quorumd::state::{
+use quorumd::engine::replica::{Event, RequestEnd, Standing};
+use quorumd::engine::state::{
     Acquire, Bind, Condition, Holder, Mode, NewLease, Operation, Outcome, QueueKind, QueueName,
     WaitPolicy,
 };

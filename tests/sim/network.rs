@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd::base::Rng;
-use quorumd::wire::PeerMessage;
+use quorumd::engine::wire::PeerMessage;
 
 use crate::run::Lean;
 

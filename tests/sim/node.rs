@@ -4,15 +4,15 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, RwLock};
 
 use quorumd::base::{ClusterId, Index, Instant, NodeId, Rng};
-use quorumd::raft::{Membership, PersistToken};
-use quorumd::replica::{
+use quorumd::engine::raft::{Membership, PersistToken};
+use quorumd::engine::replica::{
     Event, KnownPeers, LastMember, OpenSnapshots, Options, Recovery, Replica, Ticket, View,
 };
-use quorumd::state::{EpochStart, RestoreError, Row, StateMachine};
-use quorumd::storage::{
+use quorumd::engine::state::{EpochStart, RestoreError, Row, StateMachine};
+use quorumd::engine::storage::{
     LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check, finish_install,
 };
-use quorumd::wire::Genesis;
+use quorumd::engine::wire::Genesis;
 
 use crate::clocks::Clock;
 use crate::disk::Disk;

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd::base::{Index, NodeId, Rng};
-use quorumd::raft::{Member, Membership};
-use quorumd::replica::{Event, Ticket};
-use quorumd::wire::{
+use quorumd::engine::raft::{Member, Membership};
+use quorumd::engine::replica::{Event, Ticket};
+use quorumd::engine::wire::{
     Claim, ClaimedState, Hello, HelloAnswer, LinkClass, MembersAction, MembersReply, WantedMembers,
     decode_hello, decode_hello_answer, encode_hello, encode_hello_answer,
 };

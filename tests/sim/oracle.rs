@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd::base::{Index, LeaseId, NodeId, Term};
-use quorumd::raft::{Body, Entry, Membership, Payload, Raft, Role};
-use quorumd::replica::Published;
-use quorumd::state::StateMachine;
-use quorumd::state::{Applied, LeaseChange};
-use quorumd::storage::LogBatch;
-use quorumd::wire::PeerMessage;
+use quorumd::engine::raft::{Body, Entry, Membership, Payload, Raft, Role};
+use quorumd::engine::replica::Published;
+use quorumd::engine::state::StateMachine;
+use quorumd::engine::state::{Applied, LeaseChange};
+use quorumd::engine::storage::LogBatch;
+use quorumd::engine::wire::PeerMessage;
 
 use crate::expected_log::ExpectedLog;
 use crate::invariants::catches_up::CatchesUp;

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorumd::base::{Epoch, Revision, Rng, WallMillis};
-use quorumd::state::{BackupRecord, EpochStart, Operation, Outcome, Record, Refusal, StateMachine};
+use quorumd::engine::state::{
+    BackupRecord, EpochStart, Operation, Outcome, Record, Refusal, StateMachine,
+};
 
 /// Number of keys in one part of a backup.
 const KEYS_IN_PART: u64 = 3;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd::base::{NodeId, Rng};
-use quorumd::raft::Role;
-use quorumd::state::{Bind, Condition, Operation, QueueKind};
-use quorumd::wire::FORMAT;
+use quorumd::engine::raft::Role;
+use quorumd::engine::state::{Bind, Condition, Operation, QueueKind};
+use quorumd::engine::wire::FORMAT;
 
 use crate::cluster::Cluster;
 use crate::invariants::histories::Requested;

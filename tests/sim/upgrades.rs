@@ -3,7 +3,7 @@
 //! (`Action::Fatal`), which fails the run.
 
 use quorumd::base::Rng;
-use quorumd::wire::FORMAT;
+use quorumd::engine::wire::FORMAT;
 
 use crate::cluster::{Cluster, SimEvent};
 
@@ -54,7 +54,7 @@ impl Cluster {
 
     /// Restarts a node with the next version, unless it runs that already.
     pub(crate) fn upgrade(&mut self, node: usize) {
-        let is_old = |claim: quorumd::wire::Claim| claim.format < self.readable_format();
+        let is_old = |claim: quorumd::engine::wire::Claim| claim.format < self.readable_format();
         if self.nodes[node].process.is_some() && is_old(self.known_peers(node).claim()) {
             self.log(|| format!("n{} is upgraded", self.nodes[node].id));
             self.stop(node);

@@ -9,9 +9,9 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use quorumd::base::{LeaseId, Revision, Rng, Span};
-use quorumd::raft::Membership;
-use quorumd::replica::{Event, Guards, RequestError, Ticket, View};
-use quorumd::state::{
+use quorumd::engine::raft::Membership;
+use quorumd::engine::replica::{Event, Guards, RequestError, Ticket, View};
+use quorumd::engine::state::{
     Compare, CompareField, CompareOp, Condition, IdempotencyKey, Operation, Outcome, Selection,
     Txn, TxnOperation,
 };

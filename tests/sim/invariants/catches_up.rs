@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorumd::base::{Index, NodeId, Term};
-use quorumd::raft::{ProgressState, Raft};
+use quorumd::engine::raft::{ProgressState, Raft};
 
 /// The members that catch up, by the term of the leader that has sent their snapshot.
 #[derive(Debug, Default)]

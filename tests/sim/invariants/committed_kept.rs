@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorumd::base::{Index, NodeId, Term};
-use quorumd::raft::{Entry, Membership, Raft};
+use quorumd::engine::raft::{Entry, Membership, Raft};
 
 /// All entries that any node has committed.
 #[derive(Debug, Default)]

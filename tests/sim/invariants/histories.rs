@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorumd::base::Revision;
-use quorumd::replica::RequestError;
-use quorumd::state::{Condition, EventKind, Outcome, Refusal};
+use quorumd::engine::replica::RequestError;
+use quorumd::engine::state::{Condition, EventKind, Outcome, Refusal};
 
 use super::state_agrees::StateAgrees;
 

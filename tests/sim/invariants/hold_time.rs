@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use quorumd::base::{Index, Term, WallMillis};
-use quorumd::raft::Entry;
-use quorumd::state::{Applied, Outcome, StateMachine};
-use quorumd::storage::LogBatch;
+use quorumd::engine::raft::Entry;
+use quorumd::engine::state::{Applied, Outcome, StateMachine};
+use quorumd::engine::storage::LogBatch;
 
 /// The wall clock of the first node that wrote each entry, which is its leader.
 #[derive(Debug, Default)]

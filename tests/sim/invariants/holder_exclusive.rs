@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd::base::{LeaseId, Span, Token};
-use quorumd::state::{Mode, QueueName};
+use quorumd::engine::state::{Mode, QueueName};
 
 /// All promises to lock holders.
 #[derive(Debug, Default)]

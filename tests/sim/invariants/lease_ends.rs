@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorumd::base::{LeaseId, limits};
-use quorumd::state::{Applied, Bind, LeaseChange, StateMachine};
+use quorumd::engine::state::{Applied, Bind, LeaseChange, StateMachine};
 
 use crate::clocks::DRIFT_PPM_MAX;
 

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorumd::base::{LeaseId, Revision, Token};
-use quorumd::raft::Entry;
-use quorumd::state::{
+use quorumd::engine::raft::Entry;
+use quorumd::engine::state::{
     Applied, Command, EventKind, LeaseChange, Operation, Outcome, QueueKind, QueueName, Record,
     StateMachine, queue_prefix,
 };
@@ -149,7 +149,7 @@ impl LockOrder {
         );
     }
 
-    fn follow(&mut self, event: &quorumd::state::Event) {
+    fn follow(&mut self, event: &quorumd::engine::state::Event) {
         let key = &event.record.key;
         if !is_place(key) {
             return;
@@ -183,7 +183,7 @@ impl LockOrder {
         for name in &applied.queues {
             let Some(queue) = self.queues.get(&queue_prefix(name)) else { continue };
             let view = machine.queue(name);
-            let tokens = |places: &[quorumd::state::QueueEntry]| {
+            let tokens = |places: &[quorumd::engine::state::QueueEntry]| {
                 places.iter().map(|place| (place.token, place.lease)).collect::<Vec<_>>()
             };
             let (holders, waiters) = view
@@ -204,7 +204,7 @@ impl LockOrder {
             for &SeenPlace { token, lease, released, .. } in &queue.places {
                 let place = machine.place(name, token);
                 let ahead = queue.ahead(name.kind, token);
-                let as_seen = |it: quorumd::state::Place| {
+                let as_seen = |it: quorumd::engine::state::Place| {
                     Some(it.ahead) == ahead && it.lease == lease && it.released == released
                 };
                 crate::ensure!(

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use quorumd::base::{Index, NodeId, Term};
-use quorumd::raft::{Entry, Payload};
+use quorumd::engine::raft::{Entry, Payload};
 
 /// All entries that were ever in a log.
 #[derive(Debug, Default)]

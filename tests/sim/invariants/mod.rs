@@ -56,7 +56,7 @@
 //! | | all members have the same index for their configuration | `run.rs` |
 //! | | the times of holds are those of the leader's wall clock | `hold_time` |
 //!
-//! `quorumd::raft::check` also checks R12 and R13 within a process, after each poll. L4 is about
+//! `quorumd::engine::raft::check` also checks R12 and R13 within a process, after each poll. L4 is about
 //! reads under a leader's lease, which do not exist here. W10 is about access rules of the local
 //! API, which is not simulated.
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorumd::base::{Epoch, Index, LeaseId, Revision};
-use quorumd::state::{Applied, LeaseChange, StateMachine};
+use quorumd::engine::state::{Applied, LeaseChange, StateMachine};
 
 /// All numbers that were given out.
 #[derive(Debug, Default)]

@@ -1,13 +1,13 @@
 //! Checks that a node can start again from its disks: the log begins at the saved state or before,
 //! and the saved state is not ahead of the durable log (braft#461, etcd#13766).
 //!
-//! This file also checks that the applied index never decreases. `quorumd::raft::check` compares
+//! This file also checks that the applied index never decreases. `quorumd::engine::raft::check` compares
 //! the commit and applied indexes within a process.
 
 use std::collections::BTreeMap;
 
 use quorumd::base::{Index, NodeId, Term};
-use quorumd::storage::LogBatch;
+use quorumd::engine::storage::LogBatch;
 
 use crate::expected_log::ExpectedLog;
 

@@ -3,7 +3,7 @@
 //! CCF#5674).
 
 use quorumd::base::{Index, NodeId};
-use quorumd::raft::{Raft, Role};
+use quorumd::engine::raft::{Raft, Role};
 
 use crate::expected_log::ExpectedLog;
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd::base::{NodeId, Term};
-use quorumd::raft::{Body, Membership, Message};
+use quorumd::engine::raft::{Body, Membership, Message};
 
 /// The times at which followers are known to have followed a leader.
 #[derive(Debug, Default)]

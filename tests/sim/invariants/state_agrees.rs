@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorumd::base::{Index, NodeId, Revision};
-use quorumd::raft::{Entry, Payload};
-use quorumd::state::{
+use quorumd::engine::raft::{Entry, Payload};
+use quorumd::engine::state::{
     Applied, Command, Event, EventKind, Operation, Record, RevisionEvents, Selection, StateMachine,
 };
-use quorumd::wire::decode_stamped;
+use quorumd::engine::wire::decode_stamped;
 
 /// The state after each committed entry, and all events.
 #[derive(Debug)]

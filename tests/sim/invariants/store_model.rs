@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorumd::base::{LeaseId, RequestId, Revision};
-use quorumd::raft::Entry;
-use quorumd::state::{
+use quorumd::engine::raft::Entry;
+use quorumd::engine::state::{
     Applied, Command, Compare, CompareField, CompareOp, Condition, Event, EventKind,
     IdempotencyKey, Operation, Outcome, Record, Refusal, Selection, StateMachine, TxnOperation,
 };

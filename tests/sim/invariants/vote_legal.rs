@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorumd::base::{Index, NodeId, Term};
-use quorumd::raft::{Body, Campaign, Message, Raft};
+use quorumd::engine::raft::{Body, Campaign, Message, Raft};
 
 use crate::expected_log::ExpectedLog;
 

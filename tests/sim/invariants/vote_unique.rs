@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorumd::base::{NodeId, Term};
-use quorumd::raft::{Body, Campaign, HardState, Membership, Message};
+use quorumd::engine::raft::{Body, Campaign, HardState, Membership, Message};
 
 /// The terms and votes of all nodes.
 #[derive(Debug, Default)]

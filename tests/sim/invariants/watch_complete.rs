@@ -4,9 +4,11 @@
 
 use bytes::Bytes;
 use quorumd::base::Revision;
-use quorumd::replica::{Published, View};
-use quorumd::state::{Event, StateMachine};
-use quorumd::watch::{Cursor, Delivery, Filter, Registry, WatchEnd, WatchRequest, WatcherId};
+use quorumd::engine::replica::{Published, View};
+use quorumd::engine::state::{Event, StateMachine};
+use quorumd::engine::watch::{
+    Cursor, Delivery, Filter, Registry, WatchEnd, WatchRequest, WatcherId,
+};
 
 use super::state_agrees::StateAgrees;
 

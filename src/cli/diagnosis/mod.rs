@@ -1,9 +1,0 @@
-//! `quorumctl doctor` and `quorumctl debug`: what is wrong with a cluster.
-//!
-//! `doctor.rs` collects the facts, and `findings.rs` judges them. `debug.rs` gathers what a bug
-//! report needs, which `archive.rs` packs.
-
-mod archive;
-pub(super) mod debug;
-pub(super) mod doctor;
-mod findings;

@@ -1,0 +1,66 @@
+//! The JSON of the log of a key: who changed it, when, and to what.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::text;
+use crate::client::messages::HexId;
+
+/// The answer to `GET /v1/log/{key}`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct LogAnswer {
+    /// The changes, the newest first, without a gap. Empty if none is remembered.
+    pub changes: Vec<KeyChange>,
+    /// True if older changes are remembered too.
+    pub more: bool,
+    /// The store's newest revision.
+    pub revision: u64,
+}
+
+/// One change of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct KeyChange {
+    /// The revision of the change.
+    pub revision: u64,
+    /// What happened to the key.
+    #[serde(rename = "type")]
+    pub kind: KeyChangeKind,
+    /// The new value. Absent if the key was deleted.
+    #[serde(flatten, with = "text::value")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
+    pub value: Option<Bytes>,
+    /// The lease that the key was attached to by this change. Null if none.
+    pub lease: Option<HexId>,
+    /// The time on the leader's clock, in milliseconds since 1970. Null if the change was made in
+    /// format 1, which stores neither time, node nor user.
+    pub time_ms: Option<u64>,
+    /// The name of the node that received the request. Null if there was no request, or if that
+    /// node is no longer a member.
+    pub node: Option<String>,
+    /// The id of the user on that node. Null if no user asked for the change.
+    pub uid: Option<u32>,
+}
+
+/// What happened to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum KeyChangeKind {
+    /// It was set, and did not exist before.
+    Create,
+    /// It was deleted.
+    Delete,
+    /// It was deleted because its lease was revoked, or ended with its process or connection.
+    LeaseEnded,
+    /// It was deleted because nobody renewed its lease.
+    LeaseExpired,
+    /// It was set.
+    Put,
+    /// It was restored from a backup.
+    Restore,
+    /// A change that this program does not know.
+    #[serde(other)]
+    Unknown,
+}

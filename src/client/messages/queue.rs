@@ -1,0 +1,527 @@
+//! The JSON of leases, locks and elections.
+
+use bytes::Bytes;
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::text::{self, entry, optional};
+use crate::client::messages::{DurationText, HexId, KeyName, PastHolder, Problem};
+
+/// Determines what keeps a lease alive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Bind {
+    /// The daemon keeps the lease alive until the connection that requested it closes.
+    Connection,
+    /// The lease of a whole host, which its daemon keeps alive. Only answers contain this value.
+    Node,
+    /// The caller keeps the lease alive by sending keepalives.
+    None,
+    /// The daemon keeps the lease alive until a process exits.
+    Process,
+}
+
+/// The body of `POST /v1/leases`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct GrantLeaseRequest {
+    /// Time to live: the lease expires if it is not renewed for so long. From `1s` to `24h`;
+    /// default `10s`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<DurationText>,
+    /// Determines what keeps the lease alive. Default: `none`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bind: Option<Bind>,
+    /// With `"bind": "process"`: the pid of the process. Default: the process that made the
+    /// connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pid: Option<u32>,
+    /// A description for people, which others can read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub info: Option<String>,
+}
+
+/// The answer to `POST /v1/leases` with `bind` `none` or `process`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct LeaseAnswer {
+    /// The id of the new lease.
+    pub lease: HexId,
+    /// Time to live in milliseconds: the lease expires if it is not renewed for so long.
+    pub ttl_ms: u64,
+    /// Time in milliseconds, from this answer on, during which nobody else can acquire what the
+    /// lease protects.
+    pub valid_for_ms: u64,
+    /// Determines what keeps the lease alive.
+    pub bind: Bind,
+    /// The store's revision after the lease was granted.
+    pub revision: u64,
+}
+
+/// The answer to `POST /v1/leases/{id}/keepalive`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct KeepaliveAnswer {
+    /// The id of the lease that was renewed.
+    pub lease: HexId,
+    /// Time to live in milliseconds: the lease expires if it is not renewed for so long.
+    pub ttl_ms: u64,
+    /// Time in milliseconds, from this answer on, during which nobody else can acquire what the
+    /// lease protects.
+    pub valid_for_ms: u64,
+}
+
+/// The answer to `DELETE /v1/leases/{id}`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RevokeAnswer {
+    /// The id of the lease that was revoked.
+    pub lease: HexId,
+    /// The store's revision after the lease was revoked.
+    pub revision: u64,
+}
+
+/// A lease, as `GET /v1/leases/{id}` and `GET /v1/leases` return it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct LeaseView {
+    /// The id of the lease.
+    pub lease: HexId,
+    /// Time to live in milliseconds: the lease expires if it is not renewed for so long.
+    pub ttl_ms: u64,
+    /// Time in milliseconds until the lease expires if it is not renewed. Null if this node has
+    /// promised nothing about the lease, or if the promise has ended.
+    pub remaining_ms: Option<u64>,
+    /// Time in milliseconds during which this node promises that nobody else can acquire what the
+    /// lease protects. 0 if the promise has ended, null if this node has promised nothing.
+    pub valid_for_ms: Option<u64>,
+    /// Determines what keeps the lease alive.
+    pub bind: Bind,
+    /// The name of the node through which the lease was granted. Null if that node is no longer a
+    /// member.
+    pub node: Option<String>,
+    /// The pid of the process that the lease is bound to, or else of the process that requested it.
+    /// Null if unknown.
+    pub pid: Option<u32>,
+    /// The id of the user who requested the lease.
+    pub uid: u32,
+    /// A description for people.
+    #[serde(default)]
+    pub info: String,
+    /// The keys that are attached to the lease and deleted when it ends. Empty in lists.
+    #[serde(default)]
+    pub keys: Vec<KeyName>,
+}
+
+/// The answer to `GET /v1/leases`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct LeasesAnswer {
+    /// The leases of this page, in order of their ids, without their keys.
+    pub leases: Vec<LeaseView>,
+    /// True if more leases follow after the last one of this page.
+    #[serde(default)]
+    pub more: bool,
+    /// The store's revision that this answer reflects.
+    pub revision: u64,
+}
+
+/// The state of a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum LeaseState {
+    /// The lease is valid.
+    Active,
+    /// The lease is valid, but its renewal is overdue.
+    AtRisk,
+    /// The stream ends for another reason, such as a stop of the daemon. The lease goes on, unless
+    /// it is bound to this connection.
+    Error,
+    /// The holder must not rely on the lease any more. This is the last message.
+    Lost,
+    /// A state that this program does not know.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A message about the state of a lease. `GET /v1/leases/{id}/events` streams them, and so does
+/// `POST /v1/leases` with `"bind": "connection"`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct LeaseMessage {
+    /// The state of the lease.
+    pub state: LeaseState,
+    /// The id of the lease.
+    pub lease: HexId,
+    /// Time in milliseconds, from this message on, during which nobody else can acquire what the
+    /// lease protects. 0 if the state is `lost` or `error`, or if this node has promised nothing.
+    #[serde(default)]
+    pub valid_for_ms: u64,
+    /// Time to live in milliseconds. Only in the first message after a grant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
+    /// Determines what keeps the lease alive. Only in the first message after a grant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bind: Option<Bind>,
+    /// The store's revision after the grant. Only in the first message after a grant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+    /// The reason for the state, unless the lease is simply active.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// The mode in which a lock is held.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Mode {
+    /// The lock has only as many holders as slots, usually one.
+    #[default]
+    Exclusive,
+    /// Any number of shared holders can hold the lock together.
+    Shared,
+}
+
+/// The body of `POST /v1/locks/{name}`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct AcquireRequest {
+    /// The id of an existing lease under which to hold the lock. Default: a new lease, which `ttl`,
+    /// `bind` and `pid` describe.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<HexId>,
+    /// Time to live of the new lease, from `1s` to `24h`. Default: `10s`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<DurationText>,
+    /// Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bind: Option<Bind>,
+    /// With `"bind": "process"`: the pid of the process. Default: the process that made the
+    /// connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pid: Option<u32>,
+    /// The longest time to wait for the lock; `0s` does not wait. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait: Option<DurationText>,
+    /// Number of holders that the lock can have at once. All callers must pass the same number.
+    /// Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 10_000)))]
+    pub slots: Option<u32>,
+    /// The mode in which to hold the lock. Default: `exclusive`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mode: Option<Mode>,
+    /// A description for people, which others can read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub info: Option<String>,
+}
+
+/// The body of `POST /v1/elections/{name}`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(try_from = "CampaignFields")]
+#[cfg_attr(feature = "schema", schemars(!try_from, deny_unknown_fields))]
+pub struct CampaignRequest {
+    /// The value that the candidate publishes. Default: empty.
+    pub value: Bytes,
+    /// The id of an existing lease under which to campaign. Default: a new lease, which `ttl`,
+    /// `bind`, `pid` and `info` describe.
+    pub lease: Option<HexId>,
+    /// Time to live of the new lease, from `1s` to `24h`. Default: `10s`.
+    pub ttl: Option<DurationText>,
+    /// Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`.
+    pub bind: Option<Bind>,
+    /// With `"bind": "process"`: the pid of the process. Default: the process that made the
+    /// connection.
+    pub pid: Option<u32>,
+    /// The longest time to wait for leadership; `0s` does not wait. Default: no limit.
+    pub wait: Option<DurationText>,
+    /// A description for people, which others can read.
+    pub info: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CampaignFields {
+    value: Option<String>,
+    value_base64: Option<String>,
+    lease: Option<HexId>,
+    ttl: Option<DurationText>,
+    bind: Option<Bind>,
+    pid: Option<u32>,
+    wait: Option<DurationText>,
+    info: Option<String>,
+}
+
+impl TryFrom<CampaignFields> for CampaignRequest {
+    type Error = String;
+
+    fn try_from(fields: CampaignFields) -> Result<Self, String> {
+        Ok(Self {
+            value: optional(fields.value, fields.value_base64, "value")?.unwrap_or_default(),
+            lease: fields.lease,
+            ttl: fields.ttl,
+            bind: fields.bind,
+            pid: fields.pid,
+            wait: fields.wait,
+            info: fields.info,
+        })
+    }
+}
+
+impl Serialize for CampaignRequest {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        entry(&mut map, "value", "value_base64", &self.value)?;
+        some(&mut map, "lease", self.lease.as_ref())?;
+        some(&mut map, "ttl", self.ttl.as_ref())?;
+        some(&mut map, "bind", self.bind.as_ref())?;
+        some(&mut map, "pid", self.pid.as_ref())?;
+        some(&mut map, "wait", self.wait.as_ref())?;
+        some(&mut map, "info", self.info.as_ref())?;
+        map.end()
+    }
+}
+
+fn some<M: SerializeMap, T: Serialize>(
+    map: &mut M,
+    name: &'static str,
+    value: Option<&T>,
+) -> Result<(), M::Error> {
+    value.map_or(Ok(()), |value| map.serialize_entry(name, value))
+}
+
+/// A place in the queue of a lock, an election or a barrier.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct Place {
+    /// The value that a candidate of an election publishes. Absent in other queues.
+    #[serde(flatten, with = "text::value")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
+    pub value: Option<Bytes>,
+    /// The fencing token of the place. Every later place in the queue has a greater one.
+    pub token: u64,
+    /// The id of the lease that the place belongs to. The place ends with it.
+    pub lease: HexId,
+    /// The name of the node through which the lease was granted. Null if that node is no longer a
+    /// member.
+    pub node: Option<String>,
+    /// The pid of the process that the lease is bound to, or else of the process that requested it.
+    /// Null if unknown.
+    pub pid: Option<u32>,
+    /// The id of the user who requested the lease. Null if the lease has ended.
+    pub uid: Option<u32>,
+    /// A description for people.
+    #[serde(default)]
+    pub info: String,
+    /// The mode in which a lock is held. Absent in other queues.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mode: Option<Mode>,
+    /// When the place began to hold, in milliseconds since 1970. Absent while it waits, for shared
+    /// places, and in barriers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<u64>,
+}
+
+/// A message to a caller that waits for a lock or an election, or holds it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(tag = "state", rename_all = "snake_case")]
+pub enum PlaceMessage {
+    /// The place still holds, but the renewal of its lease is overdue.
+    AtRisk {
+        /// The fencing token of the place.
+        token: u64,
+        /// The id of the lease.
+        lease: HexId,
+        /// Time in milliseconds, from this message on, during which the caller may rely on its
+        /// place.
+        valid_for_ms: u64,
+        /// The reason why the lease is at risk.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reason: Option<String>,
+    },
+    /// The stream ends for this reason. This is the last message. A place under an existing lease
+    /// may still hold, for example if the daemon stops.
+    Error(Problem),
+    /// The lock is held. The message is repeated with a new `valid_for_ms` as long as that is true.
+    Held {
+        /// The fencing token of the place. Every later holder has a greater one.
+        token: u64,
+        /// The id of the lease.
+        lease: HexId,
+        /// Time in milliseconds, from this message on, during which the caller may rely on its
+        /// place.
+        valid_for_ms: u64,
+        /// The store's revision that this message reflects.
+        #[serde(default)]
+        revision: u64,
+    },
+    /// The election is won. The message is repeated with a new `valid_for_ms` as long as that is
+    /// true.
+    Leader {
+        /// The fencing token of the place. Every later leader has a greater one.
+        token: u64,
+        /// The id of the lease.
+        lease: HexId,
+        /// Time in milliseconds, from this message on, during which the caller may rely on its
+        /// place.
+        valid_for_ms: u64,
+        /// The store's revision that this message reflects.
+        #[serde(default)]
+        revision: u64,
+    },
+    /// The caller no longer holds the lock or leads the election. This is the last message.
+    Lost {
+        /// The reason for the loss.
+        #[serde(default)]
+        reason: String,
+    },
+    /// The place waits in the queue.
+    Waiting {
+        /// Number of places that must leave the queue before this one holds; at least 1.
+        position: u64,
+        /// The token of the place. It is the fencing token once the place holds.
+        #[serde(default)]
+        token: u64,
+        /// The id of the lease that the place belongs to.
+        #[serde(default)]
+        lease: HexId,
+        /// The places that hold now.
+        #[serde(default)]
+        holders: Vec<Place>,
+    },
+    /// A state that this program does not know.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The only answer to a caller that acquires a lock or an election under an existing lease, or
+/// binds it to a process. It is sent when the place holds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct HeldAnswer {
+    /// The name of the lock or election.
+    #[serde(flatten, with = "text::name")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
+    pub name: Bytes,
+    /// The fencing token of the place. Every later holder has a greater one.
+    pub token: u64,
+    /// The id of the lease that the place belongs to.
+    pub lease: HexId,
+    /// Time in milliseconds, from this answer on, during which the caller may rely on its place.
+    pub valid_for_ms: u64,
+    /// The store's revision that this answer reflects.
+    pub revision: u64,
+}
+
+/// The answer to `DELETE /v1/locks/{name}`, and to `PUT` and `DELETE` of `/v1/elections/{name}`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ReleaseAnswer {
+    /// The token that the request named.
+    pub token: u64,
+    /// The store's revision after the request.
+    pub revision: u64,
+}
+
+/// A lock, as `GET /v1/locks/{name}` and `GET /v1/locks` return it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct LockView {
+    /// The name of the lock.
+    #[serde(flatten, with = "text::name")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
+    pub name: Bytes,
+    /// Number of holders that the lock can have at once. 1 if nobody holds or waits.
+    pub slots: u32,
+    /// The places that hold the lock, oldest first.
+    #[serde(default)]
+    pub holders: Vec<Place>,
+    /// The places that wait for the lock, in the order in which they will hold it.
+    #[serde(default)]
+    pub waiters: Vec<Place>,
+    /// The last holders before the present ones, newest first. Absent in `GET /v1/locks`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<Vec<PastHolder>>,
+    /// The store's revision that this answer reflects.
+    #[serde(default)]
+    pub revision: u64,
+}
+
+/// The answer to `GET /v1/locks`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct LocksAnswer {
+    /// The locks of this page that somebody holds or waits for, in order of their names.
+    pub locks: Vec<LockView>,
+    /// True if more locks follow after the last one of this page.
+    #[serde(default)]
+    pub more: bool,
+    /// The store's revision that this answer reflects.
+    pub revision: u64,
+}
+
+/// An election, as `GET /v1/elections/{name}` and `GET /v1/elections` return it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ElectionView {
+    /// The name of the election.
+    #[serde(flatten, with = "text::name")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
+    pub name: Bytes,
+    /// The place of the leader, with the value that it publishes. Null if there is no leader.
+    pub leader: Option<Place>,
+    /// The places of the other candidates, in the order in which they will lead.
+    #[serde(default)]
+    pub candidates: Vec<Place>,
+    /// The last leaders before the present one, newest first. Absent in `GET /v1/elections`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<Vec<PastHolder>>,
+    /// The store's revision that this answer reflects.
+    #[serde(default)]
+    pub revision: u64,
+}
+
+/// The answer to `GET /v1/elections`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ElectionsAnswer {
+    /// The elections of this page that have a leader, in order of their names.
+    pub elections: Vec<ElectionView>,
+    /// True if more elections follow after the last one of this page.
+    #[serde(default)]
+    pub more: bool,
+    /// The store's revision that this answer reflects.
+    pub revision: u64,
+}
+
+/// A message of `GET /v1/elections/{name}?watch=true`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum ElectionMessage {
+    /// The stream ends for this reason. This is the last message.
+    Error(Problem),
+    /// The leader, or the value that it publishes, has changed. The first message is the present
+    /// leader.
+    Leader {
+        /// The place of the leader, with the value that it publishes. Null if there is no leader.
+        leader: Option<Place>,
+        /// The store's revision that this message reflects.
+        revision: u64,
+    },
+    /// Nothing has changed. The message shows that the stream is alive.
+    Progress {
+        /// The revision up to which the stream is complete.
+        revision: u64,
+    },
+    /// A message that this program does not know.
+    #[serde(other)]
+    Unknown,
+}

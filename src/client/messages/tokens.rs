@@ -1,0 +1,86 @@
+//! The JSON of join tokens.
+
+use serde::{Deserialize, Serialize};
+
+use crate::client::messages::{DurationText, MemberRole};
+
+/// The body of `POST /v1/tokens`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct TokenRequest {
+    /// The highest role that the host may get: `learner` or `voter`. Default: `learner`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<MemberRole>,
+    /// Time until the token expires, from `1s` to `24h`. Default: `1h`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<DurationText>,
+    /// The only name under which a host may join with this token. Default: any name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// True if the host will replace the present member that has this name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace: bool,
+}
+
+/// The answer to `POST /v1/tokens`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TokenAnswer {
+    /// The token itself. It is a secret that no later request returns.
+    pub token: String,
+    /// The description of the token.
+    #[serde(flatten)]
+    pub seen: TokenView,
+}
+
+/// A join token without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TokenView {
+    /// The id of the token, with which it can be revoked.
+    pub id: String,
+    /// The highest role that the host may get: `learner` or `voter`.
+    pub role: MemberRole,
+    /// The only name under which a host may join with this token. Absent if any name will do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// True if the host will replace the present member that has this name.
+    #[serde(default)]
+    pub replace: bool,
+    /// The state of the token.
+    pub state: TokenPhase,
+    /// The name of the host that joined with this token. Absent if none has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_by: Option<String>,
+    /// The time at which the token expires, in milliseconds since 1970.
+    pub expires_ms: u64,
+    /// Time until the token expires, in milliseconds. 0 if it has expired.
+    pub remaining_ms: u64,
+}
+
+/// The state of a join token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum TokenPhase {
+    /// The token expired before a host used it.
+    Expired,
+    /// A host can join with the token.
+    Open,
+    /// The token was revoked.
+    Revoked,
+    /// A host has joined with the token.
+    Used,
+    /// A state that this program does not know.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The answer to `GET /v1/tokens`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TokensAnswer {
+    /// The tokens, in order of their ids.
+    pub tokens: Vec<TokenView>,
+}

@@ -1,0 +1,338 @@
+//! The command line of `quorumctl`: its global options, its commands, and how it reports errors.
+//!
+//! The file of each group of commands defines their arguments.
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
+
+use super::commands::access::AccessCommand;
+use super::commands::address::Address;
+use super::commands::backup::BackupCommand;
+use super::commands::barrier::Barrier;
+use super::commands::ca::CaCommand;
+use super::commands::cluster::cluster_status;
+use super::commands::diagnosis::debug::DebugArchive;
+use super::commands::diagnosis::doctor::Doctor;
+use super::commands::elect::Elect;
+use super::commands::files::Files;
+use super::commands::key_log::{Forget, Log, Undo};
+use super::commands::kv::{Compact, Delete, Get, List, Put, Txn};
+use super::commands::lease::LeaseCommand;
+use super::commands::lock::Lock;
+use super::commands::members::Members;
+use super::commands::node::{reload, status};
+use super::commands::once::Once;
+use super::commands::pause::{Pause, Resume};
+use super::commands::reboot::RebootCommand;
+use super::commands::token::TokenCommand;
+use super::commands::watch::command::Watch;
+use super::dashboard::top::top;
+use super::dashboard::ui::Ui;
+use super::output::{Output, print_note};
+use super::session::{Session, VERSION};
+use super::{habits, yaml};
+use crate::client::Client;
+use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
+use crate::supervisor::{ExecArgs, GuardArgs, OwnProgram, UnitStop};
+
+const EXIT_STATUS: &str = "\
+Exit status: 0 done; 1 error; 2 wrong usage; 3 not found; 4 condition not met, lock not free, \
+barrier not complete in time or problems found; 5 daemon unreachable, no leader or not ready \
+(nothing was changed); 6 outcome of a write unknown; 7 lock or leadership lost while it was held. \
+With -- CMD otherwise the status of CMD, 128 and the signal's number when a signal ended it, 126 \
+when it cannot be run, 127 when it is not found.";
+
+/// Keys, watches, leases, locks and elections of a quorumd cluster, through the daemon of this host
+#[derive(Debug, Parser)]
+#[command(name = "quorumctl", version = VERSION, propagate_version = true)]
+#[command(after_help = EXIT_STATUS)]
+pub(super) struct CommandLine {
+    /// Path of the daemon's socket
+    #[arg(
+        long,
+        global = true,
+        env = "QUORUMD_SOCKET",
+        default_value = "/run/quorumd/quorumd.sock",
+        value_name = "PATH"
+    )]
+    socket: PathBuf,
+    /// Format of the output
+    #[arg(long, short, global = true, value_enum, default_value_t)]
+    output: Output,
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
+
+/// The sections of `quorumctl --help`. `command_test.rs` checks that each command is in one.
+pub(super) const SECTIONS: &[(&str, &[&str])] = &[
+    (
+        "Run something on exactly one host",
+        &["lock", "elect", "once", "address", "pause", "resume", "reboot", "barrier"],
+    ),
+    ("Store and watch configuration", &["get", "put", "delete", "list", "watch", "txn", "files"]),
+    ("See and undo changes", &["log", "undo", "forget"]),
+    (
+        "Look after the cluster",
+        &[
+            "status", "top", "ui", "doctor", "debug", "members", "reload", "compact", "backup",
+            "lease",
+        ],
+    ),
+    ("Control who may do what", &["access", "token", "ca"]),
+    ("Other commands", &["completions", "help"]),
+];
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Show the access rules of this host, and check what they allow
+    #[command(subcommand)]
+    Access(AccessCommand),
+    /// Keep an IP address on one host, or show where the addresses are
+    Address(Address),
+    /// Save all keys in a file, and restore them
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Wait until a number of participants has arrived, then run a command
+    Barrier(Barrier),
+    /// Show and rotate the certificate authority of the cluster
+    #[command(subcommand)]
+    Ca(CaCommand),
+    /// Delete the history before a revision
+    Compact(Compact),
+    /// Print a completion script for a shell
+    #[command(
+        after_help = "Examples:\n  quorumctl completions bash > /etc/bash_completion.d/quorumctl"
+    )]
+    Completions {
+        /// Shell to print the script for
+        shell: Shell,
+    },
+    /// Write an archive for a bug report, without keys, values and secrets
+    Debug(DebugArchive),
+    /// Delete a key, or all keys with a prefix
+    Delete(Delete),
+    /// Look for problems on all members, and print the commands that help
+    Doctor(Doctor),
+    /// Run a command while leading an election, or show who leads
+    Elect(Elect),
+    #[command(name = "__exec", hide = true)]
+    Exec(ExecArgs),
+    /// Render files from keys, and copy the files of directories into keys
+    Files(Files),
+    /// Remove the former values of a key, such as an old password
+    Forget(Forget),
+    /// Print the value of a key
+    Get(Get),
+    #[command(name = "__guard", hide = true)]
+    Guard(GuardArgs),
+    /// Grant, renew, revoke and show leases
+    #[command(subcommand)]
+    Lease(LeaseCommand),
+    /// List keys and their values
+    List(List),
+    /// Run a command while holding a lock, or show who holds it
+    Lock(Lock),
+    /// Show who changed a key, when, and to what
+    Log(Log),
+    /// List and change the members of the cluster
+    #[command(subcommand_precedence_over_arg = true)]
+    Members(Members),
+    /// Run a job once for the whole cluster each time it is due
+    Once(Once),
+    /// Stop a service on all hosts, until it is resumed
+    Pause(Pause),
+    /// Set a key
+    Put(Put),
+    /// Let hosts reboot one by one
+    #[command(subcommand)]
+    Reboot(RebootCommand),
+    /// Reload the daemon's configuration, certificates and token
+    Reload,
+    /// Let a paused service run again
+    Resume(Resume),
+    /// Show the state of this node and its cluster
+    #[command(after_help = "Examples:\n  quorumctl status\n  quorumctl status --cluster")]
+    Status {
+        /// Ask all members, and show one line for each
+        #[arg(long)]
+        cluster: bool,
+    },
+    /// Create, list and revoke the tokens with which hosts join
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Show members, locks and changes in the terminal, always up to date; q ends it
+    #[command(after_help = "Examples:\n  quorumctl top\n  quorumctl top | head -n 20")]
+    Top,
+    /// Run several operations as one transaction
+    Txn(Txn),
+    /// Show members, locks, keys and changes on a web page, always up to date
+    Ui(Ui),
+    /// Bring the former value of a key back
+    Undo(Undo),
+    /// Stop the systemd unit that ran under a hold, then release the hold
+    #[command(hide = true)]
+    UnitStop(UnitStop),
+    /// Write the manual pages into a directory
+    #[command(hide = true)]
+    Manual { directory: PathBuf },
+    /// Print changes of keys as they happen, or run a command for each
+    Watch(Watch),
+}
+
+/// Returns the definition of the command line, whose help lists the commands in sections.
+pub(super) fn definition() -> clap::Command {
+    let mut command = CommandLine::command();
+    // `help` exists only after this.
+    command.build();
+    let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (title, names) in SECTIONS {
+        text.push_str(&format!("\n{title}:\n"));
+        for name in *names {
+            let about = command.find_subcommand(name).and_then(clap::Command::get_about);
+            let about = about.map(ToString::to_string).unwrap_or_default();
+            text.push_str(&format!("  {name:<12} {about}\n"));
+        }
+    }
+    text.push_str("\nOptions:\n{options}{after-help}");
+    CommandLine::command().help_template(text)
+}
+
+/// Runs a command line, whose first argument is the name of the program. Returns the exit status.
+pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8 {
+    let arguments = match in_own_words(arguments.into_iter().collect()) {
+        Ok(arguments) => arguments,
+        Err(advice) => return tell(Output::Text, &Failure::new(USAGE, advice)),
+    };
+    let mut line = match CommandLine::try_parse_from(&arguments) {
+        Ok(line) => line,
+        Err(error) => {
+            // Only help and errors need the definition with the sections, which is slow to build.
+            let error = definition().try_get_matches_from(&arguments).err().unwrap_or(error);
+            // This fails only if the output is closed.
+            let _ = error.print();
+            if error.use_stderr() {
+                return USAGE;
+            }
+            // No script must believe that `put KEY --help` has stored this value.
+            let failure = in_place_of_value(&arguments).map(Put::value_is_option);
+            return failure.map_or(SUCCESS, |failure| tell(Output::Text, &failure));
+        }
+    };
+    if let Command::Put(put) = &mut line.command
+        && !put.has_value()
+    {
+        put.in_place_of_value = in_place_of_value(&arguments).cloned();
+    }
+    let output = line.output;
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return tell(Output::Text, &Failure::from(error)),
+    };
+    match runtime.block_on(line.run(own)) {
+        Ok(status) => status,
+        Err(failure) => tell(output, &failure),
+    }
+}
+
+/// Returns a valid line as it is, and translates any other from the words of other tools.
+pub(super) fn in_own_words(arguments: Vec<OsString>) -> Result<Vec<OsString>, String> {
+    match CommandLine::try_parse_from(&arguments) {
+        Err(error) if error.use_stderr() => habits::translate(CommandLine::command(), &arguments),
+        _ => Ok(arguments),
+    }
+}
+
+/// Returns the argument after `put KEY` if it is a whole option by itself, as `put KEY "$value"`
+/// can produce one. An option in two arguments, such as `--lease ID`, was meant as an option.
+fn in_place_of_value(arguments: &[OsString]) -> Option<&OsString> {
+    let parse = |end| CommandLine::try_parse_from(&arguments[..end]).map(|line| line.command);
+    let at = (1..arguments.len()).find(|end| matches!(parse(*end), Ok(Command::Put(_))))?;
+    let is_option = match parse(at + 1) {
+        Ok(command) => matches!(command, Command::Put(put) if !put.has_value()),
+        Err(error) => !error.use_stderr(),
+    };
+    is_option.then(|| &arguments[at])
+}
+
+fn tell(output: Output, failure: &Failure) -> u8 {
+    match output {
+        _ if failure.message.is_empty() => {}
+        Output::Json => {
+            let line = serde_json::to_string(failure).unwrap_or_default();
+            // If standard error is closed, the error is lost.
+            let _ = writeln!(std::io::stderr(), "{line}");
+        }
+        Output::Text => print_note(&failure.message),
+        Output::Yaml => {
+            let _ = writeln!(std::io::stderr(), "{}", yaml::document(failure).unwrap_or_default());
+        }
+    }
+    failure.status
+}
+
+impl CommandLine {
+    async fn run(self, own: OwnProgram) -> Result<u8, Failure> {
+        let session = Session { client: Client::new(self.socket), output: self.output, own };
+        let session = &session;
+        match self.command {
+            Command::Access(access) => {
+                access.run(session).await.map_err(Failure::into_read_failure)
+            }
+            Command::Address(address) => address.run(session).await,
+            Command::Backup(command) => command.run(session).await,
+            Command::Barrier(barrier) => barrier.run(session).await,
+            Command::Ca(command) => command.run(session).await,
+            Command::Compact(compact) => compact.run(session).await,
+            Command::Completions { shell } => completions(shell),
+            Command::Debug(archive) => archive.run(session).await,
+            Command::Delete(delete) => delete.run(session).await,
+            Command::Doctor(doctor) => {
+                doctor.run(session).await.map_err(Failure::into_read_failure)
+            }
+            Command::Elect(elect) => elect.run(session).await,
+            Command::Exec(exec_args) => Err(exec_args.exec()),
+            Command::Files(files) => files.run(session).await,
+            Command::Forget(forget) => forget.run(session).await,
+            Command::Get(get) => get.run(session).await.map_err(Failure::into_read_failure),
+            Command::Guard(guard_args) => guard_args.guard(&session.own).await,
+            Command::Lease(lease) => lease.run(session).await,
+            Command::List(list) => list.run(session).await.map_err(Failure::into_read_failure),
+            Command::Lock(lock) => lock.run(session).await,
+            Command::Log(log) => log.run(session).await.map_err(Failure::into_read_failure),
+            Command::Manual { directory } => {
+                clap_mangen::generate_to(CommandLine::command(), directory)?;
+                Ok(SUCCESS)
+            }
+            Command::Members(members) => members.run(session).await,
+            Command::Once(once) => once.run(session).await,
+            Command::Pause(pause) => pause.run(session).await,
+            Command::Put(put) => put.run(session).await,
+            Command::Reboot(command) => command.run(session).await,
+            Command::Reload => reload(session).await,
+            Command::Resume(resume) => resume.run(session).await,
+            Command::Status { cluster } => {
+                let shown =
+                    if cluster { cluster_status(session).await } else { status(session).await };
+                shown.map_err(Failure::into_read_failure)
+            }
+            Command::Token(token) => token.run(session).await,
+            Command::Top => top(session).await,
+            Command::Txn(txn) => txn.run(session).await,
+            Command::Ui(ui) => ui.run(session).await,
+            Command::Undo(undo) => undo.run(session).await,
+            Command::UnitStop(stop) => stop.run(session).await,
+            Command::Watch(watch) => watch.run(session).await.map_err(Failure::into_read_failure),
+        }
+    }
+}
+
+fn completions(shell: Shell) -> Result<u8, Failure> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut CommandLine::command(), "quorumctl", &mut script);
+    std::io::stdout().lock().write_all(&script)?;
+    Ok(if script.is_empty() { FAILED } else { SUCCESS })
+}

@@ -1,0 +1,381 @@
+//! `quorumctl backup`: saves all keys in a file, shows what the file contains, and restores it.
+//!
+//! `wire/backup.rs` defines the format. `client/backup.rs` sends the requests.
+
+mod progress;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::{Bytes, BytesMut};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::mpsc;
+
+use self::progress::Progress;
+use super::node::size;
+use crate::client::{ReadOptions, RestoreAnswer};
+use crate::ctl::confirm::ask_to_continue;
+use crate::ctl::output::{escaped, table, time_text};
+use crate::ctl::session::Session;
+use crate::engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};
+use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
+use crate::support::os::ReplacedFile;
+
+/// Number of bytes that are read from a file at once.
+const CHUNK_BYTES: usize = 256 * 1024;
+/// Maximum number of prefixes that `inspect` shows. Further keys are counted together.
+const PREFIXES_MAX: usize = 1_000;
+/// The ending of the files that `save` writes into a directory.
+const ENDING: &str = ".backup";
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  quorumctl backup save /var/backups/today.backup
+  quorumctl backup inspect /var/backups/today.backup
+  quorumctl backup restore /var/backups/today.backup")]
+pub(crate) enum BackupCommand {
+    /// Show the cluster, revision, time and size of a backup
+    #[command(after_help = "Examples:\n  quorumctl backup inspect today.backup")]
+    Inspect {
+        /// File with the backup; "-" for standard input
+        file: PathBuf,
+    },
+    /// Replace all keys of the cluster with those of a backup
+    Restore(Restore),
+    /// Save all keys in a file
+    Save(Save),
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl backup restore today.backup
+  ssh web1 cat today.backup | quorumctl backup restore --yes -")]
+pub(crate) struct Restore {
+    /// File with the backup; "-" for standard input
+    file: PathBuf,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl backup save today.backup
+  quorumctl backup save - | ssh archive 'cat > today.backup'
+  quorumctl backup save --keep 7 /var/backups/quorumd")]
+pub(crate) struct Save {
+    /// File to write; "-" for standard output; with --keep, a directory
+    file: PathBuf,
+    /// Write a new file with the present time in its name, and delete all but the newest N backups
+    /// in the directory
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    /// Save what this node has, which may be stale; this works without a leader
+    #[arg(long)]
+    local: bool,
+}
+
+impl BackupCommand {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        match self {
+            Self::Inspect { file } => {
+                let summary = inspect(&file).await?;
+                session.output.print(&summary, summary.page())?;
+                Ok(SUCCESS)
+            }
+            Self::Restore(restore) => restore.run(session).await,
+            Self::Save(save) => save.run(session).await.map_err(Failure::into_read_failure),
+        }
+    }
+}
+
+impl Save {
+    async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let options = if self.local { ReadOptions::local() } else { ReadOptions::default() };
+        let progress = Progress::start("the daemon collects the keys");
+        let mut backup = session.client.backup(&options).await?;
+        let path = match self.keep {
+            Some(_) => self.file.join(format!("quorumd-{}{ENDING}", now().replace(':', "-"))),
+            None => self.file.clone(),
+        };
+        let to_stdout = self.keep.is_none() && path.as_os_str() == "-";
+        let mut file = match to_stdout {
+            true => None,
+            false => Some(ReplacedFile::create(&path, 0o600).map_err(|e| failed(&path, &e))?),
+        };
+        let mut scan = Scan::default();
+        while let Some(bytes) = backup.next().await? {
+            scan.add(&bytes)?;
+            progress.set(scan.progress("saving"));
+            match &mut file {
+                Some(file) => file.write_all(&bytes).map_err(|error| failed(&path, &error))?,
+                None => io::stdout().lock().write_all(&bytes)?,
+            }
+        }
+        let summary = scan.finish().map_err(|_| {
+            Failure::new(FAILED, "the daemon stopped before the backup was complete: try again")
+        })?;
+        let saved = format!("{} keys at revision {}", summary.keys, summary.revision);
+        let Some(file) = file else {
+            io::stdout().lock().flush()?;
+            return Ok(SUCCESS);
+        };
+        progress.set("writing the file to the disk");
+        file.commit().map_err(|error| failed(&path, &error))?;
+        drop(progress);
+        session.output.print(&summary, format!("{}: {saved}", path.display()))?;
+        if let Some(keep) = self.keep {
+            delete_old(&self.file, keep as usize).map_err(|error| failed(&self.file, &error))?;
+        }
+        Ok(SUCCESS)
+    }
+}
+
+impl Restore {
+    async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let is_stdin = self.file.as_os_str() == "-";
+        if !self.yes {
+            if is_stdin || !io::stdin().is_terminal() {
+                let why = "this replaces all keys of the cluster: confirm it with --yes";
+                return Err(Failure::new(USAGE, why));
+            }
+            let summary = inspect(&self.file).await?;
+            confirm(session, &summary).await?;
+        } else if !is_stdin {
+            // Refuse a damaged file before the daemon has to do anything.
+            inspect(&self.file).await?;
+        }
+        let answer = upload(session, &self.file).await?;
+        let text = format!(
+            "restored {} keys, revision {}, epoch {}",
+            answer.keys, answer.revision, answer.epoch
+        );
+        session.output.print(&answer, text)?;
+        Ok(SUCCESS)
+    }
+}
+
+/// Says what a restore changes, and asks if that is wanted.
+async fn confirm(session: &Session, summary: &Summary) -> Result<(), Failure> {
+    let status = session.client.status().await?;
+    writeln!(
+        io::stderr(),
+        "This replaces all keys of the cluster {}, now at revision {}, with {} keys that the \
+         cluster {} had on {}.\nLocks, leases, keys attached to leases, members and access rules \
+         stay as they are.",
+        escaped(status.cluster.as_bytes()),
+        status.revision,
+        summary.keys,
+        escaped(summary.cluster.as_bytes()),
+        summary.time,
+    )?;
+    ask_to_continue()
+}
+
+async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure> {
+    let mut source = open(file).await?;
+    let (sender, chunks) = mpsc::channel(2);
+    let progress = &Progress::start("restoring");
+    let send = async move {
+        let mut scan = Scan::default();
+        while let Some(bytes) = read(&mut source, file).await? {
+            scan.add(&bytes)?;
+            progress.set(scan.progress("restoring"));
+            if sender.send(bytes).await.is_err() {
+                // The daemon has refused the backup, and its answer says why.
+                return std::future::pending().await;
+            }
+        }
+        progress.set("all keys are sent, and the cluster changes to them");
+        scan.finish()
+    };
+    let restored = session.client.restore(chunks);
+    tokio::pin!(restored, send);
+    let answer = tokio::select! {
+        answer = &mut restored => answer,
+        sent = &mut send => match sent {
+            Ok(_) => restored.await,
+            Err(failure) => return Err(failure),
+        },
+    };
+    Ok(answer?)
+}
+
+/// Reads and checks a whole backup.
+async fn inspect(file: &Path) -> Result<Summary, Failure> {
+    let mut source = open(file).await?;
+    let (mut scan, progress) = (Scan::default(), Progress::start("checking"));
+    while let Some(bytes) = read(&mut source, file).await? {
+        scan.add(&bytes).map_err(|failure| failure.about(file))?;
+        progress.set(scan.progress("checking"));
+    }
+    scan.finish().map_err(|failure| failure.about(file))
+}
+
+type Source = Box<dyn AsyncRead + Unpin>;
+
+async fn open(file: &Path) -> Result<Source, Failure> {
+    if file.as_os_str() == "-" {
+        return Ok(Box::new(tokio::io::stdin()));
+    }
+    let opened = tokio::fs::File::open(file).await.map_err(|error| failed(file, &error))?;
+    Ok(Box::new(opened))
+}
+
+/// Returns the next bytes of a file, or `None` at its end.
+async fn read(source: &mut Source, file: &Path) -> Result<Option<Bytes>, Failure> {
+    let mut buffer = BytesMut::with_capacity(CHUNK_BYTES);
+    let length = source.read_buf(&mut buffer).await.map_err(|error| failed(file, &error))?;
+    Ok((length > 0).then(|| buffer.freeze()))
+}
+
+fn failed(path: &Path, error: &io::Error) -> Failure {
+    Failure::new(FAILED, format!("{}: {error}", path.display()))
+}
+
+/// Deletes all but the newest backups in a directory. Their names sort by time.
+fn delete_old(directory: &Path, keep: usize) -> io::Result<()> {
+    let mut backups = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if name.starts_with("quorumd-") && name.ends_with(ENDING) {
+            backups.push(path);
+        }
+    }
+    backups.sort();
+    backups.iter().rev().skip(keep).try_for_each(fs::remove_file)
+}
+
+/// The content of a backup.
+#[derive(Debug, Serialize)]
+struct Summary {
+    cluster: String,
+    revision: u64,
+    epoch: u64,
+    time: String,
+    keys: u64,
+    bytes: u64,
+    prefixes: Vec<PrefixSize>,
+}
+
+/// The keys that begin with the same part up to the first slash.
+#[derive(Debug, Serialize)]
+struct PrefixSize {
+    prefix: String,
+    keys: u64,
+    bytes: u64,
+}
+
+impl Summary {
+    fn page(&self) -> String {
+        let heads = ["PREFIX", "KEYS", "BYTES"].map(str::to_owned).to_vec();
+        let row = |size: &PrefixSize| {
+            vec![size.prefix.clone(), size.keys.to_string(), size.bytes.to_string()]
+        };
+        let rows: Vec<_> = [heads].into_iter().chain(self.prefixes.iter().map(row)).collect();
+        format!(
+            "cluster: {}\nrevision: {}, epoch {}\ntime: {}\nkeys: {}, {} bytes\n{}",
+            escaped(self.cluster.as_bytes()),
+            self.revision,
+            self.epoch,
+            self.time,
+            self.keys,
+            self.bytes,
+            table(&rows)
+        )
+    }
+}
+
+/// Checks a backup while it is read or written, and counts its keys.
+#[derive(Default)]
+struct Scan {
+    reader: BackupReader,
+    header: Option<BackupHeader>,
+    keys: u64,
+    bytes: u64,
+    /// Number and size of the keys with each prefix.
+    prefixes: BTreeMap<String, (u64, u64)>,
+}
+
+impl Scan {
+    fn add(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.reader.add(bytes);
+        while let Some(block) = self.reader.next_block()? {
+            match block {
+                BackupBlock::End { .. } => {}
+                BackupBlock::Header(header) => self.header = Some(header),
+                BackupBlock::Records { records } => {
+                    for record in &records {
+                        self.count(&record.key, record.value.len());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, key: &[u8], value_bytes: usize) {
+        let bytes = (key.len() + value_bytes) as u64;
+        self.keys += 1;
+        self.bytes += bytes;
+        let length = key.iter().position(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
+        let mut prefix = match length {
+            0 => "(no prefix)".to_owned(),
+            _ => escaped(&key[..length]),
+        };
+        if self.prefixes.len() >= PREFIXES_MAX && !self.prefixes.contains_key(&prefix) {
+            prefix = "(others)".to_owned();
+        }
+        let size = self.prefixes.entry(prefix).or_default();
+        *size = (size.0 + 1, size.1 + bytes);
+    }
+
+    fn progress(&self, doing: &str) -> String {
+        let total = self.header.as_ref().map_or(0, |header| header.keys);
+        format!("{doing}: {} of {total} keys, {}", self.keys, size(self.bytes))
+    }
+
+    /// Returns what the backup contains. Fails if its end is missing.
+    fn finish(mut self) -> Result<Summary, Failure> {
+        self.reader.finish()?;
+        let header = self.header.take().ok_or(BackupError::Truncated)?;
+        let prefixes = std::mem::take(&mut self.prefixes).into_iter();
+        Ok(Summary {
+            cluster: header.cluster_name,
+            revision: header.revision.get(),
+            epoch: header.epoch.get(),
+            time: time_text(Duration::from_millis(header.wall.0)),
+            keys: self.keys,
+            bytes: self.bytes,
+            prefixes: prefixes
+                .map(|(prefix, (keys, bytes))| PrefixSize { prefix, keys, bytes })
+                .collect(),
+        })
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        Self::new(FAILED, error.to_string())
+    }
+}
+
+impl Failure {
+    fn about(mut self, file: &Path) -> Self {
+        self.message = format!("{}: {}", file.display(), self.message);
+        self
+    }
+}
+
+fn now() -> String {
+    time_text(UNIX_EPOCH.elapsed().unwrap_or_default())
+}

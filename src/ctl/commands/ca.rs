@@ -1,0 +1,87 @@
+//! `quorumctl ca`: shows the certificate authority of the cluster, and rotates it.
+
+use clap::Subcommand;
+
+use crate::client::{CaAnswer, CaMemberView, CaPhase};
+use crate::ctl::output::{escaped, table};
+use crate::ctl::session::Session;
+use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
+use crate::support::os::millis_since_1970;
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  quorumctl ca status
+  quorumctl ca rotate")]
+pub(crate) enum CaCommand {
+    /// End the current phase of a rotation without the members that have not completed it
+    #[command(after_help = "Examples:\n  quorumctl ca finish --force")]
+    Finish {
+        /// Confirm that these members must join the cluster again
+        #[arg(long)]
+        force: bool,
+    },
+    /// Replace the authority with a new one while the cluster runs
+    #[command(after_help = "Examples:\n  quorumctl ca rotate")]
+    Rotate,
+    /// Show the authority, the progress of its rotation and the members' certificates
+    #[command(after_help = "Examples:\n  quorumctl ca status")]
+    Status,
+}
+
+impl CaCommand {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let client = &session.client;
+        let answer = match self {
+            Self::Finish { force: false } => {
+                return Err(Failure::new(
+                    USAGE,
+                    "a rotation ends by itself when every member has completed it: see \
+                     `quorumctl ca status`; --force ends its current phase without the other \
+                     members, which must then join again",
+                ));
+            }
+            Self::Finish { force: true } => client.force_ca().await?,
+            Self::Rotate => client.rotate_ca().await?,
+            Self::Status => {
+                client.ca().await.map_err(Failure::from).map_err(Failure::into_read_failure)?
+            }
+        };
+        session.output.print(&answer, page(&answer))?;
+        Ok(SUCCESS)
+    }
+}
+
+fn page(answer: &CaAnswer) -> String {
+    let text = |text: &str| escaped(text.as_bytes());
+    let pin = answer.pin.as_deref().map_or("unknown".to_owned(), text);
+    let signers: Vec<String> = answer.signers.iter().map(|name| text(name)).collect();
+    let signers = if signers.is_empty() { "nobody".to_owned() } else { signers.join(", ") };
+    let mut lines = vec![format!("authority: {pin}"), format!("key held by: {signers}")];
+    let next = answer.next_pin.as_deref().map(text).unwrap_or_default();
+    lines.extend(answer.phase.map(|phase| match phase {
+        CaPhase::Issue => format!("rotation: every member gets a certificate from {next}"),
+        CaPhase::Retire => "rotation: every member stops trusting the old authority".to_owned(),
+        CaPhase::Trust => format!("rotation: every member starts trusting {next} too"),
+        CaPhase::Unknown => "rotation: in a phase that this program does not know".to_owned(),
+    }));
+    let heads = ["MEMBER", "SIGNED BY", "EXPIRES IN", "ROTATION"];
+    let mut rows = vec![heads.map(str::to_owned).to_vec()];
+    rows.extend(answer.members.iter().map(row));
+    lines.push(table(&rows));
+    lines.join("\n")
+}
+
+fn row(member: &CaMemberView) -> Vec<String> {
+    let now = millis_since_1970(std::time::SystemTime::now());
+    let left = member.not_after_ms.map(|end| end.saturating_sub(now) / 1_000);
+    vec![
+        escaped(member.name.as_bytes()),
+        member.issuer.as_ref().map_or("?".to_owned(), |issuer| escaped(issuer.as_bytes())),
+        left.map_or("?".to_owned(), |left| match left {
+            0..172_800 => format!("{left}s"),
+            _ => format!("{} days", left / 86_400),
+        }),
+        if member.waits { "not done".to_owned() } else { String::new() },
+    ]
+}

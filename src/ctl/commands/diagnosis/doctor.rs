@@ -1,0 +1,149 @@
+//! `quorumctl doctor`: collects facts about the cluster and this host, and prints the problems that
+//! `findings.rs` finds in them.
+
+use std::ffi::OsStr;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Output as ProcessOutput, Stdio};
+use std::time::Duration;
+
+use clap::Args;
+use serde::Serialize;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::findings::{Check, Facts, Finding, findings};
+use crate::client::{
+    Client, ClusterAnswer, ClusterMemberView, Code, Error, MemberRole, NodeState, StatusAnswer,
+};
+use crate::ctl::session::Session;
+use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+
+/// The configuration file of `quorumd.service`.
+const CONFIG_DEFAULT: &str = "/etc/quorumd/quorumd.yaml";
+/// How long another program may take.
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Exit status: 0 without problems, 4 with problems.
+
+Examples:
+  quorumctl doctor
+  quorumctl doctor --output json")]
+pub struct Doctor {
+    #[command(flatten)]
+    config: ConfigArgs,
+}
+
+/// The option of commands that read the configuration of the daemon.
+#[derive(Args, Debug)]
+pub struct ConfigArgs {
+    /// Configuration file of the daemon
+    #[arg(long = "config", value_name = "FILE", default_value = CONFIG_DEFAULT)]
+    pub path: PathBuf,
+}
+
+#[derive(Serialize)]
+struct Report {
+    findings: Vec<Finding>,
+}
+
+impl Doctor {
+    pub async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let facts = collect(&session.client, &self.config).await?;
+        let findings = findings(&facts);
+        let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
+        let text = page(&findings);
+        session.output.print(&Report { findings }, text)?;
+        Ok(status)
+    }
+}
+
+/// Returns the findings as text for people.
+pub fn page(findings: &[Finding]) -> String {
+    match findings {
+        [] => "no problems found".to_owned(),
+        findings => findings.iter().map(Finding::page).collect::<Vec<_>>().join("\n\n"),
+    }
+}
+
+/// Asks the daemon about all members. If it does not answer, checks its configuration instead.
+/// Fails if this user is not an administrator.
+pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Failure> {
+    // This request has a short time limit, because a daemon that hangs answers none.
+    let answer = match client.status().await {
+        // It is not among the members, which would not answer it either.
+        Ok(status) if status.state == NodeState::Removed => Ok(alone(status)),
+        Ok(status) => match client.cluster().await {
+            // While it starts, the daemon knows only itself.
+            Err(error) if error.code() == Some(Code::NotReady) => Ok(alone(status)),
+            answer => answer,
+        },
+        Err(error) => Err(error),
+    };
+    let cluster = match answer {
+        Ok(cluster) => Ok(cluster),
+        Err(Error::Connect { socket, source })
+            if source.kind() != io::ErrorKind::PermissionDenied =>
+        {
+            Err(format!("{}: {source}", socket.display()))
+        }
+        Err(error @ (Error::Broken { .. } | Error::TimedOut { .. })) => Err(error.to_string()),
+        Err(error) => return Err(error.into()),
+    };
+    let check = if cluster.is_err() { Some(check(&config.path).await) } else { None };
+    Ok(Facts { cluster, check })
+}
+
+/// Returns the answer of a cluster of which only one member is known.
+fn alone(status: StatusAnswer) -> ClusterAnswer {
+    let node = status.node.clone();
+    let member = ClusterMemberView {
+        name: node.clone(),
+        role: MemberRole::Unknown,
+        address: String::new(),
+        status: Some(status),
+        error: None,
+        clock_difference_ms: 0,
+    };
+    ClusterAnswer { node, members: vec![member] }
+}
+
+/// Runs `quorumd check`.
+async fn check(config: &Path) -> Check {
+    if let Ok(false) = config.try_exists() {
+        let line =
+            format!("{} does not exist: this host is not part of a cluster", config.display());
+        let command = "quorumd join --help".to_owned();
+        return Check { command, can_start: false, lines: vec![line] };
+    }
+    // The program is beside this one, which need not be in `PATH`.
+    let own = std::env::current_exe().ok();
+    let daemon = own.map(|own| own.with_file_name("quorumd")).filter(|path| path.exists());
+    let daemon = daemon.unwrap_or_else(|| "quorumd".into());
+    let words = [daemon.as_os_str(), "check".as_ref(), "--config".as_ref(), config.as_os_str()];
+    let command = words.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    let (can_start, text) = match output_of(&words).await {
+        Ok(output) if output.status.success() => (true, output.stdout),
+        Ok(output) => (false, output.stderr),
+        Err(error) => (false, format!("cannot run `{command}`: {error}").into_bytes()),
+    };
+    let text = String::from_utf8_lossy(&text);
+    let lines = text.lines().filter_map(|line| match can_start {
+        // The last line, which is no warning, says that the node can start.
+        true => line.strip_suffix(" (warning)"),
+        false => Some(line.strip_prefix("quorumd: ").unwrap_or(line)),
+    });
+    Check { command, can_start, lines: lines.map(str::to_owned).collect() }
+}
+
+/// Runs a program until it ends, and returns its output.
+pub async fn output_of(words: &[impl AsRef<OsStr>]) -> io::Result<ProcessOutput> {
+    let [program, arguments @ ..] = words else {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "no program"));
+    };
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+    timeout(PROGRAM_TIMEOUT, command.output()).await.map_err(|_| io::ErrorKind::TimedOut)?
+}

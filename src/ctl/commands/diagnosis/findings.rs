@@ -1,0 +1,522 @@
+//! The rules of `quorumctl doctor`. Each rule looks at the collected facts and returns the problems
+//! that it finds.
+//!
+//! `doctor.rs` collects the facts.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::client::{ClusterAnswer, ClusterMemberView, DurationText, MemberRole, StatusAnswer};
+use crate::ctl::output::escaped;
+
+/// Clocks that differ by less than this are not reported. A member has three seconds to answer, so
+/// the difference is known exactly enough.
+const CLOCK_DIFFERENCE_MS: i64 = 2_000;
+/// A disk is slow if its last write took at least this time. Disks of servers take a few
+/// milliseconds, and the default election timeout is a second.
+const SLOW_WRITE_MS: u64 = 200;
+/// A daemon that has run for less than this may not have its connections yet.
+const JUST_STARTED_MS: u64 = 5_000;
+/// Longest list of names in one sentence.
+const NAMES_MAX: usize = 5;
+
+/// What `quorumctl doctor` knows about the cluster.
+pub(crate) struct Facts {
+    /// The status of all members, or the reason why the daemon of this host does not answer.
+    pub(crate) cluster: Result<ClusterAnswer, String>,
+    /// The result of `quorumd check`, which runs only while the daemon does not answer.
+    pub(crate) check: Option<Check>,
+}
+
+/// The result of `quorumd check`.
+pub(crate) struct Check {
+    /// The command line, as a person would type it.
+    pub(crate) command: String,
+    /// True if the daemon can start.
+    pub(crate) can_start: bool,
+    /// The mistakes that prevent a start, or else the warnings.
+    pub(crate) lines: Vec<String>,
+}
+
+/// A problem, with its consequence and the command that helps.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Finding {
+    /// The problem.
+    what: String,
+    /// The reason why the problem matters.
+    why: String,
+    /// The command that solves the problem, or shows its cause.
+    command: String,
+    /// The hosts on which to run the command. Empty if every host is possible.
+    hosts: Vec<String>,
+}
+
+impl Finding {
+    /// Returns the finding as text for people.
+    pub(crate) fn page(&self) -> String {
+        let place = match self.hosts.as_slice() {
+            [] => String::new(),
+            hosts => format!(" (on {})", names(hosts)),
+        };
+        let Self { what, why, command, .. } = self;
+        format!("{what}\n  why:  {why}\n  run{place}: {command}")
+    }
+}
+
+type Rule = fn(&Facts) -> Vec<Finding>;
+
+const RULES: &[Rule] = &[
+    silent_daemon,
+    mistakes,
+    silent_members,
+    restarts,
+    links,
+    clocks,
+    versions,
+    slow_disks,
+    health,
+];
+
+/// Returns all problems in the facts. A healthy cluster has none.
+pub(crate) fn findings(facts: &Facts) -> Vec<Finding> {
+    RULES.iter().flat_map(|rule| rule(facts)).collect()
+}
+
+/// Where to run the command of a health code.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// On every host.
+    Any,
+    /// On the host that has the problem.
+    There,
+}
+
+/// Each code in the health of a node, except `peer_unreachable`, with the reason why it matters and
+/// the command that helps.
+#[rustfmt::skip]
+const HEALTH: &[(&str, &str, Place, &str)] = &[
+    ("access_empty", "more users than you meant may read and write all keys",
+        Place::There, "quorumd check"),
+    ("ca_expires", "without a valid authority, no member can connect to another",
+        Place::Any, "quorumctl ca rotate"),
+    ("ca_missing", "no host can join, and the cluster stops when its certificates expire",
+        Place::Any, "quorumctl ca status"),
+    ("ca_on_learner", "with this learner, an attacker could create certificates",
+        Place::Any, "quorumctl ca status"),
+    ("ca_outdated", "the host cannot sign certificates", Place::Any, "quorumctl ca status"),
+    ("ca_rotation_stuck", "the old authority stays trusted",
+        Place::There, "quorumd check"),
+    ("ca_unusable", "the host cannot sign certificates", Place::There, "quorumd check"),
+    ("certificate_expires", "with an expired certificate, the node cannot connect to any member",
+        Place::Any, "quorumctl ca status"),
+    ("change_waits", "no other change of the members can begin", Place::Any, "quorumctl members"),
+    ("clock_behind", "the node refuses the certificates of other members",
+        Place::There, "timedatectl set-ntp true"),
+    ("disk_full", "the host cannot lead, and may fall behind",
+        Place::There, "journalctl --vacuum-size=500M"),
+    ("disk_low", "writes will be refused when the disk is full",
+        Place::There, "journalctl --vacuum-size=500M"),
+    ("draining", "programs on that host lose their access to the cluster",
+        Place::There, "systemctl start quorumd"),
+    ("etcd_alarm", "programs for etcd cannot write", Place::Any, "etcdctl alarm disarm"),
+    ("key_exposed", "other users of that host could take control of the node or the cluster",
+        Place::There, "quorumd check"),
+    ("leases_nearly_full", "at the limit, nobody can get a lock or a lease",
+        Place::Any, "quorumctl lease list"),
+    ("member_file", "after the loss of its data, the host could found a second cluster",
+        Place::Any, "quorumctl members"),
+    ("no_leader", "nobody can write or get a lock", Place::Any, "quorumctl status --cluster"),
+    ("not_ready", "programs on that host may read old data",
+        Place::There, "journalctl -u quorumd -n 50"),
+    ("reboot_overdue", "the host keeps its slot, so that others cannot reboot",
+        Place::Any, "quorumctl reboot list"),
+    ("reload_failed", "the daemon could not start again with these files",
+        Place::There, "quorumd check"),
+    ("removed", "programs on that host cannot use the cluster",
+        Place::There, "systemctl disable --now quorumd.socket quorumd.service"),
+    ("snapshot_refused", "a member cannot catch up with the others",
+        Place::There, "journalctl -u quorumd -n 50"),
+    ("starting", "programs on that host cannot use the cluster yet",
+        Place::There, "journalctl -u quorumd -n 50"),
+    ("store_nearly_full", "at the limit, only reads and deletions work",
+        Place::Any, "quorumctl list --keys-only"),
+    ("waiting_to_be_added", "programs on that host cannot use the cluster yet",
+        Place::There, "quorumctl status"),
+];
+
+/// A code of a later version.
+const UNKNOWN: (&str, &str, Place, &str) =
+    ("", "a newer version of quorumd knows this problem", Place::There, "quorumctl status");
+
+/// Reports problems that the members know themselves. Members with the same problem share a
+/// finding.
+fn health(facts: &Facts) -> Vec<Finding> {
+    let mut notes: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
+    for (member, status) in answers(facts) {
+        for note in status.health.iter().filter(|note| note.code != "peer_unreachable") {
+            notes.entry((&note.code, &note.detail)).or_default().push(member.name.clone());
+        }
+    }
+    let finding = |((code, detail), members): ((&str, &str), Vec<String>)| {
+        let known = HEALTH.iter().find(|(known, ..)| *known == code);
+        let (_, why, place, command) = *known.unwrap_or(&UNKNOWN);
+        Finding {
+            what: format!("{}: {}", names(&members), escaped(detail.as_bytes())),
+            why: why.to_owned(),
+            command: command.to_owned(),
+            hosts: if place == Place::There { members } else { Vec::new() },
+        }
+    };
+    notes.into_iter().map(finding).collect()
+}
+
+fn silent_daemon(facts: &Facts) -> Vec<Finding> {
+    let finding = |error: &String| Finding {
+        what: format!("the daemon of this host does not answer: {error}"),
+        why: "programs on this host cannot use the cluster".to_owned(),
+        command: "systemctl status quorumd".to_owned(),
+        hosts: Vec::new(),
+    };
+    facts.cluster.as_ref().err().map(finding).into_iter().collect()
+}
+
+/// Reports what `quorumd check` has found.
+fn mistakes(facts: &Facts) -> Vec<Finding> {
+    let Some(check) = &facts.check else { return Vec::new() };
+    let why = match check.can_start {
+        true => "the daemon can start, but this can cause a failure later",
+        false => "the daemon cannot start",
+    };
+    let finding = |line: &String| Finding {
+        what: line.clone(),
+        why: why.to_owned(),
+        command: check.command.clone(),
+        hosts: Vec::new(),
+    };
+    check.lines.iter().map(finding).collect()
+}
+
+const NO_MAJORITY: &str = "without a majority of the voters, nobody can write; if they cannot \
+                           return, see \"Quorum lost for good\" in docs/recovery.md";
+
+fn silent_members(facts: &Facts) -> Vec<Finding> {
+    let Ok(cluster) = &facts.cluster else { return Vec::new() };
+    let voters = cluster.members.iter().filter(|member| member.role == MemberRole::Voter);
+    let (voters, alive) = voters.fold((0, 0), |(voters, alive), member| {
+        (voters + 1, alive + usize::from(member.status.is_some()))
+    });
+    let majority = voters / 2 + 1;
+    let finding = |member: &ClusterMemberView| {
+        let error = member.error.as_ref()?;
+        let why = match member.role {
+            MemberRole::Learner => "programs on that host may have no access to the cluster".into(),
+            _ if alive < majority => NO_MAJORITY.into(),
+            _ if alive == majority => "if one more voter fails, nobody can write".into(),
+            _ => format!("only {} more voters may fail", alive - majority),
+        };
+        let error = escaped(error.as_bytes());
+        Some(Finding {
+            what: format!("{} does not answer {}: {error}", member.name, cluster.node),
+            why,
+            command: "systemctl status quorumd".to_owned(),
+            hosts: vec![member.name.clone()],
+        })
+    };
+    cluster.members.iter().filter_map(finding).collect()
+}
+
+/// Reports daemons that have just started and still lack connections. A daemon that fails again and
+/// again always looks like this.
+fn restarts(facts: &Facts) -> Vec<Finding> {
+    let is_missed = |name: &str| {
+        let mut links = answers(facts).flat_map(|(_, status)| &status.links);
+        links.any(|link| !link.connected && link.name == name)
+    };
+    let started = answers(facts).filter(|(_, status)| status.uptime_ms < JUST_STARTED_MS);
+    let finding = |(member, _): (&ClusterMemberView, _)| Finding {
+        what: format!("the daemon of {} has just started, and is not connected yet", member.name),
+        why: "if this message stays, the daemon restarts again and again".to_owned(),
+        command: "journalctl -u quorumd -n 50".to_owned(),
+        hosts: vec![member.name.clone()],
+    };
+    started.filter(|(member, _)| is_missed(&member.name)).map(finding).collect()
+}
+
+/// Returns true unless the daemon is starting or stopping, which explains missing connections.
+fn is_steady(status: &StatusAnswer) -> bool {
+    status.uptime_ms >= JUST_STARTED_MS && status.health.iter().all(|note| note.code != "draining")
+}
+
+/// Reports members that answer this host, but have no connection with each other. The member with
+/// the most broken connections comes first, so that the others need not be reported.
+fn links(facts: &Facts) -> Vec<Finding> {
+    let mut members: Vec<_> = answers(facts).filter(|(_, status)| is_steady(status)).collect();
+    let answered: BTreeMap<&str, &str> =
+        members.iter().map(|(member, _)| (&*member.name, &*member.address)).collect();
+    members.sort_by_key(|(_, status)| Reverse(status.links.len()));
+    let mut reported = BTreeSet::new();
+    let mut findings = Vec::new();
+    for (member, status) in members {
+        let mut peers = Vec::new();
+        let mut first = None;
+        for link in status.links.iter().filter(|link| !link.connected) {
+            let Some(address) = answered.get(&*link.name) else { continue };
+            if reported.insert((&*link.name, &*member.name))
+                && reported.insert((&*member.name, &*link.name))
+            {
+                peers.push(link.name.clone());
+                first.get_or_insert((link.last_error.as_deref(), address));
+            }
+        }
+        let Some((error, address)) = first else { continue };
+        let error = escaped(error.unwrap_or("not connected yet").as_bytes());
+        let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+        findings.push(Finding {
+            what: format!("{} has no connection with {}: {error}", member.name, names(&peers)),
+            why: "if a firewall separates voters, the cluster can lose its leader".to_owned(),
+            command: format!("nc -vz {} {port}", host.trim_matches(['[', ']'])),
+            hosts: vec![member.name.clone()],
+        });
+    }
+    findings
+}
+
+/// Compares each clock with the median of all clocks, because the clock of this host may be the
+/// wrong one.
+fn clocks(facts: &Facts) -> Vec<Finding> {
+    let mut sorted: Vec<i64> =
+        answers(facts).map(|(member, _)| member.clock_difference_ms).collect();
+    sorted.sort_unstable();
+    let median = sorted.get(sorted.len() / 2).copied().unwrap_or_default();
+    let finding = |(member, _): (&ClusterMemberView, &StatusAnswer)| {
+        let ahead = member.clock_difference_ms.saturating_sub(median);
+        if ahead.saturating_abs() < CLOCK_DIFFERENCE_MS {
+            return None;
+        }
+        let side = if ahead > 0 { "ahead of" } else { "behind" };
+        let difference = DurationText(Duration::from_secs(ahead.unsigned_abs() / 1_000));
+        Some(Finding {
+            what: format!("the clock of {} is {difference} {side} the others", member.name),
+            why: "certificates and join tokens can be refused".to_owned(),
+            command: "timedatectl set-ntp true".to_owned(),
+            hosts: vec![member.name.clone()],
+        })
+    };
+    answers(facts).filter_map(finding).collect()
+}
+
+fn versions(facts: &Facts) -> Vec<Finding> {
+    let mut members: BTreeMap<(Vec<u64>, &str), Vec<String>> = BTreeMap::new();
+    for (member, status) in answers(facts) {
+        let numbers = status.version.split(['.', '-', '+']).map_while(|part| part.parse().ok());
+        let version = (numbers.collect(), &*status.version);
+        members.entry(version).or_default().push(member.name.clone());
+    }
+    let Some(((_, newest), _)) = members.pop_last() else { return Vec::new() };
+    let finding = |((_, version), hosts): ((_, &str), Vec<String>)| Finding {
+        what: format!(
+            "version {} runs on {}, but other members run {}",
+            escaped(version.as_bytes()),
+            names(&hosts),
+            escaped(newest.as_bytes())
+        ),
+        why: "different versions are tested only for the time of an upgrade".to_owned(),
+        command: "apt install ./quorumd.deb".to_owned(),
+        hosts,
+    };
+    members.into_iter().map(finding).collect()
+}
+
+fn slow_disks(facts: &Facts) -> Vec<Finding> {
+    let slow = answers(facts).filter(|(_, it)| it.storage.last_write_ms >= SLOW_WRITE_MS);
+    let finding = |(member, status): (&ClusterMemberView, &StatusAnswer)| Finding {
+        what: format!(
+            "the disk of {} is slow: its last write took {} ms",
+            member.name, status.storage.last_write_ms
+        ),
+        why: "every write waits for the disks of a majority of the voters".to_owned(),
+        command: "cat /proc/pressure/io".to_owned(),
+        hosts: vec![member.name.clone()],
+    };
+    slow.map(finding).collect()
+}
+
+/// Returns the members that have answered, with their status.
+fn answers(facts: &Facts) -> impl Iterator<Item = (&ClusterMemberView, &StatusAnswer)> {
+    let members = facts.cluster.iter().flat_map(|cluster| &cluster.members);
+    members.filter_map(|member| Some((member, member.status.as_ref()?)))
+}
+
+/// Lists names for a sentence, such as `web1, web2 and 7 others`.
+fn names(names: &[String]) -> String {
+    let shown = names[..names.len().min(NAMES_MAX)].join(", ");
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => shown,
+        more => format!("{shown} and {more} others"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Check, Facts, Finding, HEALTH, findings, names};
+    use crate::client::{ClusterMemberView, HealthNote, LinkView, StatusAnswer};
+    use crate::ctl::commands::cluster::tests::healthy;
+
+    /// Returns the findings in a cluster of three healthy voters after a change.
+    fn after(change: impl FnOnce(&mut [ClusterMemberView])) -> Vec<Finding> {
+        let mut cluster = healthy();
+        change(&mut cluster.members);
+        findings(&Facts { cluster: Ok(cluster), check: None })
+    }
+
+    fn status(member: &mut ClusterMemberView) -> &mut StatusAnswer {
+        member.status.as_mut().unwrap()
+    }
+
+    /// Checks that there is exactly one finding, with this text.
+    #[track_caller]
+    fn only(findings: &[Finding], page: &str) {
+        let pages: Vec<String> = findings.iter().map(Finding::page).collect();
+        assert_eq!(pages, [page]);
+    }
+
+    #[test]
+    fn a_healthy_cluster_has_no_findings() {
+        assert_eq!(after(|_| ()), []);
+    }
+
+    #[test]
+    fn a_member_that_does_not_answer_is_named_with_the_reason() {
+        let kill = |member: &mut ClusterMemberView| {
+            member.status = None;
+            member.error = Some("connection refused".to_owned());
+        };
+        only(
+            &after(|members| kill(&mut members[2])),
+            "n3 does not answer n1: connection refused\n  why:  if one more voter fails, nobody \
+             can write\n  run (on n3): systemctl status quorumd",
+        );
+        let both = after(|members| members[1..].iter_mut().for_each(kill));
+        assert_eq!(both.len(), 2);
+        assert_eq!(
+            both[0].why,
+            "without a majority of the voters, nobody can write; if they cannot return, see \
+             \"Quorum lost for good\" in docs/recovery.md"
+        );
+    }
+
+    #[test]
+    fn a_broken_connection_is_reported_once() {
+        let link = |name: &str| LinkView {
+            name: name.to_owned(),
+            connected: false,
+            last_error: Some("no route".to_owned()),
+        };
+        let found = after(|members| {
+            status(&mut members[0]).links = vec![link("n3")];
+            status(&mut members[1]).links = vec![link("n3")];
+            status(&mut members[2]).links = vec![link("n1"), link("n2")];
+        });
+        only(
+            &found,
+            "n3 has no connection with n1, n2: no route\n  why:  if a firewall separates voters, \
+             the cluster can lose its leader\n  run (on n3): nc -vz n1 7400",
+        );
+        let found = after(|members| {
+            status(&mut members[0]).links = vec![link("n3")];
+            status(&mut members[2]).links = vec![link("n1")];
+            status(&mut members[2]).uptime_ms = 300;
+        });
+        only(
+            &found,
+            "the daemon of n3 has just started, and is not connected yet\n  why:  if this message \
+             stays, the daemon restarts again and again\n  run (on n3): \
+             journalctl -u quorumd -n 50",
+        );
+        // A member that does not answer is another finding, which explains its broken connections.
+        let found = after(|members| {
+            status(&mut members[0]).links = vec![link("n3")];
+            members[2].status = None;
+        });
+        assert_eq!(found, []);
+    }
+
+    #[test]
+    fn the_wrong_clock_is_found_also_on_this_host() {
+        let clocks = |differences: [i64; 3]| {
+            let found = after(|members| {
+                for (member, difference) in members.iter_mut().zip(differences) {
+                    member.clock_difference_ms = difference;
+                }
+            });
+            found.into_iter().map(|finding| finding.what).collect::<Vec<_>>()
+        };
+        assert_eq!(clocks([0, 1_999, 0]), [""; 0]);
+        assert_eq!(clocks([0, -90_000, 10]), ["the clock of n2 is 90s behind the others"]);
+        assert_eq!(clocks([0, -5_000, -5_100]), ["the clock of n1 is 5s ahead of the others"]);
+    }
+
+    #[test]
+    fn older_versions_are_found() {
+        let found = after(|members| status(&mut members[1]).version = "0.10.0".to_owned());
+        assert_eq!(found[0].what, "version 0.1.0 runs on n1, n3, but other members run 0.10.0");
+        assert_eq!(found.len(), 1);
+    }
+
+    #[test]
+    fn a_slow_disk_is_found() {
+        let write = |ms| after(|members| status(&mut members[1]).storage.last_write_ms = ms);
+        assert_eq!(write(199), []);
+        assert_eq!(write(250)[0].what, "the disk of n2 is slow: its last write took 250 ms");
+    }
+
+    #[test]
+    fn members_with_the_same_problem_share_a_finding() {
+        let note = |code: &str| HealthNote { code: code.to_owned(), detail: "it is so".to_owned() };
+        let found = after(|members| {
+            status(&mut members[0]).health = vec![note("disk_low"), note("peer_unreachable")];
+            status(&mut members[2]).health = vec![note("disk_low"), note("invented")];
+        });
+        assert_eq!(found.len(), 2);
+        assert_eq!((&*found[0].what, found[0].hosts.len()), ("n1, n3: it is so", 2));
+        assert_eq!(found[1].command, "quorumctl status");
+    }
+
+    /// The documentation of `HealthNote` lists all codes.
+    #[test]
+    fn every_health_code_has_a_command() {
+        let types = include_str!("../../../client/messages/node.rs");
+        let (_, list) = types.split_once("The kind of the problem: ").unwrap();
+        let (list, _) = list.split_once("The").unwrap();
+        let codes = list.split('`').skip(1).step_by(2).filter(|code| *code != "peer_unreachable");
+        let known: Vec<&str> = HEALTH.iter().map(|(code, ..)| *code).collect();
+        assert_eq!(codes.collect::<Vec<_>>(), known);
+    }
+
+    #[test]
+    fn while_the_daemon_is_down_its_configuration_is_checked() {
+        let check = |can_start, lines: &[&str]| {
+            let lines = lines.iter().map(|line| (*line).to_owned()).collect();
+            let check = Check { command: "quorumd check".to_owned(), can_start, lines };
+            findings(&Facts { cluster: Err("refused".to_owned()), check: Some(check) })
+        };
+        only(
+            &check(true, &[]),
+            "the daemon of this host does not answer: refused\n  why:  programs on this host \
+             cannot use the cluster\n  run: systemctl status quorumd",
+        );
+        let found = check(false, &["unknown key", "no certificate"]);
+        assert_eq!(found.len(), 3);
+        assert_eq!((&*found[1].what, &*found[1].why), ("unknown key", "the daemon cannot start"));
+    }
+
+    #[test]
+    fn long_lists_of_names_are_cut() {
+        let all: Vec<String> = (1..=9).map(|number| format!("n{number}")).collect();
+        assert_eq!(names(&all), "n1, n2, n3, n4, n5 and 4 others");
+        assert_eq!(names(&all[..2]), "n1, n2");
+    }
+}

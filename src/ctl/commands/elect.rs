@@ -1,0 +1,203 @@
+//! `quorumctl elect`: runs a command while leading an election, or shows who leads.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+
+use super::history::history_page;
+use crate::client::{
+    CampaignOptions, ElectionMessage, ElectionView, ElectionWatch, Error, Place, WriteOptions,
+};
+use crate::ctl::confirm::confirm_takeover;
+use crate::ctl::output::{bytes_of, escaped, place_line, print_note};
+use crate::ctl::session::{Session, duration};
+use crate::supervisor::exit::{Failure, SUCCESS};
+use crate::supervisor::{
+    CandidateOptions, CommandOptions, HoldRequest, Ttl, UnitOptions, wait_and_hold,
+};
+
+/// The daemon sends a message at least every 10 s. After this much silence, the client reconnects.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Pause before each attempt to reconnect.
+const PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl elect reports --value web1:8080 -- ./worker
+  quorumctl elect reports --observe
+  quorumctl elect reports --history")]
+pub(crate) struct Elect {
+    /// Name of the election
+    #[arg(required_unless_present = "list")]
+    name: Option<OsString>,
+    /// Value to publish while leading, such as an address
+    #[arg(long)]
+    value: Option<OsString>,
+    /// How long to wait for the leadership; 0s: do not wait [default: without limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    wait: Option<Duration>,
+    /// How long the leadership lasts after this host fails [default: auto, which is 6s for a
+    /// command, 8s to 15s for a unit, otherwise 10s]
+    #[arg(long, value_name = "DURATION", value_parser = Ttl::parse)]
+    ttl: Option<Ttl>,
+    /// Description for people, which others can read
+    #[arg(long)]
+    info: Option<String>,
+    /// Print the leader, and each new leader, instead of taking part
+    #[arg(long, requires = "name")]
+    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
+    #[arg(conflicts_with_all = ["list", "resign"])]
+    observe: bool,
+    /// List the leader and the candidates of this election, or of all elections
+    #[arg(long, conflicts_with = "resign")]
+    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
+    list: bool,
+    /// Show who leads this election, who led it before, and why not any more
+    #[arg(long, requires = "name", conflicts_with_all = ["list", "observe", "resign", "command"])]
+    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "unit", "as_unit"])]
+    history: bool,
+    /// End the leadership or candidacy with this token, even another user's
+    #[arg(long, value_name = "TOKEN", requires = "name")]
+    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
+    resign: Option<u64>,
+    /// Do not ask on a terminal before --resign
+    #[arg(long, requires = "resign")]
+    yes: bool,
+    #[command(flatten)]
+    run: CommandOptions,
+    #[command(flatten)]
+    unit: UnitOptions,
+    #[command(flatten)]
+    host: CandidateOptions,
+}
+
+impl Elect {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let Some(name) = self.name.as_deref().map(bytes_of) else {
+            return list(session).await.map_err(Failure::into_read_failure);
+        };
+        if self.list || self.history {
+            let view = session.client.election(&name).await;
+            let view = view.map_err(|error| Failure::from(error).into_read_failure())?;
+            let text = match self.history {
+                true => {
+                    history_page(view.leader.as_slice(), view.history.as_deref().unwrap_or(&[]))
+                }
+                false => page(&view),
+            };
+            session.output.print(&view, text)?;
+            return Ok(SUCCESS);
+        }
+        if self.observe {
+            return observe(session, &name).await.map_err(Failure::into_read_failure);
+        }
+        if let Some(token) = self.resign {
+            if !self.yes {
+                confirm_takeover(&format!("resigning token {token}"))?;
+            }
+            let answer = session.client.resign(&name, token, &WriteOptions::default()).await?;
+            session.output.print(&answer, format!("revision {}", answer.revision))?;
+            return Ok(SUCCESS);
+        }
+        let request = HoldRequest::Election(CampaignOptions {
+            value: self.value.as_deref().map_or_else(Bytes::new, bytes_of),
+            ttl: self.ttl.and_then(|ttl| ttl.0),
+            wait: self.wait,
+            info: self.info,
+            outlives_process: false,
+        });
+        let candidate = self.host.candidate(request, &name);
+        match self.unit.job() {
+            Some(job) => self.unit.run(session, job, candidate).await,
+            None => wait_and_hold(session, candidate, &self.run).await,
+        }
+    }
+}
+
+async fn list(session: &Session) -> Result<u8, Failure> {
+    let answer = session.client.elections().await?;
+    session.output.print_pages(&answer, answer.elections.iter().map(page))?;
+    Ok(SUCCESS)
+}
+
+/// Prints each new leader until interrupted. Reconnects when the connection breaks.
+async fn observe(session: &Session, name: &[u8]) -> Result<u8, Failure> {
+    let mut last: Option<Option<Place>> = None;
+    let mut watch = session.client.watch_election(name).await?;
+    loop {
+        let failure = follow(session, &mut watch, &mut last).await?;
+        if !failure.is_transient() {
+            return Err(failure.into());
+        }
+        print_note(&format!("interrupted, reconnecting: {failure}"));
+        watch = loop {
+            tokio::time::sleep(PAUSE).await;
+            match session.client.watch_election(name).await {
+                Ok(watch) => break watch,
+                Err(error) if error.is_transient() => {}
+                Err(error) => return Err(error.into()),
+            }
+        };
+    }
+}
+
+/// Prints each new leader until the stream ends. Returns the reason for its end.
+async fn follow(
+    session: &Session,
+    watch: &mut ElectionWatch,
+    last: &mut Option<Option<Place>>,
+) -> Result<Error, Failure> {
+    loop {
+        let message = match tokio::time::timeout(SILENCE_MAX, watch.next()).await {
+            Ok(Ok(Some(message))) => message,
+            Ok(Ok(None)) => return Ok(Error::Broken { detail: "the stream ended".to_owned() }),
+            Ok(Err(error)) => return Ok(error),
+            Err(_) => return Ok(Error::TimedOut { waited: SILENCE_MAX }),
+        };
+        match &message {
+            ElectionMessage::Error(problem) => {
+                return Ok(Error::Problem(Box::new(problem.clone())));
+            }
+            ElectionMessage::Leader { leader, .. } if last.as_ref() != Some(leader) => {
+                session.output.print(&message, leader_line(leader.as_ref()))?;
+                *last = Some(leader.clone());
+            }
+            _ => {}
+        }
+    }
+}
+
+fn leader_line(leader: Option<&Place>) -> String {
+    leader.map_or_else(|| "no leader".to_owned(), |place| format!("leader: {}", place_line(place)))
+}
+
+fn page(view: &ElectionView) -> String {
+    let mut lines = vec![escaped(&view.name), format!("  {}", leader_line(view.leader.as_ref()))];
+    lines.extend(view.candidates.iter().map(|place| format!("  candidate: {}", place_line(place))));
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_election_is_shown_with_its_leader_and_candidates() {
+        let view: ElectionView = serde_json::from_str(
+            r#"{"name":"e",
+                "leader":{"value":"h:80","token":3,"lease":"2","node":"n1","pid":4,"uid":0},
+                "candidates":[{"value":"","token":5,"lease":"4","node":"n2","pid":6,"uid":0}],
+                "revision":9}"#,
+        )
+        .unwrap();
+        assert_eq!(
+            page(&view),
+            "e\n  leader: token 3 on n1 pid 4 uid 0 lease 2 value h:80\n  \
+             candidate: token 5 on n2 pid 6 uid 0 lease 4 value "
+        );
+        assert_eq!(leader_line(None), "no leader");
+    }
+}

@@ -1,0 +1,46 @@
+//! `quorumctl files`: the command line of the service in `files/`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::ctl::files;
+use crate::ctl::output::print_note;
+use crate::ctl::session::Session;
+use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
+
+#[derive(Args, Debug)]
+pub(crate) struct Files {
+    /// The configuration file
+    #[arg(long, value_name = "FILE", default_value = "/etc/quorumd/files.yaml")]
+    config: PathBuf,
+    /// Check the configuration file, then exit
+    #[arg(long, conflicts_with = "once")]
+    check: bool,
+    /// Bring every file and directory up to date once, then exit with 1 if one of them failed
+    #[arg(long)]
+    once: bool,
+}
+
+impl Files {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let wrong = |mistakes| Failure::new(USAGE, mistakes);
+        if self.check {
+            for warning in files::check(&self.config).map_err(wrong)?.warnings {
+                print_note(&format!("{warning} (warning)"));
+            }
+            session.output.print(&self.config, format!("{}: valid", self.config.display()))?;
+            return Ok(SUCCESS);
+        }
+        let options = files::load(&self.config).map_err(wrong)?;
+        let client = session.client.clone();
+        if self.once {
+            let result = files::run_once(client, options).await;
+            let line = result.map_err(|failures| Failure::new(FAILED, failures))?;
+            session.output.print(&line, line.clone())?;
+        } else {
+            files::run(client, &self.config, options).await?;
+        }
+        Ok(SUCCESS)
+    }
+}

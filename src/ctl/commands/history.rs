@@ -1,0 +1,72 @@
+//! Shows who holds a lock or leads an election, who did before, and why not any more.
+
+use std::time::Duration;
+
+use crate::client::{EndReason, PastHolder, Place};
+use crate::ctl::output::{escaped, holder, table, time_text};
+
+/// Stands for a host that is no longer a member.
+const REMOVED: &str = "a removed node";
+
+/// Returns a table of the present and the past holders, the newest first.
+pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
+    if holders.is_empty() && past.is_empty() {
+        return "nobody has held it, or that is forgotten".to_owned();
+    }
+    let mut rows = vec![["HELD BY", "SINCE", "UNTIL", "END", "INFO"].map(str::to_owned).to_vec()];
+    rows.extend(holders.iter().rev().map(|place| {
+        let since = place.since_ms.map(time).unwrap_or_default();
+        let holder = holder(place.node.as_deref().unwrap_or(REMOVED), place.pid, place.uid);
+        vec![holder, since, "now".to_owned(), String::new(), escaped(place.info.as_bytes())]
+    }));
+    rows.extend(past.iter().map(|past| {
+        let holder = holder(past.node.as_deref().unwrap_or(REMOVED), past.pid, Some(past.uid));
+        let (since, until) = (time(past.since_ms), time(past.until_ms));
+        vec![holder, since, until, reason(past), escaped(past.info.as_bytes())]
+    }));
+    table(&rows)
+}
+
+fn time(since_1970_ms: u64) -> String {
+    time_text(Duration::from_millis(since_1970_ms))
+}
+
+fn reason(past: &PastHolder) -> String {
+    let reason = match past.end {
+        EndReason::Exited => "exited or disconnected",
+        EndReason::Expired => "lease expired",
+        EndReason::NodeLost => "host lost",
+        EndReason::NodeRestarted => "daemon restarted",
+        EndReason::Released => "released",
+        EndReason::Revoked => {
+            let by = past.revoked_by.as_ref();
+            let by = by.map(|by| holder(by.node.as_deref().unwrap_or(REMOVED), None, Some(by.uid)));
+            return format!("ended by {}", by.as_deref().unwrap_or("another user"));
+        }
+        EndReason::Unknown => "unknown",
+    };
+    reason.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_holder_is_the_first() {
+        let place = r#"{"token":9,"lease":"2","node":"n1","pid":4,"uid":0,"info":"x",
+                        "since_ms":120000}"#;
+        let holders: [Place; 1] = [serde_json::from_str(place).unwrap()];
+        let past = r#"[{"token":7,"node":"n2","pid":null,"uid":0,"info":"","since_ms":60000,
+                        "until_ms":119000,"end":"revoked","revoked_by":{"node":"n3","uid":5}},
+                       {"token":5,"node":null,"pid":8,"uid":0,"info":"","since_ms":0,
+                        "until_ms":60000,"end":"node_lost"}]"#;
+        let past: Vec<PastHolder> = serde_json::from_str(past).unwrap();
+        let wanted = "\
+HELD BY                     SINCE                 UNTIL                 END                INFO
+n1 pid 4 uid 0              1970-01-01T00:02:00Z  now                                      x
+n2 uid 0                    1970-01-01T00:01:00Z  1970-01-01T00:01:59Z  ended by n3 uid 5
+a removed node pid 8 uid 0  1970-01-01T00:00:00Z  1970-01-01T00:01:00Z  host lost";
+        assert_eq!(history_page(&holders, &past), wanted);
+    }
+}

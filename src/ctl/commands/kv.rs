@@ -1,0 +1,340 @@
+//! The commands for keys: `put`, `get`, `delete`, `list`, `txn` and `compact`.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, IsTerminal as _, Read as _};
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::client::{
+    DeleteOptions, GetOptions, HexId, ListOptions, PutCondition, PutOptions, ReadOptions, Record,
+    TxnAnswer, TxnRequest, TxnResult,
+};
+use crate::ctl::output::{Output, bytes_of, escaped, print_note, print_raw, record_page};
+use crate::ctl::session::{Session, WriteArgs};
+use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+use crate::support::os::decode_text;
+
+fn read_options(local: bool) -> ReadOptions {
+    if local { ReadOptions::local() } else { ReadOptions::default() }
+}
+
+fn standard_input() -> io::Result<Vec<u8>> {
+    if io::stdin().is_terminal() {
+        print_note("reading from the terminal: end with Ctrl-D");
+    }
+    let mut bytes = Vec::new();
+    io::stdin().lock().read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl put app/limit 20
+  quorumctl put app/limit 21 --if-revision 42
+  quorumctl put app/flags -- --timeout=30s
+  quorumctl put app/config - < config.json")]
+pub(crate) struct Put {
+    /// Key to set
+    key: OsString,
+    /// Value to store; read from standard input if it is missing or "-"
+    #[arg(allow_hyphen_values = true)]
+    value: Option<OsString>,
+    /// Attach the key to this lease, and delete it when the lease ends
+    #[arg(long, value_name = "ID")]
+    lease: Option<HexId>,
+    /// Set the key only if this revision changed it last
+    #[arg(long, value_name = "REVISION", conflicts_with = "if_absent")]
+    if_revision: Option<u64>,
+    /// Set the key only if it does not exist
+    #[arg(long)]
+    if_absent: bool,
+    #[command(flatten)]
+    write_args: WriteArgs,
+    /// The option that follows the key, if it may have been meant as the value.
+    #[arg(skip)]
+    pub(crate) in_place_of_value: Option<OsString>,
+}
+
+impl Put {
+    pub(crate) fn has_value(&self) -> bool {
+        self.value.is_some()
+    }
+
+    /// Returns the failure for an option that stands where the value was expected.
+    pub(crate) fn value_is_option(option: &OsString) -> Failure {
+        let message = format!(
+            "nothing was stored: \"{}\" was read as an option, and there is no value. Write \
+             `put KEY -- VALUE` if it begins with a dash, and `put KEY \"\"` for an empty one",
+            escaped(&bytes_of(option))
+        );
+        Failure::new(USAGE, message)
+    }
+
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let value = match self.value.as_ref().filter(|value| *value != "-") {
+            Some(value) => bytes_of(value),
+            None => standard_input()?.into(),
+        };
+        if let Some(option) = self.in_place_of_value.as_ref().filter(|_| value.is_empty()) {
+            return Err(Self::value_is_option(option));
+        }
+        let condition = match (self.if_revision, self.if_absent) {
+            (Some(revision), _) => PutCondition::Revision(revision),
+            (None, true) => PutCondition::Absent,
+            (None, false) => PutCondition::Always,
+        };
+        let options = PutOptions { condition, lease: self.lease, write: self.write_args.options() };
+        let answer = session.client.put_with(bytes_of(&self.key), value, &options).await?;
+        session.output.print(&answer, format!("revision {}", answer.revision))?;
+        Ok(SUCCESS)
+    }
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl get app/limit
+  quorumctl get app/limit --revision 42 --meta")]
+pub(crate) struct Get {
+    /// Key to read
+    key: OsString,
+    /// Read what this node has, which may be stale; this works without a leader
+    #[arg(long)]
+    local: bool,
+    /// Read the key as it was at this revision
+    #[arg(long)]
+    revision: Option<u64>,
+    /// Print the key's revisions, version and lease too
+    #[arg(long)]
+    meta: bool,
+}
+
+impl Get {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let options = GetOptions { revision: self.revision, read: read_options(self.local) };
+        let key = bytes_of(&self.key);
+        let Some(record) = session.client.get_with(&key, &options).await? else {
+            return Err(Failure::new(NOT_FOUND, format!("no key is named \"{}\"", escaped(&key))));
+        };
+        match (session.output, self.meta) {
+            (Output::Text, false) => print_raw(&record.value.unwrap_or_default())?,
+            _ => session.output.print(&record, record_page(&record))?,
+        }
+        Ok(SUCCESS)
+    }
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl delete app/limit
+  quorumctl delete --prefix app/")]
+pub(crate) struct Delete {
+    /// Key to delete
+    #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
+    key: Option<OsString>,
+    /// Delete all keys that begin with this prefix
+    #[arg(long)]
+    prefix: Option<OsString>,
+    /// Confirm that an empty prefix deletes every key
+    #[arg(long, conflicts_with = "key")]
+    all: bool,
+    /// Delete the key only if this revision changed it last
+    #[arg(long, value_name = "REVISION", conflicts_with = "prefix")]
+    if_revision: Option<u64>,
+    #[command(flatten)]
+    write_args: WriteArgs,
+}
+
+impl Delete {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let write = self.write_args.options();
+        let answer = match (self.key, self.prefix) {
+            (Some(key), _) => {
+                let options = DeleteOptions { if_revision: self.if_revision, write };
+                session.client.delete_with(bytes_of(&key), &options).await?
+            }
+            (None, Some(prefix)) if prefix.is_empty() && !self.all => {
+                let message = "an empty prefix matches every key: to delete them all, add --all";
+                return Err(Failure::new(USAGE, message));
+            }
+            (None, Some(prefix)) if prefix.is_empty() => session.client.delete_all(&write).await?,
+            (None, prefix) => {
+                let prefix = bytes_of(&prefix.unwrap_or_default());
+                session.client.delete_prefix(prefix, &write).await?
+            }
+        };
+        let text = format!("deleted {}, revision {}", answer.deleted, answer.revision);
+        session.output.print(&answer, text)?;
+        Ok(SUCCESS)
+    }
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl list app/
+  quorumctl list app/ --keys-only --limit 10")]
+pub(crate) struct List {
+    /// Prefix of the keys to list; empty: all keys
+    #[arg(default_value = "")]
+    prefix: OsString,
+    /// Print only the keys, not their values
+    #[arg(long)]
+    keys_only: bool,
+    /// Print at most this number of keys
+    #[arg(long)]
+    limit: Option<u64>,
+    /// List the keys as they were at this revision
+    #[arg(long)]
+    revision: Option<u64>,
+    /// List what this node has, which may be stale; this works without a leader
+    #[arg(long)]
+    local: bool,
+}
+
+impl List {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let prefix = bytes_of(&self.prefix);
+        let mut left = self.limit.unwrap_or(u64::MAX);
+        let mut options = ListOptions {
+            keys_only: self.keys_only,
+            revision: self.revision,
+            read: read_options(self.local),
+            ..ListOptions::default()
+        };
+        while left > 0 {
+            // The daemon returns 1000 keys per page unless the request asks for fewer.
+            options.limit = Some(left).filter(|left| *left < 1_000);
+            let page = session.client.list(&prefix, &options).await?;
+            for record in &page.keys {
+                session.output.print(record, list_line(record))?;
+            }
+            left = left.saturating_sub(u64::try_from(page.keys.len()).unwrap_or(u64::MAX));
+            let Some(last) = page.keys.last().filter(|_| page.more) else { break };
+            options.start_after = Some(last.key.clone());
+            options.revision = Some(page.revision);
+        }
+        Ok(SUCCESS)
+    }
+}
+
+fn list_line(record: &Record) -> String {
+    match &record.value {
+        Some(value) => format!("{}\t{}", escaped(&record.key), escaped(value)),
+        None => escaped(&record.key),
+    }
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = r#"Examples:
+  quorumctl txn change.json
+  echo '{"if": [{"key": "app/owner", "field": "version", "op": "==", "value": 0}],
+    "then": [{"put": {"key": "app/owner", "value": "web1"}}]}' | quorumctl txn
+
+Exit status: 0 the conditions held; 4 a condition did not hold"#)]
+pub(crate) struct Txn {
+    /// File with the transaction as JSON; standard input is read if it is missing or "-"
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    write_args: WriteArgs,
+}
+
+impl Txn {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let name = self
+            .file
+            .as_ref()
+            .map_or_else(|| "standard input".to_owned(), |file| file.display().to_string());
+        let json = match self.file.filter(|file| file.as_os_str() != "-") {
+            Some(file) => fs::read(&file),
+            None => standard_input(),
+        };
+        let wrong = |error: &dyn std::fmt::Display| Failure::new(USAGE, format!("{name}: {error}"));
+        let json = json.map_err(|error| wrong(&error))?;
+        let json = decode_text(&json).map_err(|error| wrong(&error))?;
+        let request: TxnRequest = serde_json::from_str(json).map_err(|error| wrong(&error))?;
+        let answer = session.client.txn(&request, &self.write_args.options()).await?;
+        session.output.print(&answer, txn_page(&answer))?;
+        Ok(if answer.succeeded { SUCCESS } else { CONDITION_FAILED })
+    }
+}
+
+fn txn_page(answer: &TxnAnswer) -> String {
+    let branch = if answer.succeeded { "then" } else { "else" };
+    let mut lines = vec![format!("{branch}, revision {}", answer.revision)];
+    for result in &answer.results {
+        match result {
+            TxnResult::Delete { deleted } => lines.push(format!("deleted {deleted}")),
+            TxnResult::Get { count, keys } => {
+                lines.push(format!("found {count}"));
+                lines.extend(keys.iter().map(list_line));
+            }
+            TxnResult::Put { version, .. } => lines.push(format!("put version {version}")),
+        }
+    }
+    lines.join("\n")
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  quorumctl compact 1200")]
+pub(crate) struct Compact {
+    /// Oldest revision that stays readable
+    revision: u64,
+    #[command(flatten)]
+    write_args: WriteArgs,
+}
+
+impl Compact {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let answer = session.client.compact(self.revision, &self.write_args.options()).await?;
+        let text = format!("readable from revision {}", answer.compact_revision);
+        session.output.print(&answer, text)?;
+        Ok(SUCCESS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::client::Consistency;
+
+    #[test]
+    fn lists_and_transactions_are_shown_on_lines() {
+        let record = Record {
+            key: Bytes::from_static(b"a/b"),
+            value: Some(Bytes::from_static(b"1\n2")),
+            create_revision: 2,
+            mod_revision: 3,
+            version: 2,
+            lease: None,
+        };
+        assert_eq!(list_line(&record), "a/b\t1\\n2");
+        assert_eq!(list_line(&Record { value: None, ..record.clone() }), "a/b");
+        let page =
+            "key: a/b\ncreate_revision: 2\nmod_revision: 3\nversion: 2\nlease: none\nvalue: 1\\n2";
+        assert_eq!(record_page(&record), page);
+        let answer = TxnAnswer {
+            succeeded: false,
+            revision: 4,
+            results: vec![
+                TxnResult::Get { count: 1, keys: vec![record] },
+                TxnResult::Delete { deleted: 2 },
+                TxnResult::Put { create_revision: 4, mod_revision: 4, version: 1 },
+            ],
+        };
+        let page = "else, revision 4\nfound 1\na/b\t1\\n2\ndeleted 2\nput version 1";
+        assert_eq!(txn_page(&answer), page);
+    }
+
+    #[test]
+    fn consistency_follows_the_flag() {
+        assert_eq!(read_options(false).consistency, Consistency::Linearizable);
+        assert_eq!(read_options(true).consistency, Consistency::Local { min_revision: None });
+    }
+}

@@ -1,0 +1,252 @@
+//! `quorumctl lease`: grants, renews, revokes and shows leases.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+
+use crate::client::{
+    Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, ReadOptions,
+};
+use crate::ctl::confirm::confirm_takeover;
+use crate::ctl::output::{escaped, table};
+use crate::ctl::session::{Session, WriteArgs, duration};
+use crate::supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  quorumctl lease grant --ttl 30s
+  quorumctl lease list")]
+pub(crate) enum LeaseCommand {
+    /// Print the state of a lease, and each change of it
+    #[command(after_help = "Examples:\n  quorumctl lease events 1f")]
+    Events {
+        /// Id of the lease
+        id: HexId,
+    },
+    /// Show a lease and the keys that are attached to it
+    #[command(after_help = "Examples:\n  quorumctl lease get 1f")]
+    Get {
+        /// Id of the lease
+        id: HexId,
+    },
+    /// Grant a lease and print its id
+    #[command(after_help = "\
+Examples:
+  quorumctl lease grant --ttl 30s
+  quorumctl lease grant --bind process --pid 4711")]
+    Grant {
+        /// How long the lease lives without a renewal [default: 10s]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        ttl: Option<Duration>,
+        /// Who renews the lease: the caller (none), or the daemon while a process runs (process)
+        /// [default: none]
+        #[arg(long, value_parser = ["none", "process"])]
+        bind: Option<String>,
+        /// Id of the process for --bind process, which it implies [default: the process that
+        /// started quorumctl]
+        #[arg(long)]
+        pid: Option<u32>,
+        /// Description for people, which others can read
+        #[arg(long)]
+        info: Option<String>,
+        #[command(flatten)]
+        write_args: WriteArgs,
+    },
+    /// Renew a lease again and again until interrupted
+    #[command(after_help = "\
+Examples:
+  quorumctl lease keepalive 1f
+  quorumctl lease keepalive 1f --once")]
+    Keepalive {
+        /// Id of the lease
+        id: HexId,
+        /// Renew the lease only once
+        #[arg(long)]
+        once: bool,
+    },
+    /// List all leases
+    #[command(after_help = "Examples:\n  quorumctl lease list")]
+    List,
+    /// Revoke a lease and delete the keys that are attached to it
+    #[command(after_help = "Examples:\n  quorumctl lease revoke 1f")]
+    Revoke {
+        /// Id of the lease
+        id: HexId,
+        /// Do not ask on a terminal
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        write_args: WriteArgs,
+    },
+}
+
+impl LeaseCommand {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        match self {
+            Self::Events { id } => events(session, id).await.map_err(Failure::into_read_failure),
+            Self::Get { id } => {
+                let reply = session.client.lease(id, &ReadOptions::default()).await;
+                let view = reply.map_err(|error| Failure::from(error).into_read_failure())?.answer;
+                session.output.print(&view, page(&view))?;
+                Ok(SUCCESS)
+            }
+            Self::Grant { ttl, bind, pid, info, write_args } => {
+                let (bind, pid) = binding(bind.as_deref(), pid)?;
+                let request = GrantLeaseRequest { ttl: ttl.map(DurationText), bind, pid, info };
+                let reply = session.client.grant_lease(&request, &write_args.options()).await?;
+                session.output.print(&reply.answer, reply.answer.lease.to_string())?;
+                Ok(SUCCESS)
+            }
+            Self::Keepalive { id, once } => keep_alive(session, id, once).await,
+            Self::List => {
+                let answer = session.client.leases().await;
+                let answer = answer.map_err(|error| Failure::from(error).into_read_failure())?;
+                session.output.print(&answer, list_table(&answer.leases))?;
+                Ok(SUCCESS)
+            }
+            Self::Revoke { id, yes, write_args } => {
+                if !yes {
+                    confirm_takeover(&format!("revoking lease {id}"))?;
+                }
+                let answer = session.client.revoke_lease(id, &write_args.options()).await?;
+                session.output.print(&answer, format!("revision {}", answer.revision))?;
+                Ok(SUCCESS)
+            }
+        }
+    }
+}
+
+/// Returns what a new lease is bound to. `quorumctl` itself ends at once, so the default process is
+/// the one that started it.
+fn binding(bind: Option<&str>, pid: Option<u32>) -> Result<(Option<Bind>, Option<u32>), Failure> {
+    match (bind, pid) {
+        (Some("process"), None) => {
+            let parent = std::os::unix::process::parent_id();
+            Ok((Some(Bind::Process), Some(parent)))
+        }
+        (Some("none"), Some(_)) => {
+            let text = "--pid requires --bind process";
+            Err(Failure::new(USAGE, text.to_owned()))
+        }
+        (_, Some(pid)) => Ok((Some(Bind::Process), Some(pid))),
+        (_, None) => Ok((None, None)),
+    }
+}
+
+async fn keep_alive(session: &Session, id: HexId, once: bool) -> Result<u8, Failure> {
+    let mut valid_until = None;
+    loop {
+        let pause = match session.client.keep_alive(id).await {
+            Ok(reply) => {
+                let text = format!("valid for {} ms", reply.answer.valid_for_ms);
+                session.output.print(&reply.answer, text)?;
+                valid_until = Some(reply.valid_until);
+                Duration::from_millis(reply.answer.ttl_ms / 3)
+            }
+            // While the lease is valid, the next renewal may still succeed in time.
+            Err(error) if error.is_transient() && valid_until.is_some() => {
+                if valid_until.is_some_and(|until| until.remaining().is_zero()) {
+                    return Err(Failure::new(HOLD_LOST, format!("not renewed in time: {error}")));
+                }
+                Duration::from_millis(100)
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if once {
+            return Ok(SUCCESS);
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+async fn events(session: &Session, id: HexId) -> Result<u8, Failure> {
+    let mut events = session.client.lease_events(id).await?;
+    while let Some(message) = events.next().await? {
+        session.output.print(&message, event_line(&message))?;
+        if message.state == LeaseState::Lost {
+            return Ok(HOLD_LOST);
+        }
+    }
+    Ok(SUCCESS)
+}
+
+fn event_line(message: &LeaseMessage) -> String {
+    let state = match message.state {
+        LeaseState::Active => "active",
+        LeaseState::AtRisk => "at_risk",
+        LeaseState::Error => "error",
+        LeaseState::Lost => "lost",
+        LeaseState::Unknown => "unknown",
+    };
+    let reason = message.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    format!("{state}, valid for {} ms{reason}", message.valid_for_ms)
+}
+
+fn bind_name(bind: Bind) -> &'static str {
+    match bind {
+        Bind::Connection => "connection",
+        Bind::Node => "node",
+        Bind::None => "none",
+        Bind::Process => "process",
+    }
+}
+
+fn page(view: &LeaseView) -> String {
+    let known = |millis: Option<u64>| {
+        millis.map_or_else(|| "unknown".to_owned(), |millis| format!("{millis} ms"))
+    };
+    let mut lines = vec![
+        format!("lease: {}", view.lease),
+        format!("ttl: {} ms", view.ttl_ms),
+        format!("remaining: {}", known(view.remaining_ms)),
+        format!("valid for: {}", known(view.valid_for_ms)),
+        format!("bind: {}", bind_name(view.bind)),
+        format!("node: {}", view.node.as_deref().unwrap_or("?")),
+        format!("pid: {}", view.pid.map_or_else(|| "?".to_owned(), |pid| pid.to_string())),
+        format!("uid: {}", view.uid),
+        format!("info: {}", escaped(view.info.as_bytes())),
+    ];
+    lines.extend(view.keys.iter().map(|key| format!("key: {}", escaped(&key.0))));
+    lines.join("\n")
+}
+
+fn list_table(leases: &[LeaseView]) -> String {
+    let head = ["LEASE", "TTL", "BIND", "NODE", "PID", "UID", "INFO"];
+    let mut rows = vec![head.map(str::to_owned).to_vec()];
+    for view in leases {
+        rows.push(vec![
+            view.lease.to_string(),
+            DurationText(Duration::from_millis(view.ttl_ms)).to_string(),
+            bind_name(view.bind).to_owned(),
+            view.node.clone().unwrap_or_else(|| "?".to_owned()),
+            view.pid.map_or_else(|| "?".to_owned(), |pid| pid.to_string()),
+            view.uid.to_string(),
+            escaped(view.info.as_bytes()),
+        ]);
+    }
+    table(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_is_shown_on_a_page_and_in_a_table() {
+        let view: LeaseView = serde_json::from_str(
+            r#"{"lease":"1f","ttl_ms":10000,"remaining_ms":null,"valid_for_ms":900,
+                "bind":"none","node":"n1","pid":7,"uid":0,
+                "info":"x","keys":[{"key":"a"}]}"#,
+        )
+        .unwrap();
+        let text = page(&view);
+        assert!(text.contains("remaining: unknown\nvalid for: 900 ms\nbind: none"), "{text}");
+        assert!(text.ends_with("info: x\nkey: a"), "{text}");
+        let text = list_table(&[view]);
+        assert_eq!(
+            text,
+            "LEASE  TTL  BIND  NODE  PID  UID  INFO\n1f     10s  none  n1    7    0    x"
+        );
+    }
+}

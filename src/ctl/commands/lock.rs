@@ -1,0 +1,157 @@
+//! `quorumctl lock`: runs a command while holding a lock, or shows who holds it.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::history::history_page;
+use crate::client::{AcquireOptions, LockView, Mode, WriteOptions};
+use crate::ctl::confirm::confirm_takeover;
+use crate::ctl::output::{bytes_of, escaped, place_line};
+use crate::ctl::session::{Session, duration};
+use crate::supervisor::exit::{Failure, SUCCESS};
+use crate::supervisor::{
+    CandidateOptions, CommandOptions, HoldRequest, Ttl, UnitOptions, wait_and_hold,
+};
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl lock nightly -- ./backup.sh
+  quorumctl lock nightly --wait 0s -- ./backup.sh
+  quorumctl lock --list
+  quorumctl lock nightly --history")]
+pub(crate) struct Lock {
+    /// Name of the lock
+    #[arg(required_unless_present = "list")]
+    name: Option<OsString>,
+    /// How long to wait for the lock; 0s: do not wait [default: without limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    wait: Option<Duration>,
+    /// How many callers can hold the lock at once; all must pass the same number [default: 1]
+    #[arg(long, value_name = "N")]
+    slots: Option<u32>,
+    /// Share the lock with all other callers that use --shared
+    #[arg(long, conflicts_with = "slots")]
+    shared: bool,
+    /// How long the lock stays taken after this host fails [default: auto, which is 6s with
+    /// --restart, --priority or --interface, 8s to 15s for a unit, otherwise 10s]
+    #[arg(long, value_name = "DURATION", value_parser = Ttl::parse)]
+    ttl: Option<Ttl>,
+    /// Description for people, which others can read
+    #[arg(long)]
+    info: Option<String>,
+    /// List the holders and the waiting callers of this lock, or of all locks
+    #[arg(long, conflicts_with_all = ["command", "unit", "as_unit", "release"])]
+    #[arg(conflicts_with_all = ["wait", "slots", "shared", "ttl", "info"])]
+    list: bool,
+    /// Show who holds this lock, who held it before, and why not any more
+    #[arg(long, requires = "name", conflicts_with_all = ["list", "command", "unit", "as_unit"])]
+    #[arg(conflicts_with_all = ["release", "wait", "slots", "shared", "ttl", "info"])]
+    history: bool,
+    /// Release the lock that is held with this token, even another user's
+    #[arg(long, value_name = "TOKEN", requires = "name")]
+    #[arg(conflicts_with_all = ["command", "unit", "as_unit"])]
+    #[arg(conflicts_with_all = ["wait", "slots", "shared", "ttl", "info"])]
+    release: Option<u64>,
+    /// Do not ask on a terminal before --release
+    #[arg(long, requires = "release")]
+    yes: bool,
+    #[command(flatten)]
+    run: CommandOptions,
+    #[command(flatten)]
+    unit: UnitOptions,
+    #[command(flatten)]
+    host: CandidateOptions,
+}
+
+impl Lock {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let Some(name) = self.name.as_deref().map(bytes_of) else {
+            return list(session).await.map_err(Failure::into_read_failure);
+        };
+        if self.list {
+            return view(session, &name).await.map_err(Failure::into_read_failure);
+        }
+        if self.history {
+            return history(session, &name).await.map_err(Failure::into_read_failure);
+        }
+        if let Some(token) = self.release {
+            if !self.yes {
+                confirm_takeover(&format!("releasing token {token}"))?;
+            }
+            let options = WriteOptions::default();
+            let answer = session.client.release_lock(&name, token, &options).await?;
+            session.output.print(&answer, format!("revision {}", answer.revision))?;
+            return Ok(SUCCESS);
+        }
+        let mode = if self.shared { Mode::Shared } else { Mode::Exclusive };
+        let request = HoldRequest::Lock(AcquireOptions {
+            ttl: self.ttl.and_then(|ttl| ttl.0),
+            wait: self.wait,
+            slots: self.slots,
+            mode,
+            info: self.info,
+            outlives_process: false,
+        });
+        let candidate = self.host.candidate(request, &name);
+        match self.unit.job() {
+            Some(job) => self.unit.run(session, job, candidate).await,
+            None => wait_and_hold(session, candidate, &self.run).await,
+        }
+    }
+}
+
+async fn list(session: &Session) -> Result<u8, Failure> {
+    let answer = session.client.locks().await?;
+    session.output.print_pages(&answer, answer.locks.iter().map(page))?;
+    Ok(SUCCESS)
+}
+
+async fn view(session: &Session, name: &[u8]) -> Result<u8, Failure> {
+    let view = session.client.lock_view(name).await?;
+    session.output.print(&view, page(&view))?;
+    Ok(SUCCESS)
+}
+
+async fn history(session: &Session, name: &[u8]) -> Result<u8, Failure> {
+    let view = session.client.lock_view(name).await?;
+    let past = view.history.as_deref().unwrap_or_default();
+    session.output.print(&view, history_page(&view.holders, past))?;
+    Ok(SUCCESS)
+}
+
+fn page(view: &LockView) -> String {
+    let slots = if view.slots == 1 { String::new() } else { format!(" ({} slots)", view.slots) };
+    let mut lines = vec![format!("{}{slots}", escaped(&view.name))];
+    lines.extend(view.holders.iter().map(|place| format!("  held: {}", place_line(place))));
+    lines.extend(view.waiters.iter().map(|place| format!("  waiting: {}", place_line(place))));
+    if view.holders.is_empty() {
+        lines.push("  free".to_owned());
+    }
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_is_shown_with_its_queue() {
+        let view: LockView = serde_json::from_str(
+            r#"{"name":"l","slots":2,
+                "holders":[{"token":3,"lease":"2","node":"n1","pid":4,"uid":0}],
+                "waiters":[{"token":5,"lease":"4","node":null,"pid":null,"uid":null}],
+                "revision":9}"#,
+        )
+        .unwrap();
+        assert_eq!(
+            page(&view),
+            "l (2 slots)\n  held: token 3 on n1 pid 4 uid 0 lease 2\n  \
+             waiting: token 5 on ? lease 4"
+        );
+        let free = LockView { slots: 1, holders: Vec::new(), waiters: Vec::new(), ..view };
+        assert_eq!(page(&free), "l\n  free");
+    }
+}

@@ -1,0 +1,434 @@
+//! `quorumctl members`: lists the members of the cluster, and changes them.
+//!
+//! Each request names all members to have after the change, and the index of the members that it is
+//! based on. The daemon rejects the request if somebody else has changed the members meanwhile.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+
+use crate::client::{
+    ChangeDone, Error, Incarnation, MemberAddress, MemberRole, MemberView, MembersAnswer,
+    MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,
+};
+use crate::ctl::confirm::{ask_to_continue, has_terminal};
+use crate::ctl::output::{Output, print_note, table};
+use crate::ctl::session::Session;
+use crate::supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+
+/// Without a subcommand, the members are listed.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl members
+  quorumctl members add web4=10.0.0.4:7400 --voter")]
+pub(crate) struct Members {
+    #[command(subcommand)]
+    command: Option<MembersCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum MembersCommand {
+    /// Add nodes as learners, or as voters with --voter
+    #[command(after_help = "\
+Examples:
+  quorumctl members add web4=10.0.0.4:7400
+  quorumctl members add web4=10.0.0.4:7400 web5=10.0.0.5:7400 --voter")]
+    Add {
+        /// Nodes to add; each must run and wait to be added
+        #[arg(required = true, value_name = "NAME=HOST:PORT", value_parser = node_at)]
+        nodes: Vec<MemberAddress>,
+        /// Give the nodes a vote as soon as they have caught up
+        #[arg(long)]
+        voter: bool,
+        #[command(flatten)]
+        how: ChangeArgs,
+    },
+    /// Cancel a change whose new voters have not caught up
+    #[command(after_help = "Examples:\n  quorumctl members cancel")]
+    Cancel,
+    /// Turn voters into learners, which receive the log but do not vote
+    #[command(after_help = "Examples:\n  quorumctl members demote web1")]
+    Demote(NamedMembers),
+    /// List the members
+    #[command(after_help = "\
+Examples:
+  quorumctl members list
+  quorumctl members list --output json")]
+    List,
+    /// Turn learners into voters as soon as they have caught up
+    #[command(after_help = "Examples:\n  quorumctl members promote web4 web5")]
+    Promote(NamedMembers),
+    /// Remove members from the cluster
+    #[command(after_help = "Examples:\n  quorumctl members remove web3")]
+    Remove(NamedMembers),
+    /// Replace a member that lost its data directory by the new node with its name
+    #[command(after_help = "\
+Examples:
+  quorumctl members replace web2
+  quorumctl members replace web2 10.0.0.9:7400")]
+    Replace {
+        /// Name of the member
+        name: String,
+        /// Address of the new node [default: the address of the member]
+        #[arg(value_name = "HOST:PORT")]
+        address: Option<String>,
+        #[command(flatten)]
+        how: ChangeArgs,
+    },
+    /// Set all members at once; members that are not named are removed
+    #[command(after_help = "\
+Examples:
+  quorumctl members set --voters web1,web2,web4=10.0.0.4:7400 --learners web3")]
+    Set {
+        /// All members that will vote; new ones need an address
+        #[arg(long, required = true, value_delimiter = ',', value_name = "NAME[=HOST:PORT],…")]
+        voters: Vec<String>,
+        /// All members that will receive the log but not vote
+        #[arg(long, value_delimiter = ',', value_name = "NAME[=HOST:PORT],…")]
+        learners: Vec<String>,
+        #[command(flatten)]
+        how: ChangeArgs,
+    },
+    /// Transfer the leadership to another voter
+    #[command(
+        visible_alias = "move-leader",
+        after_help = "Examples:\n  quorumctl members transfer-leader web2"
+    )]
+    TransferLeader {
+        /// Name of the new leader [default: the voter that is best prepared]
+        name: Option<String>,
+    },
+}
+
+#[derive(Args, Debug)]
+struct NamedMembers {
+    /// Names of the members
+    #[arg(required = true)]
+    names: Vec<String>,
+    #[command(flatten)]
+    how: ChangeArgs,
+}
+
+#[derive(Args, Clone, Copy, Debug)]
+struct ChangeArgs {
+    /// Change the members even if too few new voters answer to commit anything afterwards
+    #[arg(long)]
+    force: bool,
+    /// Replace a current change whose new voters have not caught up
+    #[arg(long)]
+    supersede: bool,
+    /// Do not ask on a terminal before a change that leaves fewer than three voters
+    #[arg(long)]
+    yes: bool,
+}
+
+/// The members to have after the change, by name: true for a voter, and an address to connect to.
+type Wanted = BTreeMap<String, (bool, Option<String>)>;
+
+impl Members {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let client = &session.client;
+        match self.command {
+            None | Some(MembersCommand::List) => {
+                list(session).await.map_err(Failure::into_read_failure)
+            }
+            Some(MembersCommand::Cancel) => {
+                let done = client.cancel_change().await?;
+                session.output.print(&done, done_text(&done))?;
+                Ok(SUCCESS)
+            }
+            Some(MembersCommand::TransferLeader { name }) => {
+                let moved = client.move_leader(name.as_deref()).await?;
+                let text = format!("{} leads (term {})", moved.leader, moved.term);
+                session.output.print(&moved, text)?;
+                Ok(SUCCESS)
+            }
+            Some(command) => change(session, command).await,
+        }
+    }
+}
+
+async fn list(session: &Session) -> Result<u8, Failure> {
+    let answer = session.client.members().await?;
+    let mut text = members_table(&answer.members);
+    if answer.phase.is_some() || answer.joint {
+        text.push_str("\nA change of members is in progress.");
+    }
+    for newcomer in &answer.newcomers {
+        text.push('\n');
+        text.push_str(&newcomer_line(newcomer));
+    }
+    session.output.print(&answer, text)?;
+    Ok(SUCCESS)
+}
+
+async fn change(session: &Session, command: MembersCommand) -> Result<u8, Failure> {
+    let now = session.client.members().await?;
+    let (wanted, how) = match &command {
+        MembersCommand::Set { voters, learners, how } => (set(voters, learners)?, *how),
+        _ => edited_members(&now, &command)?,
+    };
+    let request = request(&wanted, &now, how);
+    confirm_few_voters(&now, &wanted, how)?;
+    let mut change = session.client.change_members(&request).await?;
+    let done = follow(session.output, &mut change).await?;
+    if let MembersCommand::Replace { name, .. } = &command {
+        check_replaced(&now, &done, name)?;
+    }
+    if session.output == Output::Text {
+        session.output.print(&done, done_text(&done))?;
+    }
+    Ok(SUCCESS)
+}
+
+/// Warns if a change takes voters away and leaves fewer than three. On a terminal, also asks.
+fn confirm_few_voters(
+    now: &MembersAnswer,
+    wanted: &Wanted,
+    how: ChangeArgs,
+) -> Result<(), Failure> {
+    let before = now.members.iter().filter(|member| member.role == MemberRole::Voter).count();
+    let voters = wanted.iter().filter(|(_, (votes, _))| *votes);
+    let consequence = match voters.map(|(name, _)| name).collect::<Vec<_>>()[..] {
+        [only] if before > 1 => format!("{only} as the only voter: if it fails"),
+        [one, other] if before > 2 => format!("only the voters {one} and {other}: if one fails"),
+        _ => return Ok(()),
+    };
+    print_note(&format!("warning: this leaves {consequence}, nobody can write or hold a lock"));
+    if how.yes || !has_terminal() { Ok(()) } else { ask_to_continue() }
+}
+
+/// Returns the members to have after `command`, which changes some of the present members.
+fn edited_members(
+    now: &MembersAnswer,
+    command: &MembersCommand,
+) -> Result<(Wanted, ChangeArgs), Failure> {
+    let mut wanted: Wanted = now.members.iter().filter_map(becomes).collect();
+    let how = match command {
+        MembersCommand::Add { nodes, voter, how } => {
+            for node in nodes {
+                if wanted.contains_key(&node.name) {
+                    let message = format!(
+                        "{0} is already a member: if it has a new data directory, run \
+                         `quorumctl members replace {0}`",
+                        node.name
+                    );
+                    return Err(Failure::new(FAILED, message));
+                }
+                wanted.insert(node.name.clone(), (*voter, Some(node.address.clone())));
+            }
+            how
+        }
+        MembersCommand::Demote(named) | MembersCommand::Promote(named) => {
+            let votes = matches!(command, MembersCommand::Promote(_));
+            for name in &named.names {
+                wanted.get_mut(name).ok_or_else(|| no_member(name))?.0 = votes;
+            }
+            &named.how
+        }
+        MembersCommand::Remove(named) => {
+            for name in &named.names {
+                wanted.remove(name).ok_or_else(|| no_member(name))?;
+            }
+            &named.how
+        }
+        MembersCommand::Replace { name, address, how } => {
+            let present = now.members.iter().find(|member| member.name == *name);
+            let present = present.ok_or_else(|| no_member(name))?;
+            let address = address.clone().unwrap_or_else(|| present.address.clone());
+            wanted.get_mut(name).ok_or_else(|| no_member(name))?.1 = Some(address);
+            how
+        }
+        MembersCommand::Cancel
+        | MembersCommand::List
+        | MembersCommand::Set { .. }
+        | MembersCommand::TransferLeader { .. } => {
+            return Err(Failure::new(FAILED, "this command changes no single member"));
+        }
+    };
+    Ok((wanted, *how))
+}
+
+/// Returns a member as it will be after the current change. Returns `None` if it will be removed.
+fn becomes(member: &MemberView) -> Option<(String, (bool, Option<String>))> {
+    let votes = match (member.becomes, member.role) {
+        (Some(RoleAfterChange::Removed), _) => return None,
+        (Some(RoleAfterChange::Voter), _) => true,
+        (Some(RoleAfterChange::Learner), _) => false,
+        (_, role) => role == MemberRole::Voter,
+    };
+    Some((member.name.clone(), (votes, None)))
+}
+
+fn set(voters: &[String], learners: &[String]) -> Result<Wanted, Failure> {
+    let mut wanted = Wanted::new();
+    let all = voters.iter().map(|text| (true, text));
+    for (votes, text) in all.chain(learners.iter().map(|text| (false, text))) {
+        let (name, address) = match text.split_once('=') {
+            Some((name, address)) => (name, Some(address.to_owned())),
+            None => (text.as_str(), None),
+        };
+        if wanted.insert(name.to_owned(), (votes, address)).is_some() {
+            return Err(Failure::new(USAGE, format!("{name} is named twice")));
+        }
+    }
+    Ok(wanted)
+}
+
+fn request(wanted: &Wanted, now: &MembersAnswer, how: ChangeArgs) -> MembersRequest {
+    let member = |(name, (_, address)): (&String, &(bool, Option<String>))| match address {
+        Some(address) => {
+            WantedMember::At(MemberAddress { name: name.clone(), address: address.clone() })
+        }
+        None => WantedMember::Known(name.clone()),
+    };
+    let half = |votes: bool| {
+        wanted.iter().filter(|(_, (of, _))| *of == votes).map(member).collect::<Vec<_>>()
+    };
+    MembersRequest {
+        voters: half(true),
+        learners: half(false),
+        index: Some(now.index),
+        force: how.force,
+        supersede: how.supersede,
+    }
+}
+
+fn no_member(name: &str) -> Failure {
+    Failure::new(NOT_FOUND, format!("no member is named {name}: see `quorumctl members`"))
+}
+
+fn node_at(text: &str) -> Result<MemberAddress, String> {
+    let at = text.split_once('=').filter(|(name, address)| !name.is_empty() && !address.is_empty());
+    let (name, address) = at.ok_or("expected NAME=HOST:PORT")?;
+    Ok(MemberAddress { name: name.to_owned(), address: address.to_owned() })
+}
+
+/// Prints the progress of a change until it is done. Does not repeat equal lines.
+async fn follow(
+    output: Output,
+    change: &mut crate::client::MembersChange,
+) -> Result<ChangeDone, Failure> {
+    let mut last_line = String::new();
+    while let Some(message) = change.next().await? {
+        if output != Output::Text {
+            output.print(&message, "")?;
+        }
+        let line = match message {
+            MembersMessage::CatchingUp { members, waits, .. } => {
+                let mut lines: Vec<String> = members.iter().map(newcomer_line).collect();
+                lines.extend(waits.map(|waits| format!("waiting: {waits}")));
+                lines.join("; ")
+            }
+            MembersMessage::Done(done) => return Ok(done),
+            MembersMessage::Error(problem) => {
+                return Err(Error::Problem(Box::new(problem)).into());
+            }
+            MembersMessage::Joint { waits: Some(waits), .. } => format!("waiting: {waits}"),
+            MembersMessage::Joint { waits: None, .. } => "switching to the new members".to_owned(),
+            MembersMessage::Unknown => continue,
+        };
+        if output == Output::Text && line != last_line && !line.is_empty() {
+            print_note(&line);
+            last_line = line;
+        }
+    }
+    let message = "the daemon closed the connection; the change continues: see `quorumctl members`";
+    Err(Failure::new(FAILED, message))
+}
+
+fn check_replaced(now: &MembersAnswer, done: &ChangeDone, name: &str) -> Result<(), Failure> {
+    let before = now.members.iter().find(|member| member.name == name);
+    let after = done.voters.get(name).or_else(|| done.learners.get(name));
+    match (before.map(|member| member.incarnation), after) {
+        (Some(before), Some(after)) if before == *after => Err(Failure::new(
+            FAILED,
+            format!(
+                "{name} still has its data directory ({before}), so nothing was replaced; to \
+                 change only its address, use `quorumctl members set`"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn newcomer_line(newcomer: &NewcomerView) -> String {
+    let behind = newcomer.last_index.saturating_sub(newcomer.matched_index);
+    let how = match newcomer {
+        NewcomerView { connected: false, .. } => "does not answer".to_owned(),
+        NewcomerView { snapshot: true, .. } => "receives a snapshot".to_owned(),
+        NewcomerView { caught_up: true, .. } => "has caught up".to_owned(),
+        // Rounded, or each write would print a new line.
+        _ => format!("is catching up (less than {} entries behind)", next_power_of_ten(behind)),
+    };
+    format!("{} {how}", newcomer.name)
+}
+
+fn next_power_of_ten(number: u64) -> u64 {
+    10_u64.saturating_pow(number.max(100).ilog10() + 1)
+}
+
+fn done_text(done: &ChangeDone) -> String {
+    let names =
+        |half: &BTreeMap<String, Incarnation>| half.keys().cloned().collect::<Vec<_>>().join(" ");
+    let mut text = format!("voters: {}", names(&done.voters));
+    if !done.learners.is_empty() {
+        text.push_str(&format!("; learners: {}", names(&done.learners)));
+    }
+    for warning in &done.warnings {
+        text.push_str(&format!("\nwarning: {warning}"));
+    }
+    text
+}
+
+pub(crate) fn members_table(members: &[MemberView]) -> String {
+    let head = ["NAME", "ROLE", "ADDRESS", "INCARNATION", "LEADER"];
+    let mut rows = vec![head.map(str::to_owned).to_vec()];
+    for member in members {
+        let role = match member.role {
+            MemberRole::Learner => "learner",
+            MemberRole::Unknown => "unknown",
+            MemberRole::Voter => "voter",
+        };
+        let becomes = match member.becomes {
+            None | Some(RoleAfterChange::Unknown) => "",
+            Some(RoleAfterChange::Learner) => " -> learner",
+            Some(RoleAfterChange::Removed) => " -> removed",
+            Some(RoleAfterChange::Voter) => " -> voter",
+        };
+        rows.push(vec![
+            member.name.clone(),
+            format!("{role}{becomes}"),
+            member.address.clone(),
+            member.incarnation.to_string(),
+            if member.leader { "yes".to_owned() } else { String::new() },
+        ]);
+    }
+    table(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::json;
+
+    use super::newcomer_line;
+
+    #[test]
+    fn writes_during_a_change_print_few_lines() {
+        let lines = |snapshot: bool| -> BTreeSet<String> {
+            let line = |last_index: u64| {
+                let view = json!({"name": "n3", "incarnation": "1", "connected": true,
+                    "matched_index": 0, "last_index": last_index, "snapshot": snapshot,
+                    "caught_up": false});
+                newcomer_line(&serde_json::from_value(view).unwrap())
+            };
+            (0..2_000).map(line).collect()
+        };
+        assert_eq!(Vec::from_iter(lines(true)), ["n3 receives a snapshot"]);
+        let behind = |entries| format!("n3 is catching up (less than {entries} entries behind)");
+        assert_eq!(lines(false), BTreeSet::from([behind(1_000), behind(10_000)]));
+    }
+}

@@ -1,0 +1,23 @@
+//! The commands of `quorumctl`: each has a file or a folder with its arguments and its code.
+
+pub(super) mod access;
+pub(super) mod address;
+pub(super) mod backup;
+pub(super) mod barrier;
+pub(super) mod ca;
+pub(super) mod cluster;
+pub(super) mod diagnosis;
+pub(super) mod elect;
+pub(super) mod files;
+pub(super) mod history;
+pub(super) mod key_log;
+pub(super) mod kv;
+pub(super) mod lease;
+pub(super) mod lock;
+pub(super) mod members;
+pub(super) mod node;
+pub(super) mod once;
+pub(crate) mod pause;
+pub(super) mod reboot;
+pub(super) mod token;
+pub(super) mod watch;

@@ -1,0 +1,198 @@
+//! The commands for this node: `status` and `reload`.
+
+use std::time::Duration;
+
+use std::io::IsTerminal as _;
+
+use serde::Serialize;
+
+use super::address::{Location, locations, locations_table};
+use super::members::members_table;
+use super::pause::Paused;
+use crate::client::{DurationText, NodeRole, NodeState, StatusAnswer};
+use crate::ctl::output::table;
+use crate::ctl::session::Session;
+use crate::supervisor::exit::{Failure, SUCCESS};
+
+/// The status of the node, and what runs on the cluster. A list is `None` if the daemon is still
+/// starting, or if the caller may not read it.
+#[derive(Serialize)]
+struct Status {
+    #[serde(flatten)]
+    node: StatusAnswer,
+    addresses: Option<Vec<Location>>,
+    paused: Option<Vec<Paused>>,
+}
+
+pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
+    let client = &session.client;
+    let node = client.status().await?;
+    let (addresses, paused) = tokio::join!(locations(client), Paused::all(client));
+    let status = Status { node, addresses: addresses.ok(), paused: paused.ok() };
+    let mut parts = vec![status_page(&status.node)];
+    parts.extend(status.addresses.as_deref().and_then(locations_table));
+    if parts.len() > 1 && status.node.leader.is_none() {
+        parts.push("This node has no leader, so the addresses may have moved since.".to_owned());
+    }
+    parts.extend(status.paused.iter().flatten().map(Paused::line));
+    session.output.print(&status, parts.join("\n\n"))?;
+    Ok(SUCCESS)
+}
+
+pub(crate) async fn reload(session: &Session) -> Result<u8, Failure> {
+    let answer = session.client.reload().await?;
+    let text = match answer.changed.as_slice() {
+        // The daemon usually notices a changed file before a person has typed this command.
+        [] if std::io::stdout().is_terminal() => {
+            "the daemon already uses the present files".to_owned()
+        }
+        [] => "nothing has changed".to_owned(),
+        changed => format!("changed: {}", changed.join(", ")),
+    };
+    session.output.print(&answer, text)?;
+    Ok(SUCCESS)
+}
+
+pub(crate) fn role_name(role: NodeRole) -> &'static str {
+    match role {
+        NodeRole::Candidate => "candidate",
+        NodeRole::Follower => "follower",
+        NodeRole::Leader => "leader",
+        NodeRole::Learner => "learner",
+        NodeRole::None => "no member",
+        NodeRole::PreCandidate => "pre-candidate",
+        NodeRole::Unknown => "unknown",
+    }
+}
+
+/// Formats a number of bytes in the largest unit that fits, with one decimal: `1.5 MiB`.
+pub(crate) fn size(bytes: u64) -> String {
+    let mut unit = 1_u64;
+    let mut name = "B";
+    for larger in ["KiB", "MiB", "GiB", "TiB"] {
+        if bytes / unit < 1_024 {
+            break;
+        }
+        unit *= 1_024;
+        name = larger;
+    }
+    let tenths = (bytes % unit) * 10 / unit;
+    if unit == 1 { format!("{bytes} B") } else { format!("{}.{tenths} {name}", bytes / unit) }
+}
+
+fn status_page(status: &StatusAnswer) -> String {
+    let leader = status.leader.as_deref().unwrap_or("none known");
+    let ready = match status.state {
+        NodeState::Removed => "removed from the cluster",
+        NodeState::WaitingToBeAdded => "waiting to be added",
+        _ if status.ready => "ready",
+        _ => "not ready",
+    };
+    let uptime = DurationText(Duration::from_secs(status.uptime_ms / 1_000));
+    let storage = &status.storage;
+    let rows = [
+        ("node", format!("{}, {}, {ready}", status.node, role_name(status.role))),
+        ("cluster", format!("{} ({})", status.cluster, status.cluster_id)),
+        ("version", format!("{}, up {uptime}", status.version)),
+        ("leader", format!("{leader}, term {}", status.term)),
+        ("log", format!("applied {} of {} committed", status.applied_index, status.commit_index)),
+        (
+            "store",
+            format!(
+                "revision {} (readable from {}), {} leases, {} live, {} history",
+                status.revision,
+                status.compact_revision,
+                status.leases,
+                size(storage.live_bytes),
+                size(storage.history_bytes),
+            ),
+        ),
+        (
+            "disk",
+            format!(
+                "{}: log {}, state {}, free {}, last write {} ms",
+                storage.data_dir,
+                size(storage.raft_bytes),
+                size(storage.state_bytes),
+                size(storage.free_bytes),
+                storage.last_write_ms,
+            ),
+        ),
+    ];
+    // A daemon that is still starting knows nothing about its disk.
+    let rows = rows.into_iter().filter(|(name, _)| *name != "disk" || !storage.data_dir.is_empty());
+    let rows: Vec<_> = rows.map(|(name, text)| vec![format!("{name}:"), text]).collect();
+    let mut page = table(&rows);
+    page.push_str("\n\n");
+    page.push_str(&members_table(&status.members));
+    for link in status.links.iter().filter(|link| !link.connected) {
+        let why = link.last_error.as_deref().unwrap_or("no connection yet");
+        page.push_str(&format!("\nnot connected to {}: {why}", link.name));
+    }
+    // A transfer to a member that was replaced lasts until it times out.
+    let is_member = |name: &str| status.members.iter().any(|member| member.name == name);
+    for it in status.snapshots.iter().filter(|it| !it.outgoing || is_member(&it.member)) {
+        let (way, member) = (if it.outgoing { "to" } else { "from" }, &it.member);
+        page.push_str(&format!("\nsnapshot {way} {member}: {}", it.phase));
+        if it.rows > 0 {
+            page.push_str(&format!(", {} of {} rows", it.rows_done, it.rows));
+        }
+    }
+    if status.health.is_empty() {
+        page.push_str("\n\nhealth: ok");
+    } else {
+        page.push_str("\n\nhealth:");
+        for note in &status.health {
+            page.push_str(&format!("\n  {}: {}", note.code, note.detail));
+        }
+    }
+    for note in &status.notes {
+        page.push_str(&format!("\nnote: {}", note.detail));
+    }
+    page
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_one_decimal() {
+        for (bytes, text) in
+            [(0, "0 B"), (1_023, "1023 B"), (1_536, "1.5 KiB"), (5 << 20, "5.0 MiB")]
+        {
+            assert_eq!(size(bytes), text);
+        }
+    }
+
+    #[test]
+    fn status_page_shows_role_leader_members_and_health() {
+        let json = r#"{"node":"n1","incarnation":"1","cluster":"c","cluster_id":"2",
+            "version":"0.1.0","role":"follower","leader":null,"term":3,"commit_index":9,
+            "applied_index":8,"revision":7,"compact_revision":1,"epoch":1,"ready":false,
+            "uptime_ms":61000,
+            "leases":0,"digest":"0","pending":0,
+            "members":[{"name":"n1","incarnation":"1","role":"voter","address":"h:1"}],
+            "links":[{"name":"n2","connected":false,"last_error":"refused"}],
+            "snapshots":[{"member":"n3","outgoing":false,"phase":"transferring","index":5,
+                "rows":90,"rows_done":30},
+                {"member":"f00","outgoing":true,"phase":"waiting","index":0,
+                "rows":0,"rows_done":0}],
+            "health":[{"code":"no_leader","detail":"no leader for 5 s"}]}"#;
+        let page = status_page(&serde_json::from_str(json).unwrap());
+        assert!(!page.contains("free 0 B"), "a daemon that starts has not looked at its disk");
+        assert!(!page.contains("f00"), "it is no member");
+        for wanted in [
+            "node:     n1, follower, not ready",
+            "leader:   none known, term 3",
+            "log:      applied 8 of 9 committed",
+            "NAME  ROLE   ADDRESS  INCARNATION       LEADER\n\
+             n1    voter  h:1      0000000000000001",
+            "not connected to n2: refused",
+            "snapshot from n3: transferring, 30 of 90 rows",
+            "health:\n  no_leader: no leader for 5 s",
+        ] {
+            assert!(page.contains(wanted), "{wanted:?} is missing in:\n{page}");
+        }
+    }
+}

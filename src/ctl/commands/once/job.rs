@@ -1,0 +1,221 @@
+//! One start of a job on one host: takes the lock, records the run, runs it, and records its end.
+
+use std::io::IsTerminal as _;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use tokio::time::sleep;
+
+use super::calendar::time_zone;
+use super::runs::{CLOCK_DIFFERENCE_MAX, Decision, Guarantee, Moment, Run, Runs, State, Store};
+use super::schedule::Schedule;
+use crate::client::{Hold, LockView, StatusAnswer};
+use crate::ctl::json_key::JsonKey;
+use crate::ctl::output::print_note;
+use crate::ctl::patience::patiently;
+use crate::ctl::session::Session;
+use crate::supervisor::exit::{FAILED, Failure, OUTCOME_UNKNOWN, SUCCESS};
+use crate::supervisor::notices::Notices;
+use crate::supervisor::{Program, SingleRun};
+
+/// How many starts on one host wait for a long run: one to repeat it, and one for the due times
+/// that pass meanwhile. More would only pile up behind a job that hangs.
+const WAITERS_OF_HOST_MAX: usize = 2;
+/// Pause before the status is requested again, which can be a tenth of a second old.
+const STATUS_PAUSE: Duration = Duration::from_millis(25);
+
+pub(super) struct Job<'a> {
+    pub(super) session: &'a Session,
+    pub(super) key: JsonKey<'a>,
+    pub(super) schedule: Schedule,
+    pub(super) time_zone: Option<TimeZone>,
+    pub(super) guarantee: Guarantee,
+    /// `None` skips the due time.
+    pub(super) program: Option<Program>,
+    pub(super) ttl: Option<Duration>,
+    pub(super) retry_for: Duration,
+}
+
+impl Job<'_> {
+    /// Runs the job if it is due. Returns the exit status.
+    pub(super) async fn run(&self) -> Result<u8, Failure> {
+        let called = Timestamp::now();
+        let notices = Notices::start();
+        let mut single = SingleRun::new(self.session, &notices, self.ttl)?;
+        let look = patiently(self.retry_for, async || self.reason_to_leave(called).await);
+        if let Some(reason) = single.unless_signalled(look).await? {
+            tell(&reason);
+            return Ok(SUCCESS);
+        }
+        let mut hold = single.lock(&self.key.name, self.retry_for).await?;
+        let started = Timestamp::now();
+        let begin = patiently(self.retry_for, async || self.begin(&hold, called, started).await);
+        let result = match (single.unless_signalled(begin).await, &self.program) {
+            (Ok(Some(run)), Some(program)) if run.state == State::Running => {
+                let since = Instant::now();
+                let due = run.due.to_string();
+                let end;
+                (hold, end) = single.run(hold, program, ("QUORUMD_DUE", due)).await?;
+                let state = match end.is_interrupted {
+                    true => State::Interrupted,
+                    false => State::Exited { status: end.status },
+                };
+                let duration_ms = since.elapsed().as_millis().try_into().ok();
+                self.finish(Run { state, duration_ms, ..run }).await.map(|()| end.status)
+            }
+            (Ok(Some(Run { due, .. })), Some(_)) => Err(Failure::new(
+                FAILED,
+                format!(
+                    "skipped {due}: after a restored backup or a wrong clock, nobody knows whether \
+                     the job has run for this time; if not, run its command by hand"
+                ),
+            )),
+            (Ok(run), _) => {
+                let skipped = run.map(|run| format!("skipped {}", run.due));
+                tell(skipped.as_deref().unwrap_or("the job has run meanwhile"));
+                Ok(SUCCESS)
+            }
+            (Err(failure), _) => Err(failure),
+        };
+        single.release(hold).await;
+        result
+    }
+
+    /// Returns why this start needs no lock. Most starts end here, without a write.
+    async fn reason_to_leave(&self, called: Timestamp) -> Result<Option<String>, Failure> {
+        let runs = self.key.read().await?;
+        let Some(due) = self.schedule.last_due(called, &self.zone(&runs)?) else {
+            return Ok(Some("the job has not been due yet".to_owned()));
+        };
+        if let Some(Run { due, node, .. }) = runs.settling(due, called, self.guarantee) {
+            return Ok(Some(format!("nothing is due: {node} has taken the run for {due}")));
+        }
+        let node = Some(self.session.client.status().await?.node);
+        let lock = self.session.client.lock_view(&self.key.name).await?;
+        let waiters = lock.waiters.iter().filter(|place| place.node == node).count();
+        if waiters >= WAITERS_OF_HOST_MAX && self.program.is_some() {
+            return Ok(Some("the job still runs, and this host already waits for it".to_owned()));
+        }
+        if let Some(holder) = lock.holders.first().and_then(|place| place.node.as_ref()) {
+            tell(&format!("waiting for the run on {holder}"));
+        }
+        Ok(None)
+    }
+
+    /// Records the run that is due, and returns it. `started` is when `hold` began.
+    async fn begin(
+        &self,
+        hold: &Hold,
+        called: Timestamp,
+        started: Timestamp,
+    ) -> Result<Option<Run>, Failure> {
+        let (client, token) = (&self.session.client, hold.token());
+        let lock = client.lock_view(&self.key.name).await?;
+        let status = self.status_from(lock.revision).await?;
+        check_holder(&lock, token, started)?;
+        let store = Store { cluster: status.cluster_id, epoch: status.epoch };
+        // A restored key has version 1. A key with a later version has outlived every restore.
+        let is_kept = client.get(&self.key.name).await?.is_some_and(|record| record.version > 1);
+        let change = |runs: &mut Runs| {
+            // An earlier attempt may have written without getting an answer.
+            if let Some(own) =
+                runs.runs.iter().find(|it| (it.token, it.started) == (token, started))
+            {
+                return Ok(Some(own.clone()));
+            }
+            let zone = self.zone(runs)?;
+            // `called` is the later one if the clock was corrected during the wait.
+            let dues = [called.min(started), started].map(|at| self.schedule.last_due(at, &zone));
+            let [Some(started_for), Some(due)] = dues else { return Ok(None) };
+            let written_in = runs.store.filter(|old| !is_kept || old.cluster != store.cluster);
+            let forgotten_until = written_in.and_then(|old| forgotten_until(old, store, &lock));
+            let moment = Moment { now: started, started_for, due, forgotten_until };
+            let (due, state) = match runs.decide(&moment, self.guarantee) {
+                Decision::Done => return Ok(None),
+                Decision::Run(due) if self.program.is_some() => (due, State::Running),
+                Decision::Run(due) | Decision::Skip(due) => (due, State::Skipped),
+            };
+            let node = status.node.clone();
+            let run = Run { due, node, token, started, duration_ms: None, state };
+            runs.record(run.clone());
+            (runs.store, runs.time_zone) = (Some(store), zone.iana_name().map(str::to_owned));
+            Ok(Some(run))
+        };
+        self.key.update(change).await?
+    }
+
+    /// Returns a status that has seen `revision`, because an older one could hide a restore.
+    async fn status_from(&self, revision: u64) -> Result<StatusAnswer, Failure> {
+        loop {
+            let status = self.session.client.status().await?;
+            if status.revision >= revision {
+                return Ok(status);
+            }
+            sleep(STATUS_PAUSE).await;
+            // A daemon that has nothing to do does not refresh its status.
+            self.session.client.get(&self.key.name).await?;
+        }
+    }
+
+    async fn finish(&self, run: Run) -> Result<(), Failure> {
+        // A run without an end counts as interrupted anyway, so nobody must wait for that write.
+        let is_needed = run.state != State::Interrupted;
+        let limit = if is_needed { self.retry_for } else { Duration::ZERO };
+        let record = async || self.key.update(|runs: &mut Runs| runs.record(run.clone())).await;
+        match patiently(limit, record).await {
+            Err(Failure { message, .. }) if is_needed => Err(Failure::new(
+                OUTCOME_UNKNOWN,
+                format!("the job has ended, but may count as interrupted: {message}"),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn zone(&self, runs: &Runs) -> Result<TimeZone, Failure> {
+        match (&self.time_zone, &runs.time_zone) {
+            (Some(zone), _) => Ok(zone.clone()),
+            (None, Some(name)) => time_zone(name).map_err(|why| Failure::new(FAILED, why)),
+            // Other hosts could not follow a zone without a name.
+            (None, None) => {
+                let own = TimeZone::try_system().ok();
+                Ok(own.filter(|zone| zone.iana_name().is_some()).unwrap_or(TimeZone::UTC))
+            }
+        }
+    }
+}
+
+/// Checks that `token` holds, and that the leader's clock showed about `started` when it began to.
+fn check_holder(lock: &LockView, token: u64, started: Timestamp) -> Result<(), Failure> {
+    let own = lock.holders.iter().find(|place| place.token == token);
+    let own = own.ok_or_else(SingleRun::lost_before_start)?;
+    match own.since_ms.and_then(timestamp) {
+        Some(since) if since.duration_since(started).abs() > CLOCK_DIFFERENCE_MAX => {
+            let message = format!(
+                "the job was not started, because the clock of this host shows {started:.0}, and \
+                 that of the leader {since:.0}: run `quorumctl doctor`"
+            );
+            Err(Failure::new(FAILED, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns until when runs may be missing in a value that was written in the store `old`. A restore
+/// leaves the history of the lock alone, which therefore knows when the last run has ended.
+fn forgotten_until(old: Store, present: Store, lock: &LockView) -> Option<Timestamp> {
+    let last_end = lock.history.iter().flatten().map(|past| past.until_ms).max();
+    let last_end = last_end.filter(|_| old.cluster == present.cluster).and_then(timestamp);
+    (old != present).then(|| last_end.unwrap_or(Timestamp::MAX))
+}
+
+fn timestamp(since_1970_ms: u64) -> Option<Timestamp> {
+    Timestamp::from_millisecond(since_1970_ms.try_into().ok()?).ok()
+}
+
+/// Tells a person why nothing runs. cron would send each such line as a mail.
+fn tell(line: &str) {
+    if std::io::stderr().is_terminal() {
+        print_note(line);
+    }
+}

@@ -1,0 +1,139 @@
+//! `quorumctl pause` and `quorumctl resume`: a service that runs on no host for a while.
+//!
+//! A pause is the key `_paused/NAME`, which the candidates watch (`under_hold/need.rs`).
+
+use std::ffi::OsString;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use clap::Args;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use crate::client::{Client, Code, Error, ListOptions, Place, ReadOptions, Record};
+use crate::ctl::output::{bytes_of, escaped, place_line, print_note, time_text};
+use crate::ctl::session::{ADDRESS_PREFIX, Session, duration};
+use crate::supervisor::Queue;
+use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
+
+const PREFIX: &[u8] = b"_paused/";
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl pause nginx --reason upgrade
+  quorumctl pause address/web")]
+pub(crate) struct Pause {
+    /// Name of the election or lock; address/NAME for an address
+    name: OsString,
+    /// Text for those who wonder why nothing runs
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// How long to wait until the service has stopped; 0s: do not wait
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "2m")]
+    wait: Duration,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  quorumctl resume nginx")]
+pub(crate) struct Resume {
+    /// Name that was paused
+    name: OsString,
+}
+
+impl Pause {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let (client, name) = (&session.client, bytes_of(&self.name));
+        let queues = [Queue::Election(name.clone()), Queue::Lock(name.clone())];
+        let was_held = holder(client, &queues).await?.is_some();
+        let address = Bytes::from([ADDRESS_PREFIX.as_bytes(), &name].concat());
+        if !was_held && let Ok(Some(_)) = holder(client, &[Queue::Election(address.clone())]).await
+        {
+            print_note(&format!("the address \"{}\" needs a pause of its own", escaped(&address)));
+        }
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let reason = self.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        let note = format!("since {}{reason}", time_text(now));
+        let answer = client.put(pause_key(&name), note).await?;
+        let name = escaped(&name);
+        if !was_held {
+            print_note(&format!("nobody held \"{name}\": `quorumctl top` shows the names in use"));
+        }
+        if self.wait.is_zero() || !was_held {
+            session.output.print(&answer, format!("\"{name}\" is paused"))?;
+            return Ok(SUCCESS);
+        }
+        let stopped = timeout(self.wait, async {
+            for queue in &queues {
+                queue.until(client, |places| places.holders.is_empty().then_some(())).await;
+            }
+        });
+        if stopped.await.is_err()
+            && let Some(place) = holder(client, &queues).await?
+        {
+            let message = format!(
+                "\"{name}\" is paused, but {} still holds: it is slow to stop, or does not obey \
+                 pauses, as a job under a lock, a program on the API or an older quorumctl",
+                place_line(&place)
+            );
+            return Err(Failure::new(CONDITION_FAILED, message));
+        }
+        session.output.print(&answer, format!("\"{name}\" is paused, and runs on no host"))?;
+        Ok(SUCCESS)
+    }
+}
+
+async fn holder(client: &Client, queues: &[Queue]) -> Result<Option<Place>, Failure> {
+    let mut holders = Vec::new();
+    for queue in queues {
+        let places = queue.places(client).await;
+        holders.extend(places.map_err(|error| Failure::from(error).into_read_failure())?.holders);
+    }
+    Ok(holders.pop())
+}
+
+impl Resume {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let name = bytes_of(&self.name);
+        let answer = match session.client.delete(pause_key(&name)).await {
+            Err(error) if error.code() == Some(Code::KeyNotFound) => None,
+            answer => Some(answer?).filter(|answer| answer.deleted > 0),
+        };
+        let name = escaped(&name);
+        let Some(answer) = answer else {
+            let message = format!("\"{name}\" is not paused: `quorumctl status` shows what is");
+            return Err(Failure::new(NOT_FOUND, message));
+        };
+        session.output.print(&answer, format!("\"{name}\" may run again"))?;
+        Ok(SUCCESS)
+    }
+}
+
+pub(crate) fn pause_key(name: &[u8]) -> Bytes {
+    [PREFIX, name].concat().into()
+}
+
+/// A name that is paused.
+#[derive(Debug, Serialize)]
+pub(crate) struct Paused {
+    name: String,
+    /// Since when, and why.
+    note: String,
+}
+
+impl Paused {
+    pub(crate) fn of(record: &Record) -> Self {
+        let name = escaped(record.key.strip_prefix(PREFIX).unwrap_or_default());
+        Self { name, note: escaped(record.value.as_deref().unwrap_or_default()) }
+    }
+
+    /// Returns all pauses that this node knows.
+    pub(crate) async fn all(client: &Client) -> Result<Vec<Self>, Error> {
+        let options = ListOptions { read: ReadOptions::local(), ..ListOptions::default() };
+        Ok(client.list_all_with(PREFIX, options).await?.iter().map(Self::of).collect())
+    }
+
+    pub(crate) fn line(&self) -> String {
+        format!("\"{}\" is paused {}", self.name, self.note)
+    }
+}

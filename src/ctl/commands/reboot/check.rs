@@ -1,0 +1,51 @@
+//! Runs the operator's command that says whether this host is healthy.
+
+use std::ffi::OsString;
+use std::process::Stdio;
+use std::time::Duration;
+
+use clap::Args;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use crate::client::DurationText;
+use crate::ctl::session::duration;
+
+#[derive(Args, Debug)]
+pub(super) struct HealthCheck {
+    /// CHECK is killed and counts as failed after this time
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1m")]
+    check_timeout: Duration,
+    /// Command that succeeds if this host is healthy
+    #[arg(last = true, value_name = "CHECK")]
+    check: Vec<OsString>,
+}
+
+impl HealthCheck {
+    /// Runs the check once, and returns the reason if it fails.
+    pub(super) async fn run(&self) -> Result<(), String> {
+        let [program, arguments @ ..] = &self.check[..] else { return Ok(()) };
+        let mut command = Command::new(program);
+        command.args(arguments).stdin(Stdio::null()).stdout(std::io::stderr()).process_group(0);
+        let ended = async { Group(command.spawn()?).0.wait().await };
+        match timeout(self.check_timeout, ended).await {
+            Ok(Ok(status)) if status.success() => Ok(()),
+            Ok(Ok(status)) => Err(format!("the check has failed ({status})")),
+            Ok(Err(error)) => Err(format!("cannot run {}: {error}", program.display())),
+            Err(_) => Err(format!("the check took more than {}", DurationText(self.check_timeout))),
+        }
+    }
+}
+
+/// Kills a check that is given up with its process group, so that hanging ones do not pile up.
+struct Group(Child);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        if let Some(leader) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            // This fails if the check ends at this moment.
+            let _ = kill_process_group(leader, Signal::KILL);
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! The commands of `quorumctl reboot`.
+
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::check::HealthCheck;
+use super::fleetlock::FleetLock;
+use super::rules::Answer;
+use super::slots::{self, boot_id, group_name, now_ms};
+use crate::client::messages::{Reboot, Reboots};
+use crate::ctl::output::{escaped, print_note, table, time_text};
+use crate::ctl::patience::{patiently, unless_signalled};
+use crate::ctl::session::{Session, duration};
+use crate::supervisor::exit::{
+    CANNOT_RUN, COMMAND_NOT_FOUND, CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS,
+};
+use crate::supervisor::signals::Signals;
+
+/// Pause before a host asks for a slot again, or checks its health again.
+const PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RebootCommand {
+    /// Wait for a slot, which this host keeps until `finish`, and run the command that reboots
+    #[command(after_help = "Examples:\n  quorumctl reboot begin -- systemctl reboot")]
+    Begin(Begin),
+    /// After the reboot: wait until this host is healthy, and give its slot back
+    #[command(after_help = "Examples:\n  quorumctl reboot finish -- systemctl is-active nginx")]
+    Finish(Finish),
+    /// Show who reboots and who waits
+    #[command(after_help = "Examples:\n  quorumctl reboot list")]
+    List,
+    /// Take the slot from a host that will not return
+    #[command(after_help = "Examples:\n  quorumctl reboot release web2")]
+    Release {
+        /// Name of the node, or id of a FleetLock client
+        host: String,
+    },
+    /// Set how many hosts of a group may reboot at once
+    #[command(after_help = "Examples:\n  quorumctl reboot slots 3 --group workers")]
+    Slots {
+        /// Number of slots, at first 1; 0 holds all further reboots back
+        count: usize,
+        /// Group of hosts
+        #[arg(long, value_parser = group_name, default_value = "default")]
+        group: String,
+    },
+    /// Serve the FleetLock protocol on 127.0.0.1, for the updater of this host
+    #[command(after_help = "Examples:\n  quorumctl reboot fleetlock -- systemctl is-active nginx")]
+    Fleetlock(FleetLock),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Begin {
+    /// Group of hosts whose slots this one shares
+    #[arg(long, value_parser = group_name, default_value = "default")]
+    group: String,
+    /// The cluster reports a problem if this host keeps its slot for longer
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "30m")]
+    alert_after: Duration,
+    /// How long to wait for a slot; 0s: do not wait [default: without limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    wait: Option<Duration>,
+    /// Command that reboots this host; the slot stays taken if it fails [default: none]
+    #[arg(last = true, value_name = "CMD")]
+    command: Vec<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Finish {
+    /// Give the slot back although this host has not rebooted, as after other maintenance
+    #[arg(long)]
+    same_boot: bool,
+    /// How long to repeat CHECK; 0s: run it once [default: without limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    wait: Option<Duration>,
+    #[command(flatten)]
+    check: HealthCheck,
+}
+
+impl RebootCommand {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        match self {
+            Self::Begin(begin) => begin.run(session).await?,
+            Self::Finish(finish) => {
+                unless_signalled(&mut Signals::listen()?, finish.run(session)).await?
+            }
+            Self::Fleetlock(server) => match server.run(session).await? {},
+            Self::List => list(session).await?,
+            Self::Release { host } => {
+                if !slots::release(&session.client, |it| it.node == host || it.id == host).await? {
+                    let message = format!("{host:?} has no slot: see `quorumctl reboot list`");
+                    return Err(Failure::new(NOT_FOUND, message));
+                }
+                list(session).await?;
+            }
+            Self::Slots { count, group } => {
+                let change = |reboots: &mut Reboots| match count {
+                    1 => reboots.slots.remove(&group),
+                    _ => reboots.slots.insert(group.clone(), count),
+                };
+                slots::key(&session.client).update(change).await?;
+                list(session).await?;
+            }
+        }
+        Ok(SUCCESS)
+    }
+}
+
+impl Begin {
+    async fn run(self, session: &Session) -> Result<(), Failure> {
+        let (client, wait) = (&session.client, Wait::new(self.wait));
+        let had_slot =
+            patiently(wait.left(), async || slots::held(client, None).await).await?.is_some();
+        let ask = async || match slots::ask(client, None, &self.group, self.alert_after).await? {
+            Answer::Wait(obstacle) => Ok(Err(obstacle.to_string())),
+            Answer::Granted => Ok(Ok(())),
+        };
+        let taken = unless_signalled(&mut Signals::listen()?, wait.until(ask)).await;
+        let result = taken.and_then(|()| self.reboot(session));
+        if result.is_err()
+            && !had_slot
+            && let Ok(status) = client.status().await
+        {
+            // If this fails too, a wait is soon forgotten, and a slot raises the alert.
+            let _ = slots::release(client, |host| host.id == status.node).await;
+        }
+        result
+    }
+
+    /// Becomes the command, if there is one.
+    fn reboot(&self, session: &Session) -> Result<(), Failure> {
+        let text = "this host has a slot until `quorumctl reboot finish`";
+        session.output.print(&json!({ "state": "rebooting" }), text)?;
+        let [program, arguments @ ..] = &self.command[..] else { return Ok(()) };
+        let error = Command::new(program).args(arguments).exec();
+        let status =
+            if error.kind() == ErrorKind::NotFound { COMMAND_NOT_FOUND } else { CANNOT_RUN };
+        Err(Failure::new(status, format!("cannot run {}: {error}", program.display())))
+    }
+}
+
+impl Finish {
+    async fn run(self, session: &Session) -> Result<(), Failure> {
+        let (client, wait) = (&session.client, Wait::new(self.wait));
+        let Some(slot) = patiently(wait.left(), async || slots::held(client, None).await).await?
+        else {
+            return Ok(session
+                .output
+                .print(&json!({ "released": false }), "this host has no slot")?);
+        };
+        if slot.boot == boot_id()? && !self.same_boot {
+            let message = "this host has not rebooted since it got its slot: add --same-boot to \
+                           give it back all the same";
+            return Err(Failure::new(CONDITION_FAILED, message));
+        }
+        wait.until(async || Ok(self.check.run().await)).await?;
+        // If the host has begun another reboot meanwhile, its entry differs and stays.
+        let release = async || slots::release(client, |host| *host == slot).await;
+        let released = patiently(wait.left(), release).await?;
+        let text = match released {
+            true => "this host is healthy, and has given its slot back",
+            false => "the slot was released or taken again meanwhile",
+        };
+        Ok(session.output.print(&json!({ "released": released }), text)?)
+    }
+}
+
+/// The time that `--wait` allows.
+struct Wait {
+    since: Instant,
+    limit: Duration,
+}
+
+impl Wait {
+    fn new(limit: Option<Duration>) -> Self {
+        Self { since: Instant::now(), limit: limit.unwrap_or(Duration::MAX) }
+    }
+
+    fn left(&self) -> Duration {
+        self.limit.saturating_sub(self.since.elapsed())
+    }
+
+    /// Repeats `attempt` while it returns a reason to wait, and prints each new reason.
+    async fn until(
+        &self,
+        attempt: impl AsyncFn() -> Result<Result<(), String>, Failure>,
+    ) -> Result<(), Failure> {
+        let mut printed = String::new();
+        while let Err(reason) = patiently(self.left(), &attempt).await? {
+            if self.left().is_zero() {
+                return Err(Failure::new(CONDITION_FAILED, reason));
+            }
+            if reason != printed {
+                print_note(&format!("waiting: {reason}"));
+                printed = reason;
+            }
+            sleep(PAUSE.min(self.left())).await;
+        }
+        Ok(())
+    }
+}
+
+async fn list(session: &Session) -> Result<(), Failure> {
+    let (mut reboots, now): (Reboots, _) = (slots::key(&session.client).read().await?, now_ms());
+    reboots.forget_silent(now);
+    let row = |host: &Reboot, state: &str, since: &str| {
+        let id = if host.id == host.node { "" } else { &host.id };
+        [&host.node, &host.group, state, since, id].map(|it| escaped(it.as_bytes())).to_vec()
+    };
+    let mut rows = vec![["HOST", "GROUP", "STATE", "SINCE", "ID"].map(str::to_owned).to_vec()];
+    rows.extend(reboots.rebooting.iter().map(|host| {
+        let state = if host.is_overdue(now) { "overdue" } else { "rebooting" };
+        row(host, state, &time_text(Duration::from_millis(host.since_ms)))
+    }));
+    rows.extend(reboots.waiting.iter().map(|host| row(host, "waiting", "")));
+    let mut page = if rows.len() > 1 { table(&rows) } else { "no host reboots".to_owned() };
+    for (group, count) in &reboots.slots {
+        page.push_str(&format!("\nthe group {} has {count} slots", escaped(group.as_bytes())));
+    }
+    Ok(session.output.print(&reboots, page)?)
+}

@@ -1,0 +1,100 @@
+//! Takes and returns slots in the key of the cluster.
+
+use std::time::{Duration, SystemTime};
+use std::{fs, io};
+
+use super::rules::{self, Answer, Voter};
+use crate::client::messages::{Reboot, Reboots};
+use crate::client::{Client, Code, MemberRole, MemberView, StatusAnswer};
+use crate::ctl::json_key::JsonKey;
+use crate::supervisor::exit::{Failure, UNAVAILABLE};
+use crate::support::os::millis_since_1970;
+
+/// Maximum length in bytes of a group or an id.
+pub(super) const LABEL_BYTES_MAX: usize = 253;
+
+pub(super) fn key(client: &Client) -> JsonKey<'_> {
+    JsonKey { client, name: Reboots::KEY.into() }
+}
+
+/// Asks once for a slot for this host, whose id is the name of its node unless one is given.
+pub(super) async fn ask(
+    client: &Client,
+    id: Option<&str>,
+    group: &str,
+    within: Duration,
+) -> Result<Answer, Failure> {
+    let status = client.status().await?;
+    if !status.ready {
+        return Err(Failure::new(UNAVAILABLE, "this node is not ready: see `quorumctl status`"));
+    }
+    let hanging = hanging_members(client, &status).await?;
+    let voter = |member: &MemberView| Voter {
+        name: member.name.clone(),
+        is_connected: status.links.iter().any(|link| link.name == member.name && link.connected)
+            && !hanging.contains(&member.name),
+    };
+    let voters = status.members.iter().filter(|member| member.role != MemberRole::Learner);
+    let voters: Vec<Voter> = voters.map(voter).collect();
+    let host = Reboot {
+        id: id.unwrap_or(&status.node).to_owned(),
+        node: status.node.clone(),
+        group: group.to_owned(),
+        boot: boot_id()?,
+        since_ms: now_ms(),
+        within_ms: within.as_millis().try_into().unwrap_or(u64::MAX),
+    };
+    key(client).update(|reboots| rules::ask(reboots, &host, &voters)).await
+}
+
+/// Returns the members that do not say that they are ready, because one that hangs keeps its
+/// connections. Only a voter needs to know them, and only an administrator may.
+async fn hanging_members(client: &Client, status: &StatusAnswer) -> Result<Vec<String>, Failure> {
+    if status.members.iter().any(|it| it.name == status.node && it.role == MemberRole::Learner) {
+        return Ok(Vec::new());
+    }
+    let mut members = match client.cluster().await {
+        Err(error) if error.code() == Some(Code::Forbidden) => Vec::new(),
+        cluster => cluster?.members,
+    };
+    members.retain(|member| !member.status.as_ref().is_some_and(|status| status.ready));
+    Ok(members.into_iter().map(|member| member.name).collect())
+}
+
+/// Returns the slot that this host has under an id as in [`ask`].
+pub(super) async fn held(client: &Client, id: Option<&str>) -> Result<Option<Reboot>, Failure> {
+    let node = client.status().await?.node;
+    let reboots: Reboots = key(client).read().await?;
+    Ok(reboots.rebooting.into_iter().find(|it| it.node == node && it.id == id.unwrap_or(&node)))
+}
+
+/// Ends the slots and the waits that match. Returns false if there was none.
+pub(super) async fn release(
+    client: &Client,
+    matches: impl Fn(&Reboot) -> bool,
+) -> Result<bool, Failure> {
+    let change = |Reboots { rebooting, waiting, .. }: &mut Reboots| {
+        let found = rebooting.iter().chain(&*waiting).any(&matches);
+        rebooting.retain(|host| !matches(host));
+        waiting.retain(|host| !matches(host));
+        found
+    };
+    key(client).update(change).await
+}
+
+/// Accepts the names of groups that FleetLock allows.
+pub(super) fn group_name(text: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
+    if !(1..=LABEL_BYTES_MAX).contains(&text.len()) || !text.bytes().all(is_allowed) {
+        return Err(format!("a group has 1 to {LABEL_BYTES_MAX} letters, digits, dots and dashes"));
+    }
+    Ok(text.to_owned())
+}
+
+pub(super) fn boot_id() -> io::Result<String> {
+    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
+}
+
+pub(super) fn now_ms() -> u64 {
+    millis_since_1970(SystemTime::now())
+}

@@ -1,0 +1,129 @@
+//! `quorumctl token`: creates, lists and revokes join tokens.
+
+use std::time::Duration;
+
+use clap::{Subcommand, ValueEnum};
+
+use crate::client::{DurationText, MemberRole, TokenPhase, TokenRequest, TokenView};
+use crate::ctl::output::{escaped, print_note, table};
+use crate::ctl::session::{Session, duration};
+use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  quorumctl token create --role voter
+  quorumctl token list")]
+pub(crate) enum TokenCommand {
+    /// Create a join token, with which one host can join the cluster
+    #[command(after_help = "\
+Examples:
+  quorumctl token create --role voter
+  quorumctl token create --role voter --replace web2
+
+Run `quorumd join` with the token on the new host")]
+    Create {
+        /// Highest role that the host may get
+        #[arg(long, value_enum, default_value_t)]
+        role: HostRole,
+        /// How long the token is valid
+        #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1h")]
+        ttl: Duration,
+        /// Only name under which the host may join [default: any name]
+        #[arg(long, value_name = "NODE")]
+        name: Option<String>,
+        /// Let the host replace this member, under the same name
+        #[arg(long, value_name = "NODE", conflicts_with = "name")]
+        replace: Option<String>,
+    },
+    /// List the join tokens
+    #[command(after_help = "Examples:\n  quorumctl token list")]
+    List,
+    /// Revoke a join token
+    #[command(after_help = "Examples:\n  quorumctl token revoke 5f0c2a9be41d7736")]
+    Revoke {
+        /// Id of the token, as in `quorumctl token list`
+        id: String,
+    },
+}
+
+/// The highest role that a host may get.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum HostRole {
+    /// Receives the log but does not vote
+    #[default]
+    Learner,
+    /// Votes, once it has caught up
+    Voter,
+}
+
+impl TokenCommand {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        match self {
+            Self::Create { role, ttl, name, replace } => {
+                let request = TokenRequest {
+                    role: Some(match role {
+                        HostRole::Learner => MemberRole::Learner,
+                        HostRole::Voter => MemberRole::Voter,
+                    }),
+                    ttl: Some(DurationText(ttl)),
+                    replace: replace.is_some(),
+                    name: name.or(replace),
+                };
+                let answer = session.client.create_token(&request).await?;
+                // Only the token is printed, so that the output can be piped to the other host.
+                session.output.print(&answer, &answer.token)?;
+                Ok(SUCCESS)
+            }
+            Self::List => {
+                let answer = session.client.tokens().await.map_err(Failure::from);
+                let answer = answer.map_err(Failure::into_read_failure)?;
+                session.output.print(&answer, tokens_table(&answer.tokens))?;
+                Ok(SUCCESS)
+            }
+            Self::Revoke { id } => {
+                let seen = session.client.revoke_token(&id).await?;
+                session.output.print(&seen, tokens_table(std::slice::from_ref(&seen)))?;
+                if seen.state == TokenPhase::Used {
+                    let by = seen.used_by.unwrap_or_default();
+                    print_note(&format!(
+                        "the token was already used by {}",
+                        escaped(by.as_bytes())
+                    ));
+                    return Ok(CONDITION_FAILED);
+                }
+                Ok(SUCCESS)
+            }
+        }
+    }
+}
+
+fn tokens_table(tokens: &[TokenView]) -> String {
+    let heads = ["ID", "ROLE", "FOR", "STATE", "EXPIRES IN"];
+    let mut rows = vec![heads.map(str::to_owned).to_vec()];
+    rows.extend(tokens.iter().map(|token| {
+        let role = match token.role {
+            MemberRole::Learner => "learner",
+            MemberRole::Unknown => "unknown",
+            MemberRole::Voter => "voter",
+        };
+        let name = token.name.as_ref().map_or("any name".to_owned(), |name| {
+            let name = escaped(name.as_bytes());
+            if token.replace { format!("replaces {name}") } else { name }
+        });
+        let state = match (token.state, &token.used_by) {
+            (TokenPhase::Used, Some(by)) => format!("used by {}", escaped(by.as_bytes())),
+            (TokenPhase::Used, None) => "used".to_owned(),
+            (TokenPhase::Expired, _) => "expired".to_owned(),
+            (TokenPhase::Open, _) => "open".to_owned(),
+            (TokenPhase::Revoked, _) => "revoked".to_owned(),
+            (TokenPhase::Unknown, _) => "unknown".to_owned(),
+        };
+        let left = match token.state {
+            TokenPhase::Open => format!("{}s", token.remaining_ms / 1_000),
+            _ => String::new(),
+        };
+        vec![token.id.clone(), role.to_owned(), name, state, left]
+    }));
+    table(&rows)
+}

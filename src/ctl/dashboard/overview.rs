@@ -1,0 +1,463 @@
+//! The state of the cluster as `quorumctl top` and `quorumctl ui` show it: short lists of text.
+//!
+//! [`Observations::overview`] makes an [`Overview`] from the daemon's answers. It compares the
+//! answers with earlier ones to find out what has happened.
+//! `overview_reader.rs` decides when to ask the daemon.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use crate::client::{
+    ElectionsAnswer, Error, LeaseView, LeasesAnswer, LocksAnswer, MemberRole, MemberView, Mode,
+    Place, StatusAnswer, WatchEvent, WatchEventKind,
+};
+use crate::ctl::output::escaped;
+use crate::ctl::session::ADDRESS_PREFIX;
+
+/// Maximum number of events that are remembered.
+const EVENTS_MAX: usize = 50;
+/// Maximum number of characters of a value or a description that are shown.
+const PREVIEW_CHARS_MAX: usize = 120;
+
+/// The answers of the daemon to one round of requests. The lists may be forbidden for this user.
+pub struct Answers {
+    pub status: StatusAnswer,
+    pub locks: Result<LocksAnswer, Error>,
+    pub elections: Result<ElectionsAnswer, Error>,
+    pub leases: Result<LeasesAnswer, Error>,
+}
+
+/// The state of the cluster, as the daemon of this host sees it. All texts are on one line and
+/// contain no control characters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Overview {
+    /// The reason why the daemon does not answer. The other fields then contain its last answer.
+    pub unavailable: Option<String>,
+    pub cluster: String,
+    /// The name of this node.
+    pub node: String,
+    /// The name of the leader. `None`: this node knows no leader.
+    pub leader: Option<String>,
+    pub term: u64,
+    pub revision: u64,
+    pub members: Vec<MemberRow>,
+    /// Locks first, then elections.
+    pub queues: Vec<QueueRow>,
+    /// The leases that this node renews and whose renewal is late.
+    pub leases_at_risk: Vec<LeaseRow>,
+    /// The newest event is the first.
+    pub events: Vec<EventRow>,
+    /// Problems of the node, and lists that this user may not read.
+    pub problems: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct MemberRow {
+    pub name: String,
+    /// `leader`, `voter` or `learner`.
+    pub role: &'static str,
+    pub address: String,
+    /// True for this node. `None`: this node has no connection to the member, because both are
+    /// learners.
+    pub connected: Option<bool>,
+    /// Number of committed log entries that the member lacks. `None`: this node does not know it,
+    /// because only the leader does.
+    pub lag: Option<u64>,
+}
+
+/// A lock or an election.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct QueueRow {
+    /// `lock`, `election` or `address`.
+    pub kind: &'static str,
+    pub name: String,
+    pub slots: u32,
+    pub holders: Vec<HolderRow>,
+    /// Number of callers that wait.
+    pub waiting: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct HolderRow {
+    /// The host and the process.
+    pub owner: String,
+    pub token: u64,
+    /// How long it has held, such as `12s`. Empty for shared holders.
+    pub held_for: String,
+    /// The description or the published value, and `shared` for a shared lock.
+    pub info: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct LeaseRow {
+    pub lease: String,
+    /// The host and the process.
+    pub owner: String,
+    pub info: String,
+    /// Time until others can get what the lease protects, such as `3s`. `lost` if it has passed.
+    pub left: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct EventRow {
+    /// Time since the event, such as `12s`.
+    pub age: String,
+    /// The thing that has changed, such as `lock deploy`.
+    pub subject: String,
+    pub text: String,
+}
+
+struct Event {
+    at: Instant,
+    subject: String,
+    text: String,
+}
+
+/// Remembers the last answers and the recent events.
+///
+/// - `last` is the last overview. It has no members until the daemon has answered.
+/// - `held` has exactly the holders of the last answers: by token, the subject of their events.
+/// - `events` has at most [`EVENTS_MAX`] events. The newest one is the first.
+#[derive(Default)]
+pub struct Observations {
+    last: Overview,
+    held: BTreeMap<u64, String>,
+    events: VecDeque<Event>,
+}
+
+impl Observations {
+    /// Remembers changes of keys.
+    pub fn record_changes(&mut self, changes: &[WatchEvent], now: Instant) {
+        // Only the last changes of a large transaction would be shown.
+        for change in &changes[changes.len().saturating_sub(EVENTS_MAX)..] {
+            let value = change.record.value.as_deref().unwrap_or_default();
+            let text = match change.kind {
+                WatchEventKind::Delete => "deleted".to_owned(),
+                WatchEventKind::Put => format!("= {}", preview(value, PREVIEW_CHARS_MAX)),
+            };
+            self.record(
+                format!("key {}", preview(&change.record.key, PREVIEW_CHARS_MAX)),
+                text,
+                now,
+            );
+        }
+    }
+
+    fn record(&mut self, subject: String, text: impl Into<String>, at: Instant) {
+        self.events.push_front(Event { at, subject, text: text.into() });
+        self.events.truncate(EVENTS_MAX);
+    }
+
+    /// Returns the state of the cluster after these answers, and remembers what has changed.
+    pub fn overview(&mut self, answers: Answers, now: Instant) -> Overview {
+        let mut overview = status_overview(&answers.status);
+        let mut problem = |what: &str, error: Error| {
+            overview.problems.push(format!("the {what} cannot be shown: {error}"));
+        };
+        let locks = answers.locks.map_err(|error| problem("locks", error));
+        let elections = answers.elections.map_err(|error| problem("elections", error));
+        let leases = answers.leases.map_err(|error| problem("leases", error));
+        let mut holders = BTreeMap::new();
+        let clock = (now, answers.status.time_ms);
+        for lock in locks.iter().flat_map(|answer| &answer.locks) {
+            let row = self.queue("lock", &lock.name, &lock.holders, &mut holders, clock);
+            overview.queues.push(QueueRow {
+                slots: lock.slots,
+                waiting: lock.waiters.len(),
+                ..row
+            });
+        }
+        for election in elections.iter().flat_map(|answer| &answer.elections) {
+            let leader = election.leader.as_slice();
+            let address = election.name.strip_prefix(ADDRESS_PREFIX.as_bytes());
+            let (kind, name) = address.map_or(("election", &*election.name), |it| ("address", it));
+            let row = self.queue(kind, name, leader, &mut holders, clock);
+            overview.queues.push(QueueRow { waiting: election.candidates.len(), ..row });
+        }
+        self.replace_holders(holders, now);
+        let leases = leases.iter().flat_map(|answer| &answer.leases);
+        overview.leases_at_risk = leases.filter_map(lease_at_risk).collect();
+        self.compare_members(&overview, now);
+        overview.events = self.event_rows(now);
+        self.last = overview.clone();
+        overview
+    }
+
+    /// Returns the last overview after the daemon has not answered for this reason.
+    pub fn unavailable(&mut self, error: &Error, now: Instant) -> Overview {
+        let events = self.event_rows(now);
+        self.last.unavailable = Some(error.to_string());
+        Overview { events, ..self.last.clone() }
+    }
+
+    /// Returns the row of a queue without its `waiting`. Moves its holders from the last answers to
+    /// `holders`, and records new ones. The clock is read in two ways: here, and by the daemon in
+    /// milliseconds since 1970.
+    fn queue(
+        &mut self,
+        kind: &'static str,
+        name: &[u8],
+        places: &[Place],
+        holders: &mut BTreeMap<u64, String>,
+        (now, now_ms): (Instant, u64),
+    ) -> QueueRow {
+        let name = preview(name, PREVIEW_CHARS_MAX);
+        let mut rows = Vec::new();
+        for place in places {
+            let owner = owner(place.node.as_deref(), place.pid);
+            let subject = self.held.remove(&place.token).unwrap_or_else(|| {
+                let subject = format!("{kind} {name}");
+                if !self.last.members.is_empty() {
+                    self.record(subject.clone(), format!("held by {owner}"), now);
+                }
+                subject
+            });
+            holders.insert(place.token, subject);
+            let held_for = place.since_ms.map(|since| now_ms.saturating_sub(since));
+            let held_for =
+                held_for.map(|time| age(Duration::from_millis(time))).unwrap_or_default();
+            rows.push(HolderRow { owner, token: place.token, held_for, info: info(place) });
+        }
+        QueueRow { kind, name, slots: 1, holders: rows, waiting: 0 }
+    }
+
+    /// Replaces the holders of the last answers by the present ones. Records the queues that nobody
+    /// holds any more.
+    fn replace_holders(&mut self, holders: BTreeMap<u64, String>, now: Instant) {
+        let gone = std::mem::replace(&mut self.held, holders);
+        for subject in gone.into_values() {
+            if !self.held.values().any(|held| *held == subject) {
+                self.record(subject, "free", now);
+            }
+        }
+    }
+
+    /// Records changes of the leader and of the connections.
+    fn compare_members(&mut self, overview: &Overview, now: Instant) {
+        let last = std::mem::take(&mut self.last);
+        if last.members.is_empty() {
+            return;
+        }
+        if last.unavailable.is_some() {
+            self.record(format!("node {}", overview.node), "answers again", now);
+        }
+        for member in &overview.members {
+            let before = last.members.iter().find(|before| before.name == member.name);
+            let text = match (before.map(|before| before.connected), member.connected) {
+                (Some(Some(true)), Some(false)) => "connection lost",
+                (Some(Some(false)), Some(true)) => "connected again",
+                (None, _) => "new member",
+                _ => continue,
+            };
+            self.record(format!("node {}", member.name), text, now);
+        }
+        let text = match &overview.leader {
+            Some(leader) => format!("led by {leader} in term {}", overview.term),
+            None => "has no leader".to_owned(),
+        };
+        if last.leader != overview.leader || (last.term != overview.term && last.leader.is_some()) {
+            self.record("cluster".to_owned(), text, now);
+        }
+    }
+
+    fn event_rows(&self, now: Instant) -> Vec<EventRow> {
+        let row = |event: &Event| EventRow {
+            age: age(now.saturating_duration_since(event.at)),
+            subject: event.subject.clone(),
+            text: event.text.clone(),
+        };
+        self.events.iter().map(row).collect()
+    }
+}
+
+/// Returns an overview with everything that the status of the node contains.
+fn status_overview(status: &StatusAnswer) -> Overview {
+    let mut members: Vec<MemberRow> =
+        status.members.iter().map(|member| member_row(status, member)).collect();
+    members.sort_by_key(|member| member.role == "learner");
+    Overview {
+        cluster: status.cluster.clone(),
+        node: status.node.clone(),
+        leader: status.leader.clone(),
+        term: status.term,
+        revision: status.revision,
+        members,
+        problems: status.health.iter().map(|note| note.detail.clone()).collect(),
+        ..Overview::default()
+    }
+}
+
+fn member_row(status: &StatusAnswer, member: &MemberView) -> MemberRow {
+    let is_self = member.incarnation == status.incarnation;
+    let link = status.links.iter().find(|link| link.name == member.name);
+    let connected = match (is_self, member.active) {
+        (true, _) => Some(true),
+        (false, Some(false)) => Some(false),
+        (false, _) => link.map(|link| link.connected),
+    };
+    // A new leader does not know yet what a member has that does not answer.
+    let matched = member.matched_index.filter(|index| *index > 0);
+    let applied = if is_self { Some(status.applied_index) } else { matched };
+    MemberRow {
+        name: member.name.clone(),
+        role: match member.role {
+            _ if status.leader.as_ref() == Some(&member.name) => "leader",
+            MemberRole::Learner => "learner",
+            _ => "voter",
+        },
+        address: member.address.clone(),
+        connected,
+        lag: applied.map(|applied| status.commit_index.saturating_sub(applied)),
+    }
+}
+
+/// Returns a row for a lease if the daemon of this host renews it, and the renewal is late. The
+/// daemon reports `at_risk` from half of the time to live on.
+fn lease_at_risk(lease: &LeaseView) -> Option<LeaseRow> {
+    let valid_for = lease.valid_for_ms?;
+    let is_late = lease.remaining_ms.is_none_or(|remaining| remaining <= lease.ttl_ms / 2);
+    is_late.then(|| LeaseRow {
+        lease: lease.lease.to_string(),
+        owner: owner(lease.node.as_deref(), lease.pid),
+        info: preview(lease.info.as_bytes(), PREVIEW_CHARS_MAX),
+        left: match valid_for {
+            0 => "lost".to_owned(),
+            _ => age(Duration::from_millis(valid_for)),
+        },
+    })
+}
+
+fn owner(node: Option<&str>, pid: Option<u32>) -> String {
+    let node = node.unwrap_or("a removed node");
+    pid.map_or_else(|| node.to_owned(), |pid| format!("{node}, process {pid}"))
+}
+
+fn info(place: &Place) -> String {
+    let shared = (place.mode == Some(Mode::Shared)).then(|| "shared".to_owned());
+    let texts = [place.value.as_deref().unwrap_or_default(), place.info.as_bytes()];
+    let texts = texts.into_iter().filter(|text| !text.is_empty());
+    let texts = texts.map(|text| preview(text, PREVIEW_CHARS_MAX));
+    shared.into_iter().chain(texts).collect::<Vec<_>>().join(", ")
+}
+
+/// Formats a time in its largest unit: `12s`, `3m`, `5h`, `2d`.
+fn age(time: Duration) -> String {
+    match time.as_secs() {
+        secs @ ..60 => format!("{secs}s"),
+        secs @ ..3_600 => format!("{}m", secs / 60),
+        secs @ ..86_400 => format!("{}h", secs / 3_600),
+        secs => format!("{}d", secs / 86_400),
+    }
+}
+
+/// Formats the first `chars_max` characters of a text on one line.
+pub fn preview(text: &[u8], chars_max: usize) -> String {
+    // A character has at most four bytes.
+    let line = escaped(&text[..text.len().min(4 * chars_max + 4)]);
+    match line.char_indices().nth(chars_max) {
+        Some((end, _)) => format!("{}…", &line[..end]),
+        None => line,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// Returns answers in which n1 leads unless `leader` is null. `holder` holds a lock.
+    fn answers(leader: Value, connected: bool, holder: u64) -> Answers {
+        let member = |name: &str, id: &str| {
+            json!({"name": name, "incarnation": id, "role": "voter",
+                "address": "h:1"})
+        };
+        let status = json!({
+            "node": "n2", "incarnation": "2", "cluster": "c", "cluster_id": "1", "version": "1",
+            "role": "follower", "leader": leader, "term": 3, "commit_index": 9, "applied_index": 7,
+            "revision": 5, "compact_revision": 1, "epoch": 1, "ready": true, "uptime_ms": 1,
+            "leases": 1, "digest": "0", "pending": 0, "time_ms": 95_000,
+            "members": [member("n1", "1"), member("n2", "2")],
+            "links": [{"name": "n1", "connected": connected}],
+        });
+        let place = json!({"token": holder, "lease": "1", "node": "n1", "pid": holder, "uid": 0,
+            "since_ms": 5_000});
+        let locks =
+            json!({"revision": 5, "locks": [{"name": "l", "slots": 1, "holders": [place]}]});
+        let lease = |id: &str, remaining: Value, valid: Value| {
+            json!({"lease": id, "ttl_ms": 10_000, "remaining_ms": remaining, "valid_for_ms": valid,
+                "bind": "none", "node": "n2", "pid": 7, "uid": 0})
+        };
+        let leases = json!({"revision": 5, "leases": [
+            lease("a", json!(9_000), json!(8_500)), lease("b", json!(4_000), json!(3_500)),
+            lease("c", Value::Null, json!(0)), lease("d", Value::Null, Value::Null)]});
+        let forbidden = Error::Invalid { detail: "not allowed".to_owned() };
+        Answers {
+            status: serde_json::from_value(status).unwrap(),
+            locks: Ok(serde_json::from_value(locks).unwrap()),
+            elections: Err(forbidden),
+            leases: Ok(serde_json::from_value(leases).unwrap()),
+        }
+    }
+
+    fn events(overview: &Overview) -> Vec<String> {
+        let line = |event: &EventRow| format!("{} {} {}", event.age, event.subject, event.text);
+        overview.events.iter().map(line).collect()
+    }
+
+    #[test]
+    fn an_overview_shows_members_holders_late_leases_and_problems() {
+        let mut observations = Observations::default();
+        let begin = Instant::now();
+        let overview = observations.overview(answers(json!("n1"), true, 4), begin);
+        let members: Vec<_> = overview
+            .members
+            .iter()
+            .map(|member| (&*member.name, member.role, member.connected, member.lag))
+            .collect();
+        let wanted = [("n1", "leader", Some(true), None), ("n2", "voter", Some(true), Some(2))];
+        assert_eq!(members, wanted);
+        assert_eq!(overview.queues[0].holders[0].owner, "n1, process 4");
+        let late: Vec<_> =
+            overview.leases_at_risk.iter().map(|lease| (&*lease.lease, &*lease.left)).collect();
+        assert_eq!(late, [("b", "3s"), ("c", "lost")]);
+        assert_eq!(overview.problems, ["the elections cannot be shown: not allowed"]);
+        assert!(overview.events.is_empty());
+        assert_eq!(overview.queues[0].holders[0].held_for, "1m");
+    }
+
+    #[test]
+    fn changes_between_two_answers_are_events() {
+        let mut observations = Observations::default();
+        let begin = Instant::now();
+        let after = |secs| begin + Duration::from_secs(secs);
+        observations.overview(answers(json!("n1"), true, 4), begin);
+        observations.overview(answers(Value::Null, false, 4), after(1));
+        let unavailable = observations.unavailable(&Error::Broken { detail: "x".into() }, after(2));
+        assert!(unavailable.unavailable.is_some() && unavailable.members.len() == 2);
+        let mut without_locks = answers(json!("n2"), false, 6);
+        without_locks.locks.as_mut().unwrap().locks.clear();
+        observations.overview(without_locks, after(3));
+        let overview = observations.overview(answers(json!("n2"), false, 8), after(5));
+        assert_eq!(
+            events(&overview),
+            [
+                "0s lock l held by n1, process 8",
+                "2s cluster led by n2 in term 3",
+                "2s node n2 answers again",
+                "2s lock l free",
+                "4s cluster has no leader",
+                "4s node n1 connection lost",
+            ]
+        );
+    }
+
+    #[test]
+    fn long_texts_are_cut_at_a_character() {
+        assert_eq!(preview("grüße".as_bytes(), 3), "grü…");
+        assert_eq!(preview("grüße".as_bytes(), 5), "grüße");
+        assert_eq!(preview(b"a\n\xff", 9), "a\\n\\xff");
+    }
+}

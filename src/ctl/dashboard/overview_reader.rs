@@ -1,0 +1,170 @@
+//! Decides when to ask the daemon for the state of the cluster, for `quorumctl top` and
+//! `quorumctl ui`.
+//!
+//! Watches report changes of keys, locks and elections. No stream exists for members and leases, so
+//! the daemon is also asked twice a second. If its answers take long, the pauses become longer.
+
+use std::time::{Duration, Instant};
+
+use tokio::time::{sleep_until, timeout};
+
+use super::overview::{Answers, Observations, Overview};
+use crate::client::{
+    Client, Code, Error, Target, Watch, WatchEvent, WatchMessage, WatchOptions, WatchStep,
+};
+use crate::ctl::commands::pause::Paused;
+use crate::supervisor::exit::{Failure, UNAVAILABLE};
+
+/// Time between two rounds of requests if nothing changes.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Shortest time between two rounds. A busy lock changes more often than a person can see.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The pause after a round takes at least this many times as long as the round.
+const PAUSE_FACTOR: u32 = 5;
+/// Time limit for a round. After that, the daemon counts as unavailable.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before a watch that has failed starts again.
+const WATCH_PAUSE: Duration = Duration::from_secs(5);
+/// Maximum number of locks, of elections, and of leases that are requested.
+const LIST_MAX: u64 = 500;
+
+/// Returns the state of the cluster again and again.
+pub struct OverviewReader {
+    client: Client,
+    observations: Observations,
+    keys: Changes,
+    locks: Changes,
+    elections: Changes,
+    /// The start and the end of the last round. `None` before the first one.
+    last_round: Option<(Instant, Instant)>,
+}
+
+impl OverviewReader {
+    /// Returns the reader with the present state. Fails if the daemon does not answer.
+    pub async fn start(client: &Client) -> Result<(Self, Overview), Failure> {
+        let mut reader = Self {
+            client: client.clone(),
+            observations: Observations::default(),
+            keys: Changes::new(client, b""),
+            locks: Changes::new(client, b"_locks/"),
+            elections: Changes::new(client, b"_elections/"),
+            last_round: None,
+        };
+        let overview = reader.next().await;
+        match overview.unavailable {
+            Some(reason) => Err(Failure::new(UNAVAILABLE, reason)),
+            None => Ok((reader, overview)),
+        }
+    }
+
+    /// Waits until something may have changed, and returns the present state. This future may be
+    /// dropped at any time.
+    pub async fn next(&mut self) -> Overview {
+        self.until_due().await;
+        let started = Instant::now();
+        let (answers, paused) = tokio::join!(
+            timeout(ROUND_TIMEOUT, ask(&self.client)),
+            timeout(ROUND_TIMEOUT, Paused::all(&self.client)),
+        );
+        let answers = answers.unwrap_or(Err(Error::TimedOut { waited: ROUND_TIMEOUT }));
+        let now = Instant::now();
+        self.last_round = Some((started, now));
+        let mut overview = match answers {
+            Ok(answers) => self.observations.overview(answers, now),
+            Err(error) => return self.observations.unavailable(&error, now),
+        };
+        let refused = self.keys.failure.as_ref().filter(|it| it.code() == Some(Code::Forbidden));
+        let problem = refused.map(|error| format!("changes of keys cannot be shown: {error}"));
+        overview.problems.extend(problem);
+        overview.problems.extend(paused.iter().flatten().flatten().map(Paused::line));
+        overview
+    }
+
+    async fn until_due(&mut self) {
+        let Some((started, ended)) = self.last_round else { return };
+        let pause = (ended - started) * PAUSE_FACTOR;
+        let soonest = ended + pause.max(INTERVAL_MIN);
+        let mut due = ended + pause.max(INTERVAL);
+        loop {
+            tokio::select! {
+                biased;
+                () = sleep_until(due.into()) => return,
+                changes = self.keys.next() => {
+                    self.observations.record_changes(&changes, Instant::now());
+                }
+                _ = self.locks.next() => {}
+                _ = self.elections.next() => {}
+            }
+            due = soonest;
+        }
+    }
+}
+
+/// Asks the daemon for everything that an overview shows. Fails if the daemon does not answer, but
+/// not if it refuses to return a list.
+async fn ask(client: &Client) -> Result<Answers, Error> {
+    let (status, locks, elections, leases) = tokio::join!(
+        client.status(),
+        client.first_locks(LIST_MAX),
+        client.first_elections(LIST_MAX),
+        client.first_leases(LIST_MAX),
+    );
+    Ok(Answers {
+        status: status?,
+        locks: unless_unavailable(locks)?,
+        elections: unless_unavailable(elections)?,
+        leases: unless_unavailable(leases)?,
+    })
+}
+
+fn unless_unavailable<T>(answer: Result<T, Error>) -> Result<Result<T, Error>, Error> {
+    match answer {
+        Err(error) if error.is_transient() => Err(error),
+        answer => Ok(answer),
+    }
+}
+
+/// The changes of all keys with a prefix, from now on.
+struct Changes {
+    client: Client,
+    prefix: &'static [u8],
+    watch: Watch,
+    /// The time at which the watch starts again after an error. `None`: the watch runs.
+    starts_at: Option<Instant>,
+    /// The last error that ended the watch.
+    failure: Option<Error>,
+}
+
+impl Changes {
+    fn new(client: &Client, prefix: &'static [u8]) -> Self {
+        let watch = start_watch(client, prefix);
+        Self { client: client.clone(), prefix, watch, starts_at: None, failure: None }
+    }
+
+    /// Waits until keys have changed or the connection has broken. Returns the changes of one
+    /// revision, if there are any. This future may be dropped at any time.
+    async fn next(&mut self) -> Vec<WatchEvent> {
+        loop {
+            if let Some(starts_at) = self.starts_at {
+                sleep_until(starts_at.into()).await;
+                self.watch = start_watch(&self.client, self.prefix);
+                self.starts_at = None;
+            }
+            match self.watch.step().await {
+                Ok(WatchStep::Message(WatchMessage::Changes { events, .. })) => return events,
+                Ok(WatchStep::Message(WatchMessage::Leader { .. }) | WatchStep::Interrupted(_)) => {
+                    return Vec::new();
+                }
+                Ok(WatchStep::Message(_)) => {}
+                Err(error) => {
+                    self.starts_at = Some(Instant::now() + WATCH_PAUSE);
+                    self.failure = Some(error);
+                }
+            }
+        }
+    }
+}
+
+fn start_watch(client: &Client, prefix: &'static [u8]) -> Watch {
+    client.watch(Target::Prefix(prefix.into()), WatchOptions::default())
+}

@@ -1,0 +1,132 @@
+//! Runs the check or the reload command of a file, with a small environment and a time limit.
+
+use std::path::Path;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::AsyncReadExt;
+use tokio::process::{Child, Command};
+use tokio::time::{sleep, timeout};
+
+use crate::base::limits;
+use crate::support::os::script_fault;
+
+/// `PATH` of the command.
+const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Time to read the rest of the output after the program has ended. A child that still runs could
+/// keep the pipes open for ever.
+const OUTPUT_PATIENCE: Duration = Duration::from_millis(100);
+/// In an argument, these characters are replaced by the path of the content.
+pub(super) const PLACEHOLDER: &str = "{}";
+
+/// Runs the program `argv[0]` and waits until the program ends. An error describes the failure and
+/// contains the end of the output.
+///
+/// `file` is the rendered file. `content` is the path of the content to check or to load. The
+/// command runs in its own process group, which is killed at the time limit or on drop.
+pub(super) async fn run(
+    argv: &[String],
+    time_limit: Duration,
+    file: &Path,
+    content: &Path,
+) -> Result<(), String> {
+    let path = content.to_string_lossy();
+    let mut argv = argv.iter().map(|argument| argument.replace(PLACEHOLDER, &path));
+    let program = argv.next().unwrap_or_default();
+    let spawned = Command::new(&program)
+        .args(argv)
+        .env_clear()
+        .env("PATH", SEARCH_PATH)
+        .env("LANG", "C.UTF-8")
+        .env("QUORUMD_FILE", file)
+        .env("QUORUMD_CONTENT", content)
+        .current_dir("/")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .spawn();
+    let child = spawned.map_err(|error| {
+        let why = script_fault(&program).unwrap_or_else(|| error.to_string());
+        format!("{program} cannot be started: {why}")
+    })?;
+    let mut group = Group(child);
+    let mut output = Vec::new();
+    let ended = timeout(time_limit, group.finish(&mut output)).await;
+    let output = one_line(&output);
+    match ended {
+        Ok(Ok(status)) if status.success() => Ok(()),
+        Ok(Ok(status)) => {
+            let fault = script_fault(&program).map(|why| format!("; {why}")).unwrap_or_default();
+            Err(format!("{program} ended with {status}{output}{fault}"))
+        }
+        Ok(Err(error)) => Err(format!("{program} cannot be waited for: {error}")),
+        Err(_) => Err(format!("{program} was killed after {time_limit:?}{output}")),
+    }
+}
+
+/// A child process that leads its own process group. Dropping this kills the whole group.
+struct Group(Child);
+
+impl Group {
+    async fn finish(&mut self, output: &mut Vec<u8>) -> std::io::Result<ExitStatus> {
+        let (mut out, mut err) = (self.0.stdout.take(), self.0.stderr.take());
+        let (mut from_out, mut from_err) = ([0; 1024], [0; 1024]);
+        let mut ended: Option<ExitStatus> = None;
+        loop {
+            let (has_out, has_err) = (out.is_some(), err.is_some());
+            if let (Some(status), false, false) = (ended, has_out, has_err) {
+                return Ok(status);
+            }
+            tokio::select! {
+                status = self.0.wait(), if ended.is_none() => ended = Some(status?),
+                read = read(&mut out, &mut from_out), if has_out => {
+                    keep(&from_out, read, &mut out, output);
+                }
+                read = read(&mut err, &mut from_err), if has_err => {
+                    keep(&from_err, read, &mut err, output);
+                }
+                () = sleep(OUTPUT_PATIENCE), if ended.is_some() => (out, err) = (None, None),
+            }
+        }
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        // After the child was waited for, `id` is `None`: another process may have its number.
+        let pid = self.0.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
+        if let Some(pid) = pid {
+            // This fails only if the group has ended.
+            let _ = kill_process_group(pid, Signal::KILL);
+        }
+    }
+}
+
+async fn read<R: AsyncReadExt + Unpin>(from: &mut Option<R>, buffer: &mut [u8]) -> usize {
+    match from {
+        // An unreadable pipe counts as closed.
+        Some(from) => from.read(buffer).await.unwrap_or(0),
+        None => 0,
+    }
+}
+
+/// Appends `count` bytes to the output and cuts off its beginning. A count of zero closes the pipe.
+fn keep<R>(buffer: &[u8], count: usize, from: &mut Option<R>, output: &mut Vec<u8>) {
+    if count == 0 {
+        *from = None;
+    }
+    output.extend_from_slice(&buffer[..count]);
+    let over = output.len().saturating_sub(limits::COMMAND_OUTPUT_BYTES_MAX);
+    output.drain(..over);
+}
+
+/// Turns the output into the end of an error message, on one line and without control characters.
+fn one_line(output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(output);
+    let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let text: String =
+        lines.join("; ").chars().map(|it| if it.is_control() { ' ' } else { it }).collect();
+    if text.is_empty() { text } else { format!(": {text}") }
+}

@@ -1,0 +1,44 @@
+//! Notes about one entry that survive a restart: a small JSON file in the state directory.
+//!
+//! A note is replaced as a whole, and is on disk before the change that it announces. An unreadable
+//! note counts as missing: at worst, one file is written or one program reloaded once too often.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::support::os::replace_file;
+
+#[derive(Debug)]
+pub(super) struct StateFile(PathBuf);
+
+impl StateFile {
+    /// Names the file `<entry>.json` in `directory`. Neither needs to exist.
+    pub(super) fn new(directory: &Path, entry: &str) -> Self {
+        Self(directory.join(format!("{entry}.json")))
+    }
+
+    /// Returns the note that was saved last, if there is one.
+    pub(super) fn load<T: DeserializeOwned>(&self) -> Option<T> {
+        let read = fs::read(&self.0).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        read.inspect_err(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!("ignoring the unreadable state file {}: {error}", self.0.display());
+            }
+        })
+        .ok()
+    }
+
+    /// Saves `note`, which is on disk when this returns.
+    pub(super) fn save<T: Serialize>(&self, note: &T) -> Result<(), String> {
+        self.write(note).map_err(|error| format!("cannot write {}: {error}", self.0.display()))
+    }
+
+    fn write<T: Serialize>(&self, note: &T) -> io::Result<()> {
+        fs::create_dir_all(self.0.parent().unwrap_or(Path::new("/")))?;
+        replace_file(&self.0, 0o644, serde_json::to_vec(note)?)
+    }
+}

@@ -1,0 +1,315 @@
+//! Elections: pre-votes, votes, the refusal of votes while a leader is alive, and check-quorum.
+//!
+//! `replication` decides what a new leader does.
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Index, Instant, NodeId, Span, Term};
+use crate::engine::raft::core::POSITION_MAX;
+use crate::engine::raft::quorum::{self, Tally};
+use crate::engine::raft::roles::State;
+use crate::engine::raft::{Body, Campaign, Raft};
+
+/// Largest factor by which failed elections lengthen the election timeout.
+const BACKOFF_MAX: u64 = 4;
+
+impl Raft {
+    /// Returns a new random deadline, one to one and a half election timeouts from now. The range
+    /// is narrower than in the paper (5.2), because a tie costs little here (`end_tie`).
+    ///
+    /// After a vote, the timeout grows with each further term that has left no entry, because an
+    /// election takes two writes in a row, and would otherwise never end on slow disks.
+    pub(super) fn random_deadline(&mut self) -> Instant {
+        let empty_terms = self.term.get().saturating_sub(self.log.last_term().get());
+        let timeout = match self.membership().is_voter(self.node) {
+            true if self.vote.is_none() => self.options.election_timeout,
+            true => self.options.election_timeout.times(empty_terms.clamp(1, BACKOFF_MAX)),
+            false => self.options.member_timeout(),
+        };
+        self.turn_between(timeout, timeout + timeout.divided_by(2))
+    }
+
+    /// Returns a random time in a range from now, or on a witness shortly after its end.
+    pub(super) fn turn_between(&mut self, mut first: Span, mut last: Span) -> Instant {
+        if self.options.is_witness {
+            let jitter = self.options.campaign_jitter;
+            (first, last) = (last + jitter, last + jitter.times(2));
+        }
+        self.now + Span::from_micros(self.rng.between(first.as_micros(), last.as_micros()))
+    }
+
+    /// Tries to become leader, starting with a pre-vote (dissertation, 9.6): a node that cannot win
+    /// then neither raises the term nor disturbs the others.
+    pub(super) fn campaign(&mut self) {
+        // A node whose term still waits for the disk would end an election that is about to be won.
+        // The last possible term is only reached after a faulty member sent a wrong one.
+        if self.writes.durable_term() < self.term || self.term.get() >= POSITION_MAX {
+            let deadline = self.now + self.options.heartbeat_interval;
+            match &mut self.state {
+                State::Follower(follower) => follower.deadline = deadline,
+                State::Candidate(own) | State::PreCandidate(own) => own.deadline = deadline,
+                State::Leader(_) => {}
+            }
+            return;
+        }
+        self.become_pre_candidate();
+        if !self.count_votes() {
+            self.request_votes(Campaign::PreVote);
+        }
+    }
+
+    /// Campaigns after a short random time, because there is no leader to wait for.
+    pub(super) fn campaign_soon(&mut self) {
+        let soon = self.turn_between(Span::ZERO, self.options.campaign_jitter);
+        if let State::Follower(follower) = &mut self.state {
+            follower.deadline = follower.deadline.min(soon);
+        }
+    }
+
+    /// Handles a new connection to `peer` on a node that knows no leader. Both may have just
+    /// started, or a partition may have ended. Waiting for the election timeout would gain nothing,
+    /// unless another node is about to win.
+    pub(super) fn voter_reached(&mut self, peer: NodeId) {
+        let membership = self.membership();
+        if !membership.is_voter(self.node) || !membership.is_voter(peer) {
+            return;
+        }
+        match &self.state {
+            State::Follower(follower) if !follower.has_voted => self.campaign_soon(),
+            State::PreCandidate(own) if !own.votes.contains_key(&peer) => {
+                self.request_vote(peer, Campaign::PreVote);
+            }
+            State::Candidate(own) if !own.votes.contains_key(&peer) => {
+                self.request_vote(peer, Campaign::Vote);
+            }
+            _ => {}
+        }
+    }
+
+    /// Answers a request for a pre-vote or a vote.
+    pub(super) fn vote_request(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        campaign: Campaign,
+        last_index: Index,
+        last_term: Term,
+    ) {
+        let response = |granted, leaderless| Body::VoteResponse { campaign, granted, leaderless };
+        match campaign {
+            Campaign::PreVote => {
+                if term > self.term {
+                    // If the leader itself campaigns, it has stepped down.
+                    self.leader_lost(self.now, from);
+                }
+                let granted = !self.has_live_leader()
+                    && self.may_grant_vote(from, term, last_index, last_term);
+                // A refusal contains this node's own term. If that is newer, the candidate adopts
+                // it. Otherwise it would campaign in its old term for ever (openraft#1796).
+                let term = if granted { term } else { self.term };
+                self.send_with_term(from, term, response(granted, Span::ZERO));
+                if granted && mutation::active(Mutation::PreVoteTakesVote) {
+                    self.vote = Some(from);
+                }
+                if !granted {
+                    self.repeat_pre_vote(from);
+                }
+            }
+            Campaign::Transfer | Campaign::Vote => {
+                if term > self.term {
+                    // While a leader is alive, a candidate's newer term is ignored too: a node that
+                    // was disconnected or removed must not depose the leader (dissertation, 4.2.3).
+                    // A leadership transfer is the exception.
+                    if campaign == Campaign::Vote && self.has_live_leader() {
+                        return;
+                    }
+                    self.become_follower(term, None);
+                }
+                let granted = self.may_grant_vote(from, term, last_index, last_term);
+                if !granted {
+                    self.send(from, response(granted, Span::ZERO));
+                    self.end_tie((last_term, last_index, from));
+                    return;
+                }
+                assert!(
+                    self.vote.is_none_or(|vote| vote == from),
+                    "a second vote in term {}: first {:?}, then {from}",
+                    self.term,
+                    self.vote
+                );
+                self.vote = Some(from);
+                let deadline = self.random_deadline();
+                if let State::Follower(follower) = &mut self.state {
+                    (follower.deadline, follower.has_voted) = (deadline, true);
+                }
+                let vote = response(granted, self.now.since(self.last_led));
+                if mutation::active(Mutation::VoteBeforeSync) {
+                    self.send(from, vote);
+                    return;
+                }
+                self.send_after_persist(from, vote);
+            }
+        }
+    }
+
+    /// Counts an answer to this node's own campaign: a refusal, or a vote with its `leaderless`.
+    pub(super) fn vote_response(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        campaign: Campaign,
+        vote: Option<Span>,
+    ) {
+        let granted = vote.is_some();
+        // A granted pre-vote contains the term in which this node would campaign. No node has that
+        // term yet.
+        let echo = campaign == Campaign::PreVote && granted;
+        if term > self.term && !echo {
+            self.become_follower(term, None);
+            return;
+        }
+        let current = self.term;
+        let campaigner = match (&mut self.state, campaign) {
+            (State::PreCandidate(own), Campaign::PreVote) => {
+                if echo && term != current.next() {
+                    return;
+                }
+                own
+            }
+            (State::Candidate(own), Campaign::Transfer | Campaign::Vote) if term == current => own,
+            _ => return,
+        };
+        if !self.configurations.current().is_voter(from) {
+            return;
+        }
+        // The first answer of a voter counts. A later one, which may be older, does not change it.
+        campaigner.votes.entry(from).or_insert(granted);
+        if let Some(leaderless) = vote
+            && !echo
+            && !mutation::active(Mutation::LeasesIgnoreVoters)
+        {
+            self.last_led = self.last_led.max(self.now - leaderless);
+        }
+        self.count_votes();
+    }
+
+    /// Counts this node's vote for itself, which is now durable.
+    pub(super) fn count_own_vote(&mut self) {
+        let node = self.node;
+        if let State::Candidate(own) = &mut self.state {
+            own.votes.insert(node, true);
+            self.count_votes();
+        }
+    }
+
+    /// Returns true if this node leads and a quorum answered within the last election timeout
+    /// (check-quorum, dissertation, 6.2).
+    pub(super) fn has_quorum_contact(&self) -> bool {
+        let State::Leader(leader) = &self.state else { return false };
+        let timeout = self.options.election_timeout;
+        quorum::is_quorum(self.membership(), |voter| {
+            voter == self.node
+                || leader
+                    .progress
+                    .get(&voter)
+                    .is_some_and(|peer_progress| peer_progress.is_active(self.now, timeout))
+        })
+    }
+
+    /// Counts the votes and changes role if the election is won or lost. Returns false while it is
+    /// still open.
+    fn count_votes(&mut self) -> bool {
+        let (votes, real) = match &self.state {
+            State::PreCandidate(own) => (&own.votes, false),
+            State::Candidate(own) => (&own.votes, true),
+            State::Follower(_) | State::Leader(_) => return false,
+        };
+        match quorum::tally(self.membership(), |voter| votes.get(&voter).copied()) {
+            Tally::Pending => return false,
+            Tally::Lost => self.become_follower(self.term, None),
+            Tally::Won if real => self.become_leader(),
+            Tally::Won => {
+                self.become_candidate();
+                self.request_votes(Campaign::Vote);
+            }
+        }
+        true
+    }
+
+    /// Requests votes from all other voters.
+    pub(super) fn request_votes(&mut self, campaign: Campaign) {
+        let membership = self.membership();
+        let voters: Vec<NodeId> =
+            membership.voters().union(membership.outgoing()).copied().collect();
+        for voter in voters {
+            if voter != self.node {
+                self.request_vote(voter, campaign);
+            }
+        }
+    }
+
+    /// Requests a vote or a pre-vote from `voter`. A real vote is requested only after this node's
+    /// own vote is durable. Otherwise the node could crash and then vote for another candidate in
+    /// the same term. A pre-vote names the next term.
+    fn request_vote(&mut self, voter: NodeId, campaign: Campaign) {
+        let (last_index, last_term) = (self.log.last_index(), self.log.last_term());
+        let body = Body::VoteRequest { campaign, last_index, last_term };
+        match campaign {
+            Campaign::PreVote => self.send_with_term(voter, self.term.next(), body),
+            Campaign::Transfer | Campaign::Vote => self.send_after_persist(voter, body),
+        }
+    }
+
+    /// Repeats the pre-vote request to `from`, whose own pre-vote request was just refused. If
+    /// `from` refused this node's earlier request, it still had a leader then, but has none now.
+    /// Without the repetition, two voters that notice the leader's death one after the other could
+    /// refuse each other, and both would wait for their election timeouts.
+    fn repeat_pre_vote(&mut self, from: NodeId) {
+        let State::PreCandidate(own) = &mut self.state else { return };
+        if own.votes.get(&from) != Some(&false) {
+            return;
+        }
+        own.votes.remove(&from);
+        self.request_vote(from, Campaign::PreVote);
+    }
+
+    /// Shortens the wait of a candidate that has just refused a rival of its own term. If both were
+    /// left without a majority, both would otherwise wait for their election timeouts. Only one of
+    /// the two campaigns again, so that they cannot tie again. It waits longer than an answer has
+    /// taken so far, so that a third voter can still decide.
+    fn end_tie(&mut self, rival: (Term, Index, NodeId)) {
+        let own_position = (self.log.last_term(), self.log.last_index(), self.node);
+        if let State::Candidate(own) = &mut self.state
+            && own_position > rival
+        {
+            let patience = self.options.campaign_jitter + self.now.since(own.began).times(2);
+            own.deadline = own.deadline.min(self.now + patience);
+        }
+    }
+
+    /// Returns true if a leader is alive, as far as this node knows. A follower knows it for an
+    /// election timeout after each message of its leader, and a leader as long as a quorum answers.
+    /// A voter that lost the connection to its leader ([`Raft::leader_lost`]) has no leader.
+    fn has_live_leader(&self) -> bool {
+        match &self.state {
+            State::Follower(follower) => follower.last_contact.is_some_and(|last_contact| {
+                self.now.since(last_contact) < self.options.election_timeout
+            }),
+            State::Leader(_) => self.has_quorum_contact(),
+            State::Candidate(_) | State::PreCandidate(_) => false,
+        }
+    }
+
+    /// Returns true if this node may vote for `from` in `term` (paper, 5.2 and 5.4.1). A repeated
+    /// request of the candidate that already has the vote is granted again, because the first
+    /// answer may have been lost.
+    fn may_grant_vote(&self, from: NodeId, term: Term, last_index: Index, last_term: Term) -> bool {
+        let free = term > self.term
+            || term == self.term
+                && match self.vote {
+                    Some(vote) => vote == from,
+                    None => self.leader().is_none(),
+                };
+        let complete = (last_term, last_index) >= (self.log.last_term(), self.log.last_index());
+        free && (complete || mutation::active(Mutation::VoteToShorterLog))
+    }
+}

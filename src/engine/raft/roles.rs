@@ -1,0 +1,93 @@
+//! The roles of a node, each with the data that only this role needs.
+//!
+//! Only `core` ([`Raft::change_role`](crate::engine::raft::Raft)) changes the role.
+
+use std::collections::BTreeMap;
+
+use crate::base::{Index, Instant, NodeId, ReadContext};
+use crate::engine::raft::change::RemovedMember;
+use crate::engine::raft::progress::PeerProgress;
+use crate::engine::raft::read::Rounds;
+use crate::engine::raft::sending::LearnerSchedule;
+use crate::engine::raft::transfer::Transfer;
+
+/// The role of a node in its current term, with its data.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum State {
+    Candidate(Campaigner),
+    Follower(Follower),
+    Leader(Leader),
+    PreCandidate(Campaigner),
+}
+
+/// A node that follows a leader or waits for one. It may be a voter or a learner.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Follower {
+    /// The leader of the term, if known and not lost.
+    pub(super) leader: Option<NodeId>,
+    /// The time of the last message from the leader. `None` without a leader.
+    pub(super) last_contact: Option<Instant>,
+    /// When a voter campaigns, or a learner forgets its leader, unless the leader sends a message
+    /// before.
+    pub(super) deadline: Instant,
+    /// Reads for which the leader's answer is missing, each with the time of the latest request.
+    pub(super) reads: BTreeMap<ReadContext, Instant>,
+    /// True if this node has voted for another one and waits for the end of that election.
+    pub(super) has_voted: bool,
+    /// True once this node has logged that this leader wants to replace committed entries.
+    pub(super) is_loss_reported: bool,
+}
+
+impl Follower {
+    /// Creates a follower without waiting reads.
+    pub(super) fn new(
+        leader: Option<NodeId>,
+        last_contact: Option<Instant>,
+        deadline: Instant,
+    ) -> Self {
+        Self {
+            leader,
+            last_contact,
+            deadline,
+            reads: BTreeMap::new(),
+            has_voted: false,
+            is_loss_reported: false,
+        }
+    }
+}
+
+/// A node that collects the answers to a pre-vote or a vote.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Campaigner {
+    /// The answer of each voter: true if granted. A repeated message counts once.
+    pub(super) votes: BTreeMap<NodeId, bool>,
+    /// The time at which the node began to ask.
+    pub(super) began: Instant,
+    /// When the node campaigns again.
+    pub(super) deadline: Instant,
+}
+
+/// A node that leads the term.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Leader {
+    /// The progress of every other member, and of every node in `removed`.
+    pub(super) progress: BTreeMap<NodeId, PeerProgress>,
+    /// Nodes that were removed but have not yet received the entry that removes them.
+    pub(super) removed: BTreeMap<NodeId, RemovedMember>,
+    /// The leadership transfer in progress.
+    pub(super) transfer: Option<Transfer>,
+    /// The earliest time of the next transfer by a leader that is about to lose its vote.
+    pub(super) next_transfer_at: Instant,
+    /// The schedule of appends and heartbeats for members without a vote.
+    pub(super) learner_schedule: LearnerSchedule,
+    /// When the next heartbeat is due.
+    pub(super) heartbeat_at: Instant,
+    /// The index of the empty entry with which the leader started its term.
+    pub(super) term_start: Index,
+    /// Size in bytes of the entries above the commit index.
+    pub(super) uncommitted_bytes: u64,
+    /// Linearizable reads that wait for a confirmation of the leadership.
+    pub(super) rounds: Rounds,
+    /// True if something happened since the last `Ready` that may allow another message to be sent.
+    pub(super) dirty: bool,
+}

@@ -1,0 +1,91 @@
+//! The actions that a replica asks its owner to carry out: a closed list.
+
+use std::sync::Arc;
+
+use crate::base::{LeaseId, NodeId, Revision};
+use crate::engine::raft::PersistToken;
+use crate::engine::replica::{Divergence, RequestError, SnapshotJob, Ticket};
+use crate::engine::state::{LeaseChange, Outcome, QueueName, RevisionEvents, UnsavedRows};
+use crate::engine::storage::LogBatch;
+use crate::engine::wire::{MembersReply, PeerMessage};
+
+/// Something that the owner must do. The owner carries out all actions of a poll, in their order.
+#[derive(Debug)]
+pub enum Action {
+    /// Answer the caller that waits for this ticket. `Outcome::Done` answers a read: the caller may
+    /// look at the view now.
+    Answer {
+        /// The request being answered.
+        ticket: Ticket,
+        /// Its outcome, or why there is none.
+        result: Result<Outcome, RequestError>,
+    },
+    /// Answer the caller that gave an order about the members. A transfer of leadership is answered
+    /// after the leader has changed.
+    MembersReply {
+        /// The order being answered.
+        ticket: Ticket,
+        /// The leader's reply, or why there is none.
+        result: Result<MembersReply, RequestError>,
+    },
+    /// The state of this node is wrong. Store that in the data directory, so that the node never
+    /// starts with it again, and stop the process.
+    Diverged(Divergence),
+    /// Stop the process for this reason, because continuing could break a promise.
+    Fatal(String),
+    /// The view has changed: wake the watchers.
+    Published(Published),
+    /// Write the [`changes`](UnsavedRows::changes) of these rows to `state.redb` in one
+    /// transaction, in the background, then send `Event::Saved`. At most one save is under way.
+    Save(UnsavedRows),
+    /// Pass a message to the transport, which may lose it.
+    Send {
+        /// The node that receives it.
+        to: NodeId,
+        /// The message to send.
+        message: PeerMessage,
+    },
+    /// Do this job on `state.redb` in the background, in the order of saves and other jobs. If it
+    /// has a result, send the result as `Event::Snapshot`. See
+    /// [`OpenSnapshots`](crate::engine::replica::OpenSnapshots).
+    Snapshot(SnapshotJob),
+    /// Write to `raft.log`, in the order of these actions, then send `Event::Written(token)`. The
+    /// writer may merge several writes into one transaction, and then reports only the last token.
+    Write {
+        /// Identifies the write in `Event::Written`.
+        token: PersistToken,
+        /// The changes to write. An empty batch is reported in its turn, too.
+        batch: LogBatch,
+    },
+}
+
+/// The changes of the view since the previous `Action::Published`.
+#[derive(Debug, Default)]
+pub struct Published {
+    /// New revisions, oldest first. The view's history already contains them.
+    pub events: Vec<Arc<RevisionEvents>>,
+    /// Leases that were granted or that ended.
+    pub leases: Vec<LeaseChange>,
+    /// Leases of this node whose promise became active, at risk or lost. A promise says until when
+    /// a holder may rely on its lease.
+    pub promises: Vec<LeaseId>,
+    /// Queues in which a place was added, removed or changed.
+    pub queues: Vec<QueueName>,
+    /// True if the status (role, leader, members) changed, or a bound lease was lost.
+    pub status: bool,
+    /// The revision of a snapshot that replaced the state, if one was installed. Every watcher of
+    /// the view must then read it again.
+    pub installed: Option<Revision>,
+}
+
+impl Published {
+    /// Returns true if nothing changed.
+    pub fn is_empty(&self) -> bool {
+        self.events.is_empty()
+            && self.leases.is_empty()
+            && self.promises.is_empty()
+            && self.queues.is_empty()
+            && !self.status
+            && self.installed.is_none()
+    }
+}

@@ -1,0 +1,186 @@
+//! Applies committed entries to the view, publishes the changes, and answers this node's callers.
+//!
+//! Applying cannot fail. An entry that this program does not understand stops the process, because
+//! a replica that skipped it would end up with another state than the others.
+
+use bytes::Bytes;
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Index, Instant, LeaseId, Term};
+use crate::engine::raft::{Entry, Payload};
+use crate::engine::replica::{Action, Replica, View};
+use crate::engine::state::{Applied, Bind, Command, Holder, LeaseChange, Operation, Outcome};
+use crate::engine::watch::History;
+use crate::engine::wire::decode_stamped;
+
+impl Replica {
+    pub(super) fn apply(&mut self, now: Instant, entries: Vec<Entry>) {
+        let Some(last) = entries.last().map(|entry| entry.index) else { return };
+        if self.stopped {
+            return;
+        }
+        let shared = self.shared_view();
+        let mut view = Self::view_mut(&shared);
+        let (mut changed, mut began_to_lead) = (None, false);
+        for entry in entries {
+            self.checkpoint.applied(entry.size_bytes(), now);
+            match entry.payload {
+                Payload::Command(bytes) => {
+                    if !self.apply_command(&mut view, now, (entry.index, entry.term), &bytes) {
+                        return;
+                    }
+                }
+                Payload::Empty => {
+                    view.machine.skip(entry.index, entry.term);
+                    // Leases that the following entries grant must not count as inherited.
+                    if self.leadership.leads && entry.term == self.raft.term() {
+                        self.open_expiry(now);
+                        began_to_lead = true;
+                    }
+                }
+                Payload::Membership(membership) => {
+                    view.machine
+                        .change_members(entry.index, entry.term, |it| membership.contains(it));
+                    changed = Some((entry.index, membership));
+                }
+            }
+            self.note_digest(&view.machine);
+        }
+        drop(view);
+        self.raft.applied(last);
+        if began_to_lead {
+            self.expire_removed_hosts(now);
+            self.published.status = true;
+        }
+        if let Some((index, membership)) = changed {
+            self.members_applied(now, index, &membership);
+        }
+    }
+
+    /// Returns false if the process must stop.
+    fn apply_command(
+        &mut self,
+        view: &mut View,
+        now: Instant,
+        (index, term): (Index, Term),
+        bytes: &Bytes,
+    ) -> bool {
+        let (stamp, command) = match decode_stamped(bytes) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                self.stopped = true;
+                self.actions.push(Action::Fatal(format!(
+                    "entry {index} of the log cannot be understood ({error}): it was written by a \
+                     newer version; upgrade this daemon and start it again"
+                )));
+                return false;
+            }
+        };
+        let applied = view.machine.apply(index, term, stamp, &command);
+        if !self.follow_format(view.machine.format()) {
+            return false;
+        }
+        self.admission.applied(&command.request);
+        if let Some(events) = &applied.events {
+            self.admission.keys_changed(events);
+            view.history.push(events.clone());
+            self.published.events.push(events.clone());
+        }
+        match applied.compacted {
+            Some(revision) if revision > view.history.newest() => {
+                tracing::info!(%revision, epoch = %view.machine.epoch(), "a new epoch has begun");
+                view.history = History::of(self.options.watch_history(), &view.machine);
+                self.published.installed = Some(revision);
+            }
+            Some(revision) => view.history.trim(revision),
+            None => {}
+        }
+        self.apply_to_leases(view, now, &applied);
+        self.published.queues.extend(applied.queues.iter().cloned());
+        self.answer_own_request(view, now, &command, applied);
+        true
+    }
+
+    /// Answers the caller, if the entry is a request of this node.
+    fn answer_own_request(
+        &mut self,
+        view: &mut View,
+        now: Instant,
+        command: &Command,
+        mut applied: Applied,
+    ) {
+        let request = &command.request;
+        if (request.node, request.boot) != (self.node, self.boot) {
+            return;
+        }
+        let settled = self.requests.applied(request.sequence);
+        if let Some(rest) = applied.rest.take() {
+            self.requests.submit_rest(settled, rest, command, now);
+            return;
+        }
+        let new_lease = new_lease(&command.operation, &applied);
+        let is_bound = |id| view.machine.lease(id).is_some_and(|lease| lease.parent.is_some());
+        if let Some(id) = new_lease.filter(|&id| is_bound(id))
+            && settled.as_ref().is_none_or(|settled| settled.ticket.is_none())
+        {
+            // The caller was told "unknown" or has left, so nobody would ever end this lease. The
+            // host's keepalives would keep it alive as long as this daemon runs.
+            self.requests.submit_own(Operation::RevokeLeases { leases: vec![id], by: None }, now);
+            return;
+        }
+        let Some(mut settled) = settled else { return };
+        if let Operation::AdoptLeases { leases } = &command.operation {
+            self.adopted(view, leases, settled.received);
+        }
+        if mutation::active(Mutation::PromiseFromAnswer) {
+            settled.received = now;
+        }
+        if let Some(id) = new_lease {
+            let lease = view.machine.lease(id).expect("a new lease is alive after its entry");
+            if lease.bind == Bind::Restart {
+                self.restart_announced(view, settled.received, now);
+            } else {
+                view.promises.keep(lease, settled.received);
+            }
+            self.keepalives.send_earlier(view.promises.shortest_bound_ttl(), settled.received);
+        }
+        if let Some(ticket) = settled.ticket {
+            self.answer(ticket, Ok(applied.outcome));
+        }
+    }
+}
+
+impl Replica {
+    /// Starts promises for leases of earlier boots that this boot has adopted. The entry gave them
+    /// their full time to live on every leader's clock. This node requested the entry at `since`,
+    /// so the promises count from then, as for a grant.
+    fn adopted(&mut self, view: &mut View, leases: &[LeaseId], since: Instant) {
+        let own = (self.node, self.boot);
+        for lease in leases.iter().filter_map(|&id| view.machine.lease(id)) {
+            if lease.bind == Bind::Process && (lease.node, lease.boot) == own {
+                view.promises.keep(lease, since);
+                self.published.promises.push(lease.id);
+            }
+        }
+        self.keepalives.send_earlier(view.promises.shortest_bound_ttl(), since);
+    }
+}
+
+/// Returns the lease that this entry granted to its caller. Returns `None` if the outcome only
+/// repeats an earlier one under an idempotency key: that lease was granted before the retry, so a
+/// promise that counts from the retry would last too long.
+fn new_lease(operation: &Operation, applied: &Applied) -> Option<LeaseId> {
+    let id = match (operation, &applied.outcome) {
+        (
+            Operation::GrantChosenLease { .. } | Operation::GrantLease(_),
+            Outcome::Granted { lease, .. },
+        ) => *lease,
+        (Operation::Acquire(acquire), Outcome::Acquired { lease, .. })
+            if matches!(acquire.holder, Holder::New(_)) =>
+        {
+            *lease
+        }
+        _ => return None,
+    };
+    applied.leases.contains(&LeaseChange::Began(id)).then_some(id)
+}

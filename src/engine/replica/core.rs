@@ -1,0 +1,509 @@
+//! The replica: records events, and turns them into actions once per batch.
+//!
+//! `handle` only records what happened; `poll` acts on all of it at once. Under load, many requests
+//! therefore share one append, one disk write and one round of heartbeats. Requests are routed in
+//! `routing.rs`, the output of the core is carried out in `output.rs`, and entries are applied in
+//! `apply.rs`.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use crate::base::{Boot, ClusterId, Index, Instant, NodeId, ReadContext, Term};
+use crate::engine::raft::{Body, HardState, Message, Raft, Role};
+use crate::engine::replica::disk::Disk;
+use crate::engine::replica::divergence::Digests;
+use crate::engine::replica::handover::LeadershipTransfer;
+use crate::engine::replica::leases::LeaseRecords;
+use crate::engine::replica::leases::expiry::ExpiryTable;
+use crate::engine::replica::leases::keepalives::Keepalives;
+use crate::engine::replica::leases::renewal_times::ReportedTimes;
+use crate::engine::replica::leases::time_left::LeaseTimes;
+use crate::engine::replica::members::Members;
+use crate::engine::replica::members::own_membership::OwnMembership;
+use crate::engine::replica::members::upgrade::Format;
+use crate::engine::replica::output::Unwritten;
+use crate::engine::replica::requests::PendingRequests;
+use crate::engine::replica::requests::admission::Admission;
+use crate::engine::replica::requests::callers::Callers;
+use crate::engine::replica::requests::reads::Reads;
+use crate::engine::replica::retention::Retention;
+use crate::engine::replica::snapshots::checkpoint::Checkpoint;
+use crate::engine::replica::snapshots::receiver::Receiver;
+use crate::engine::replica::snapshots::sender::Sender;
+use crate::engine::replica::{
+    Action, Event, KnownPeers, MemberStatus, Now, Options, Published, ReplicaStatus, RequestError,
+    Ticket, UnavailableReason, View,
+};
+use crate::engine::state::{IdempotencyKey, Operation, Outcome};
+use crate::engine::wire::{ForwardRefusal, PeerMessage, Unfitness};
+
+/// The ticket of the read by which the replica finds out whether it has caught up. The owner
+/// numbers its tickets from 1.
+pub(super) const CAUGHT_UP: Ticket = Ticket(0);
+/// A time that never comes.
+pub(super) const NEVER: Instant = Instant::from_micros(u64::MAX);
+
+/// One member of the cluster.
+///
+/// Invariants:
+/// - Each ticket is answered at most once, and with an outcome only after this node's own replica
+///   has applied the entry.
+/// - The expiry table exists only while this node leads and has applied an entry of its own term.
+/// - A message that promises something about the disk is sent only after the write on which it
+///   depends is durable.
+#[derive(Debug)]
+pub struct Replica {
+    pub(super) node: NodeId,
+    pub(super) boot: Boot,
+    /// The time of the last event or poll.
+    pub(super) now: Instant,
+    pub(super) cluster: ClusterId,
+    pub(super) options: Options,
+    pub(super) raft: Raft,
+    pub(super) view: Arc<RwLock<View>>,
+    pub(super) known_peers: Arc<Mutex<KnownPeers>>,
+    pub(super) callers: Callers,
+    pub(super) requests: PendingRequests,
+    pub(super) reads: Reads,
+    pub(super) admission: Admission,
+    pub(super) keepalives: Keepalives,
+    pub(super) lease_times: LeaseTimes,
+    pub(super) expiry: Option<ExpiryTable>,
+    pub(super) leases: LeaseRecords,
+    pub(super) checkpoint: Checkpoint,
+    pub(super) retention: Retention,
+    pub(super) own_membership: OwnMembership,
+    pub(super) members: Members,
+    pub(super) sender: Sender,
+    pub(super) receiver: Receiver,
+    pub(super) unwritten: VecDeque<Unwritten>,
+    /// A hard state in which only the commit index is new. It waits for the next synced write.
+    pub(super) lazy_hard_state: Option<HardState>,
+    /// The term in the last write that was given to the owner.
+    pub(super) written_term: Term,
+    /// The term and index of the last entry in that write.
+    pub(super) written_last: (Term, Index),
+    /// The newest term that is durable here.
+    pub(super) durable_term: Term,
+    /// The term and index of the last entry that is durable here.
+    pub(super) durable_last: (Term, Index),
+    pub(super) writes: u64,
+    pub(super) leadership: Leadership,
+    pub(super) format: Format,
+    pub(super) contexts_used: u64,
+    /// No request is forwarded before this time, because the receiver said that it does not lead.
+    pub(super) forwarding_paused_until: Option<Instant>,
+    /// The next time at which requests without an answer are sent again.
+    pub(super) resend_at: Option<Instant>,
+    pub(super) caught_up: bool,
+    pub(super) disk: Disk,
+    pub(super) digests: Digests,
+    pub(super) transfer: LeadershipTransfer,
+    pub(super) draining: bool,
+    /// True after `Action::Diverged` or `Action::Fatal`: nothing more is applied, and the owner
+    /// ends the process.
+    pub(super) stopped: bool,
+    pub(super) actions: Vec<Action>,
+    pub(super) published: Published,
+}
+
+/// The leader, the term, and whether this node leads, as used to route requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Leadership {
+    pub(super) leader: Option<NodeId>,
+    pub(super) term: Term,
+    pub(super) leads: bool,
+}
+
+impl Replica {
+    /// Records an event. The next [`poll`](Self::poll) returns the resulting actions.
+    pub fn handle(&mut self, now: Now, event: Event) {
+        let at = now.instant;
+        self.now = at;
+        match event {
+            Event::Abandon(ticket) => {
+                self.callers.remove(ticket);
+                self.requests.give_up(ticket, None);
+                self.members.give_up(ticket, None);
+            }
+            Event::AbandonLease(lease) => self.abandon_lease(lease),
+            Event::AdoptLeases(leases) => self.submit_own(Operation::AdoptLeases { leases }, at),
+            Event::Disk { full } => {
+                self.published.status |= self.disk.full != full;
+                self.disk.full = full;
+            }
+            Event::DiskLow { low } => {
+                self.published.status |= self.disk.low != low;
+                self.disk.low = low;
+            }
+            Event::Drain => self.draining = true,
+            Event::TransferLeadership => self.transfer.stop_leading(),
+            Event::EndLeases(leases) => {
+                self.submit_own(Operation::RevokeLeases { leases, by: None }, at);
+            }
+            Event::Keepalive { ticket, lease, deadline } => {
+                if self.admit(ticket, deadline) {
+                    self.queue_keepalive(ticket, lease, at);
+                }
+            }
+            Event::LeaseTime { ticket, lease, deadline } => {
+                if self.admit(ticket, deadline) {
+                    self.ask_lease_time(ticket, lease);
+                }
+            }
+            Event::LeaveQueue { queue, token } => self.withdraw(queue, token, at),
+            Event::Members { ticket, order, deadline } => {
+                self.callers.add(ticket, deadline);
+                match self.refuses() {
+                    None => self.members.ask(ticket, order),
+                    Some(error) => self.members_answer(ticket, Err(error)),
+                }
+            }
+            Event::PeerDown { peer } => self.raft.leader_lost(at, peer),
+            Event::PeerMessage { from, message } => self.peer_message(at, from, message),
+            Event::RemovalReported { removed } => self.removal_reported(removed),
+            Event::PeerUp { peer } => self.peer_up(at, peer),
+            Event::Read { ticket, deadline } => {
+                if self.admit(ticket, deadline) {
+                    self.reads.ask(ticket);
+                }
+            }
+            Event::Saved => self.checkpoint.saved(),
+            Event::Snapshot(done) => self.snapshot_done(at, done),
+            Event::Submit { ticket, operation, idempotency, uid, deadline } => {
+                if self.admit(ticket, deadline) {
+                    self.submit(ticket, operation, idempotency, uid, at);
+                }
+            }
+            Event::Timeout => {}
+            Event::WaitRevision { ticket, revision, deadline } => {
+                if self.admit(ticket, deadline) {
+                    self.reads.wait_for(ticket, revision);
+                }
+            }
+            Event::Written(token) => self.written(at, token),
+        }
+    }
+
+    /// Acts on all recorded events. The caller must carry out the actions in their order.
+    pub fn poll(&mut self, now: Now) -> Vec<Action> {
+        let at = now.instant;
+        self.now = at;
+        self.step_deferred(at);
+        self.raft_timeout(at);
+        self.expire_overdue(at);
+        self.notice_hang(at);
+        loop {
+            self.notice_leadership(at);
+            self.notice_members(at);
+            self.renew_confirmed(at);
+            self.extend_promises(at);
+            self.report_if_unfit(at);
+            self.transfer_if_unfit(at);
+            self.continue_change(at);
+            self.route_members(at);
+            self.propose_leader_commands(now);
+            self.route_requests(now);
+            self.route_keepalives(at);
+            self.route_lease_times(at);
+            self.request_read_index(at);
+            self.advance_snapshots(at);
+            if !self.raft.has_ready() {
+                break;
+            }
+            let ready = self.raft.ready();
+            self.process_ready(at, ready);
+        }
+        let format = self.view().machine.format();
+        self.follow_format(format);
+        self.stop_if_diverged(at);
+        self.serve_reads();
+        self.update_contacts();
+        self.publish_own_membership();
+        self.save_and_cut(now);
+        if !self.published.is_empty() {
+            let published = std::mem::take(&mut self.published);
+            self.actions.push(Action::Published(published));
+        }
+        std::mem::take(&mut self.actions)
+    }
+
+    /// Returns when [`poll`](Self::poll) must be called even if nothing happens.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        // Work that needs a leader has no deadline while there is none. The owner would otherwise
+        // call `poll` in a busy loop, because the work could not be done.
+        let leading = self.expiry.as_ref().map(|expiry| (expiry, &self.retention));
+        let can_renew = self.leadership.leader.is_some();
+        let candidates = [
+            self.raft.next_deadline(),
+            self.callers.next_deadline(),
+            self.keepalives.next_deadline().filter(|_| can_renew),
+            self.view().promises.next_deadline(),
+            leading.and_then(|(expiry, _)| expiry.next_deadline()),
+            leading.and_then(|(_, retention)| retention.next_deadline()),
+            self.snapshot_deadline(),
+            self.save_deadline(),
+            self.group_deadline(),
+            self.resend_at,
+            self.forwarding_paused_until,
+        ];
+        candidates.into_iter().flatten().min()
+    }
+
+    /// Returns the state that others may read. It changes only within [`poll`](Self::poll).
+    pub fn shared_view(&self) -> Arc<RwLock<View>> {
+        Arc::clone(&self.view)
+    }
+
+    /// Returns the table of nodes that may connect, for the code that accepts connections.
+    pub fn shared_known_peers(&self) -> Arc<Mutex<KnownPeers>> {
+        Arc::clone(&self.known_peers)
+    }
+
+    /// Returns the consensus core, for reading.
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// Returns a copy of the replica's status.
+    pub fn status(&self) -> ReplicaStatus {
+        let status = self.raft.status();
+        let member = |(&node, member): (&NodeId, &crate::engine::raft::Member)| MemberStatus {
+            node,
+            name: member.name.clone(),
+            address: member.address.clone(),
+            voter: status.membership.is_voter(node),
+            leader: status.leader == Some(node),
+            progress: status.progress.get(&node).copied(),
+        };
+        ReplicaStatus {
+            node: self.node,
+            boot: self.boot,
+            cluster: self.cluster,
+            role: status.role,
+            term: status.term,
+            leader: status.leader,
+            commit: status.commit,
+            applied: status.applied,
+            last_index: status.last_index,
+            persisted: status.persisted,
+            log_bytes: self.raft.log_bytes(),
+            saved: self.checkpoint.saved_index(),
+            members: status.membership.members().iter().map(member).collect(),
+            joint: status.membership.is_joint(),
+            membership: status.membership,
+            membership_index: self.members_index(),
+            membership_committed: self.raft.committed_membership().0
+                == self.raft.membership_index(),
+            change: self.change_report(self.now),
+            ready: self.caught_up
+                && status.leader.is_some()
+                && self.falls_behind().is_none()
+                && !self.disk.hangs
+                && !self.needs_snapshot()
+                && self.own_membership.removal().is_none(),
+            disk_full: self.disk.refuses_writes(),
+            falls_behind: self.falls_behind().is_some(),
+            disk_hangs: self.disk.hangs,
+            format: self.format.present,
+            pending: self.callers.len() + self.requests.own(),
+            snapshots: self.receiver.status().into_iter().chain(self.sender.status()).collect(),
+            removed: self.own_membership.removal(),
+            digests_agreed: self.digests.agreed(),
+        }
+    }
+
+    pub(super) fn view(&self) -> RwLockReadGuard<'_, View> {
+        // A reader that panicked has changed nothing, and a panic of the writer ends the process.
+        self.view.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn view_mut(view: &RwLock<View>) -> RwLockWriteGuard<'_, View> {
+        view.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Answers a caller, unless it has left.
+    pub(super) fn answer(&mut self, ticket: Ticket, result: Result<Outcome, RequestError>) {
+        if !self.callers.remove(ticket) {
+            return;
+        }
+        if ticket == CAUGHT_UP {
+            self.caught_up = result.is_ok();
+            self.published.status = true;
+            self.leases_caught_up();
+        } else {
+            self.actions.push(Action::Answer { ticket, result });
+        }
+    }
+
+    /// Answers a caller whose request has no outcome. The answer is `error`, or "unknown" if the
+    /// request may still be applied. Without `error`, the request has timed out.
+    pub(super) fn give_up(&mut self, ticket: Ticket, error: Option<RequestError>) {
+        if let Some(error) = self.members.give_up(ticket, error) {
+            self.members_answer(ticket, Err(error));
+            return;
+        }
+        let error = self.requests.give_up(ticket, error).or(error);
+        // A read or a keepalive changes nothing, so its outcome is never "unknown".
+        let error = error.unwrap_or(match self.raft.leader() {
+            Some(_) => RequestError::Timeout,
+            None => RequestError::NoLeader,
+        });
+        self.answer(ticket, Err(error));
+    }
+
+    pub(super) fn next_context(&mut self) -> ReadContext {
+        self.contexts_used += 1;
+        ReadContext(self.contexts_used)
+    }
+
+    fn submit(
+        &mut self,
+        ticket: Ticket,
+        operation: Operation,
+        idempotency: Option<IdempotencyKey>,
+        uid: Option<u32>,
+        now: Instant,
+    ) {
+        let uid = uid.filter(|_| self.format.present >= 2);
+        // The others would apply the write, and this node would not learn its outcome. A holder
+        // may release all the same, because its successor waits for that.
+        let submitted = match (self.falls_behind(), &operation) {
+            (None, _) | (_, Operation::Release { .. } | Operation::RevokeLeases { .. }) => {
+                self.requests.submit(ticket, operation, idempotency, uid, now)
+            }
+            (Some(reason), _) => Err(RequestError::Unavailable(reason)),
+        };
+        if let Err(error) = submitted {
+            self.answer(ticket, Err(error));
+        }
+    }
+
+    fn submit_own(&mut self, operation: Operation, now: Instant) {
+        self.requests.submit_own(operation, now);
+    }
+
+    fn admit(&mut self, ticket: Ticket, deadline: Instant) -> bool {
+        self.callers.add(ticket, deadline);
+        let refused = self.refuses();
+        if let Some(error) = refused {
+            self.answer(ticket, Err(error));
+        }
+        refused.is_none()
+    }
+
+    /// Returns why new requests are refused, or `None` if they are accepted.
+    fn refuses(&self) -> Option<RequestError> {
+        let reason = match self.own_membership.removal() {
+            _ if self.draining => UnavailableReason::ShuttingDown,
+            Some(removal) => UnavailableReason::Removed(removal),
+            None => return None,
+        };
+        Some(RequestError::Unavailable(reason))
+    }
+
+    fn peer_up(&mut self, now: Instant, peer: NodeId) {
+        self.raft.connected(now, peer);
+        if self.raft.leader() == Some(peer) {
+            self.resend_all(now);
+        }
+    }
+
+    fn peer_message(&mut self, now: Instant, from: NodeId, message: PeerMessage) {
+        match message {
+            PeerMessage::Digest(report) => self.receive_digest(from, report),
+            PeerMessage::Unfit { reason } => self.receive_unfit_report(now, from, reason),
+            PeerMessage::UnfitToLead => {
+                self.receive_unfit_report(now, from, Unfitness::CannotWrite)
+            }
+            PeerMessage::Forward { commands, applied } => {
+                self.receive_forwarded(from, &commands, applied);
+            }
+            PeerMessage::ForwardRefused { requests, reason } => {
+                if reason == ForwardRefusal::NotLeader {
+                    self.pause_forwarding(now);
+                }
+                for (sequence, attempt) in requests {
+                    if let Some((ticket, error)) = self.requests.refused(sequence, attempt, reason)
+                    {
+                        self.answer(ticket, Err(error));
+                    }
+                }
+            }
+            PeerMessage::Keepalive(request) => self.receive_keepalive(from, request, now),
+            PeerMessage::KeepaliveAnswer(answer) => self.receive_keepalive_answer(now, &answer),
+            PeerMessage::LeaseTime { context, lease } => {
+                self.tell_lease_time(now, from, context, lease)
+            }
+            PeerMessage::LeaseTimeAnswer { context, left } => {
+                self.receive_lease_time(context, left)
+            }
+            PeerMessage::Members(request) => self.receive_order(now, from, &request),
+            PeerMessage::MembersAnswer(answer) => {
+                self.receive_order_reply(answer.context, answer.reply);
+            }
+            PeerMessage::Snapshot(message) => self.snapshot_message(now, from, message),
+            PeerMessage::Heartbeat { message, keepalives } => {
+                self.receive_heartbeat(now, &keepalives);
+                self.raft_message(now, from, message);
+            }
+            PeerMessage::WithAges { message, members, ages } => {
+                self.receive_vote(&message, members, ReportedTimes::of(&ages, now));
+                self.raft_message(now, from, message);
+            }
+            PeerMessage::Raft(message) => {
+                self.receive_without_leases(now, &message);
+                self.raft_message(now, from, message);
+            }
+        }
+    }
+
+    fn raft_message(&mut self, now: Instant, from: NodeId, message: Message) {
+        if let Body::AppendAccepted { matched } = message.body {
+            self.mark_promise(from, message.term, matched);
+        }
+        if let (Body::Heartbeat { .. }, Role::Learner) = (&message.body, self.raft.role()) {
+            self.keepalives.heartbeat_arrived(now);
+        }
+        if matches!(message.body, Body::Heartbeat { .. }) && message.term >= self.raft.term() {
+            self.leases.leader_seen = now;
+        }
+        self.step_or_defer(now, message);
+    }
+
+    fn mark_promise(&mut self, from: NodeId, term: Term, matched: Index) {
+        if term != self.raft.term() || self.raft.role() != Role::Leader {
+            return;
+        }
+        if let Some(last_term) = self.raft.term_at(matched) {
+            self.known_peers().mark_promise(from, term, (last_term, matched));
+        }
+    }
+
+    pub(super) fn known_peers(&self) -> std::sync::MutexGuard<'_, KnownPeers> {
+        self.known_peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn raft_timeout(&mut self, now: Instant) {
+        if self.raft.next_deadline().is_some_and(|deadline| deadline <= now) {
+            self.raft.timeout(now);
+        }
+    }
+
+    fn expire_overdue(&mut self, now: Instant) {
+        self.advance_promises(now);
+        for ticket in self.callers.overdue(now) {
+            self.give_up(ticket, None);
+        }
+        if self.forwarding_paused_until.is_some_and(|until| until <= now) {
+            self.forwarding_paused_until = None;
+        }
+        if self.resend_at.is_some_and(|at| at <= now) {
+            self.resend(now - self.options.resend_interval);
+            self.resend_at = None;
+        }
+        if self.resend_at.is_none() && self.callers.len() + self.requests.own() > 0 {
+            self.resend_at = Some(now + self.options.resend_interval);
+        }
+    }
+}

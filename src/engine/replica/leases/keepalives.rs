@@ -1,0 +1,409 @@
+//! Decides when this node sends keepalives, and when it may rely on their confirmations.
+//!
+//! A host sends one keepalive for its own lease, not one for each lease: what is bound on this host
+//! is a child of the host lease.
+//!
+//! The leader's response names the entries that affect a renewed lease or its locks, and that this
+//! node had not applied (`lease_entries.rs`). The renewal of that lease counts only after this node
+//! has applied them. Until then the node sends no keepalive for it, so that the lease expires if
+//! the node stays behind, whatever the reason. Other leases go on.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Boot, Index, Instant, LeaseId, Span, limits};
+use crate::engine::replica::requests::callers::Callers;
+use crate::engine::replica::requests::first_number;
+use crate::engine::replica::{Promises, Ticket};
+use crate::engine::wire::{KeepaliveAnswer, KeepaliveRequest};
+
+/// Keepalives that this node must send, those that wait for a response, and those that wait for
+/// entries.
+///
+/// Invariants:
+/// - A context is never used twice, not even by another boot, so that a late response confirms only
+///   the keepalive that it belongs to.
+/// - A confirmation counts from an instant before the keepalive was sent.
+/// - `behind` has the last entry for which each lease waits, and `confirmed` has that index too.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Keepalives {
+    host: Option<LeaseId>,
+    host_due: Option<Instant>,
+    last_heartbeat: Option<Instant>,
+    /// When this node last asked for the ages of all leases.
+    ages_asked: Option<Instant>,
+    queued: Vec<(Ticket, LeaseId)>,
+    /// Callers whose lease waits for an entry, or was lost while they waited.
+    held_back: Vec<(Ticket, LeaseId)>,
+    unanswered: BTreeMap<u64, SentKeepalive>,
+    /// The confirmed renewals, by the entry that must be applied first.
+    confirmed: BTreeMap<Index, Vec<Renewal>>,
+    behind: BTreeMap<LeaseId, Index>,
+    contexts_used: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct SentKeepalive {
+    sent: Instant,
+    leases: Vec<LeaseId>,
+    except: Vec<LeaseId>,
+    wants_ages: bool,
+    callers: Vec<(Ticket, LeaseId)>,
+}
+
+/// The renewal of one lease, which the leader has confirmed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Renewal {
+    pub(crate) lease: LeaseId,
+    /// The instant from which the renewal counts.
+    pub(crate) sent: Instant,
+    /// For the host lease: the children that this renewal does not extend.
+    pub(crate) except: Vec<LeaseId>,
+    /// The callers that wait for the renewal.
+    pub(crate) callers: Vec<Ticket>,
+}
+
+/// What the leader's response says at once.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Answered {
+    /// An instant before the keepalive was sent.
+    pub(crate) sent: Instant,
+    /// The callers whose leases have ended.
+    pub(crate) gone: Vec<(Ticket, LeaseId)>,
+    /// True if the keepalive asked for the ages of all leases.
+    pub(crate) has_ages: bool,
+}
+
+/// What a keepalive tells the leader about its sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SenderState {
+    /// Nothing, because the members write a format before 3.
+    Unreported,
+    /// Its last applied entry.
+    Applied(Index),
+    /// The same, and that it needs the ages of all leases (`renewal_times.rs`).
+    WantsAges(Index),
+}
+
+/// The time after which a voter asks for the ages of all leases again.
+const AGES_INTERVAL: Span = Span::from_millis(500);
+/// Number of keepalives within the shortest time to live that depends on them. What has passed
+/// since the last one is missing during an election: see `docs/failover.md`.
+const KEEPALIVES_PER_TTL: u64 = 10;
+/// The time without an answer after which a keepalive counts as lost and is forgotten.
+const FORGET_AFTER: Span = Span::from_secs(30);
+
+impl Keepalives {
+    /// Creates the empty table of one boot.
+    pub(crate) fn of_boot(boot: Boot) -> Self {
+        Self { contexts_used: first_number(boot), ..Self::default() }
+    }
+
+    /// Sets this node's host lease, which was granted or has ended.
+    pub(crate) fn set_host(&mut self, host: Option<LeaseId>, now: Instant) {
+        if self.host != host {
+            self.host = host;
+            self.host_due = host.map(|_| now);
+        }
+    }
+
+    /// Returns this node's host lease while it is alive.
+    pub(crate) fn host(&self) -> Option<LeaseId> {
+        self.host
+    }
+
+    /// Moves the next keepalive forward if the shortest time to live of the host's children
+    /// requires it.
+    pub(crate) fn send_earlier(&mut self, shortest_ttl: Option<Span>, now: Instant) {
+        let next = now + Self::interval(shortest_ttl);
+        if let Some(due) = &mut self.host_due {
+            *due = (*due).min(next);
+        }
+    }
+
+    /// Sends the host's keepalive with the answer to this heartbeat, if it is due well before the
+    /// next one. The leader then reads both at once, and one round confirms those of many hosts.
+    pub(crate) fn heartbeat_arrived(&mut self, now: Instant) {
+        let gap = now.since(self.last_heartbeat.replace(now).unwrap_or(now));
+        if self.is_host_due(now + gap.times(3).divided_by(4)) {
+            self.host_due = Some(now);
+        }
+    }
+
+    /// Queues a keepalive for a caller.
+    pub(crate) fn queue(&mut self, ticket: Ticket, lease: LeaseId) {
+        self.queued.push((ticket, lease));
+    }
+
+    /// Removes and returns the callers whose leases wait for an entry.
+    pub(crate) fn take_behind(&mut self) -> Vec<Ticket> {
+        let confirmed = self.confirmed.values_mut().flatten().flat_map(|it| it.callers.drain(..));
+        self.held_back.drain(..).map(|(ticket, _)| ticket).chain(confirmed).collect()
+    }
+
+    /// Sends nothing. The callers wait as if their leases waited for an entry.
+    pub(crate) fn hold_back(&mut self, now: Instant) {
+        self.held_back.append(&mut self.queued);
+        if self.is_host_due(now) {
+            self.host_due = Some(now + Self::interval(Some(limits::TTL_MIN)));
+        }
+    }
+
+    /// Sends the host's next keepalive at once, and ignores late answers to earlier ones. Called
+    /// when the leader changed or can be reached again, after [`resend`](Self::resend).
+    pub(crate) fn restart(&mut self, now: Instant) {
+        self.unanswered.clear();
+        self.host_due = self.host.map(|_| now);
+    }
+
+    /// Queues the callers again whose keepalive was sent before `sent_before` and never answered,
+    /// and forgets the callers that have left.
+    pub(crate) fn resend(&mut self, sent_before: Instant, callers: &Callers) {
+        for way in self.unanswered.values_mut().filter(|way| way.sent < sent_before) {
+            self.queued.append(&mut way.callers);
+        }
+        self.queued.append(&mut self.held_back);
+        self.queued.retain(|&(ticket, _)| callers.contains(ticket));
+    }
+
+    fn is_host_due(&self, now: Instant) -> bool {
+        self.host_due.is_some_and(|due| due <= now)
+    }
+
+    /// Returns the next keepalive to send, if one is due at `now`.
+    pub(crate) fn take_due(
+        &mut self,
+        promises: &Promises,
+        state: SenderState,
+        now: Instant,
+    ) -> Option<KeepaliveRequest> {
+        let host = self.host.filter(|_| self.is_host_due(now));
+        if host.is_some() {
+            self.host_due = Some(now + Self::interval(promises.shortest_bound_ttl()));
+        }
+        let host = host.filter(|host| !self.behind.contains_key(host));
+        let must_wait = |&mut (_, lease): &mut (Ticket, LeaseId)| {
+            self.behind.contains_key(&lease) || promises.is_lost(lease)
+        };
+        self.held_back.extend(self.queued.extract_if(.., must_wait));
+        let wants_ages = matches!(state, SenderState::WantsAges(_))
+            && self.ages_asked.is_none_or(|asked| now.since(asked) >= AGES_INTERVAL);
+        if host.is_none() && self.queued.is_empty() && !wants_ages {
+            return None;
+        }
+        if wants_ages {
+            self.ages_asked = Some(now);
+        }
+        let applied = match state {
+            SenderState::Unreported => None,
+            SenderState::Applied(index) | SenderState::WantsAges(index) => Some(index),
+        };
+        let except = match (host, applied) {
+            (Some(_), Some(_)) => self.behind.keys().copied().chain(promises.lost()).collect(),
+            _ => Vec::new(),
+        };
+        let callers = std::mem::take(&mut self.queued);
+        let leases = callers.iter().map(|&(_, lease)| lease).chain(host);
+        let leases = Vec::from_iter(BTreeSet::from_iter(leases));
+        self.unanswered.retain(|_, sent| now.since(sent.sent) < FORGET_AFTER);
+        self.contexts_used += 1;
+        let context = self.contexts_used;
+        let sent = SentKeepalive {
+            sent: now,
+            leases: leases.clone(),
+            except: except.clone(),
+            wants_ages,
+            callers,
+        };
+        self.unanswered.insert(context, sent);
+        Some(KeepaliveRequest { context, leases, applied, except, wants_ages })
+    }
+
+    /// Handles a response. Returns `None` if no keepalive waits for it, for example if it arrived
+    /// twice. [`take_renewals`](Self::take_renewals) returns what it has renewed.
+    ///
+    /// Before format 3, a response does not name the grant of a lease that this node does not know
+    /// yet. The next [`resend`](Self::resend) then asks for that lease again.
+    pub(crate) fn answered(
+        &mut self,
+        answer: &KeepaliveAnswer,
+        is_known: impl Fn(LeaseId) -> bool,
+    ) -> Option<Answered> {
+        let SentKeepalive { sent, leases, except, wants_ages, callers } =
+            self.unanswered.remove(&answer.context)?;
+        let ended: BTreeSet<LeaseId> = answer.gone.iter().copied().collect();
+        let mut unapplied: BTreeMap<LeaseId, Index> = answer.unapplied.iter().copied().collect();
+        if mutation::active(Mutation::RenewalIgnoresEntries) {
+            unapplied.clear();
+        }
+        let renewal = |lease| Renewal { lease, sent, except: Vec::new(), callers: Vec::new() };
+        let alive = leases.into_iter().filter(|lease| !ended.contains(lease));
+        let mut renewals: BTreeMap<LeaseId, Renewal> = alive.map(|it| (it, renewal(it))).collect();
+        if let Some(host) = self.host.filter(|host| renewals.contains_key(host)) {
+            // The children that wait for entries get renewals of their own.
+            let except: BTreeSet<LeaseId> = except.into_iter().chain(ended).collect();
+            let late = unapplied.keys().copied().filter(|it| *it != host && !except.contains(it));
+            let late: Vec<LeaseId> = late.collect();
+            renewals.extend(late.iter().map(|&lease| (lease, renewal(lease))));
+            let except = except.into_iter().chain(late).collect();
+            renewals.insert(host, Renewal { except, ..renewal(host) });
+        }
+        let mut gone = Vec::new();
+        for (ticket, lease) in callers {
+            match renewals.get_mut(&lease) {
+                None => gone.push((ticket, lease)),
+                Some(renewal) if is_known(lease) || unapplied.contains_key(&lease) => {
+                    renewal.callers.push(ticket);
+                }
+                Some(_) => self.held_back.push((ticket, lease)),
+            }
+        }
+        for (lease, renewal) in renewals {
+            let index = unapplied.get(&lease).copied().unwrap_or_default();
+            self.confirmed.entry(index).or_default().push(renewal);
+        }
+        for (lease, index) in unapplied {
+            self.behind.entry(lease).and_modify(|it| *it = index.max(*it)).or_insert(index);
+            self.confirmed.entry(index).or_default();
+        }
+        Some(Answered { sent, gone, has_ages: wants_ages })
+    }
+
+    /// Removes and returns the renewals on which this node may rely, now that it has applied the
+    /// log up to `applied`.
+    pub(crate) fn take_renewals(&mut self, applied: Index) -> Vec<Renewal> {
+        let mut renewals = Vec::new();
+        if self.confirmed.first_key_value().is_none_or(|(&index, _)| index > applied) {
+            return renewals;
+        }
+        while let Some(entry) = self.confirmed.first_entry().filter(|it| *it.key() <= applied) {
+            renewals.append(&mut entry.remove());
+        }
+        let behind = self.behind.len();
+        self.behind.retain(|_, index| *index > applied);
+        if self.behind.len() < behind {
+            self.queued.append(&mut self.held_back);
+        }
+        renewals
+    }
+
+    /// Returns when the host's next keepalive is due.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.host_due
+    }
+
+    fn interval(shortest_ttl: Option<Span>) -> Span {
+        let ttl = shortest_ttl.unwrap_or(limits::HOST_LEASE_TTL).min(limits::HOST_LEASE_TTL);
+        ttl.divided_by(KEEPALIVES_PER_TTL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Answered, Keepalives, Renewal, SenderState};
+    use crate::base::{Index, Instant, LeaseId, Span};
+    use crate::engine::replica::requests::callers::Callers;
+    use crate::engine::replica::tests::cluster::lease_record;
+    use crate::engine::replica::{Promises, Ticket};
+    use crate::engine::state::Bind;
+    use crate::engine::wire::KeepaliveAnswer;
+
+    const HOST: LeaseId = LeaseId(1);
+    const STATE: SenderState = SenderState::Applied(Index(3));
+
+    fn at(millis: u64) -> Instant {
+        Instant::ZERO + Span::from_millis(millis)
+    }
+
+    fn with_child(ttl: u64) -> Promises {
+        let mut promises = Promises::default();
+        promises.keep(&lease_record(2, Span::from_millis(ttl), Bind::Connection, Some(1)), at(0));
+        promises
+    }
+
+    #[test]
+    fn one_keepalive_renews_the_host_lease_and_all_callers_leases() {
+        let (mut keepalives, promises) = (Keepalives::default(), with_child(10_000));
+        keepalives.set_host(Some(HOST), at(0));
+        keepalives.queue(Ticket(10), LeaseId(7));
+        keepalives.queue(Ticket(11), LeaseId(7));
+        let request = keepalives.take_due(&promises, STATE, at(0)).expect("both are due");
+        assert_eq!(request.leases, vec![HOST, LeaseId(7)]);
+        assert_eq!(keepalives.take_due(&promises, STATE, at(999)), None);
+        assert_eq!(keepalives.next_deadline(), Some(at(1_000)));
+
+        let (context, gone) = (request.context, vec![LeaseId(7)]);
+        let answer = KeepaliveAnswer { context, gone, ..Default::default() };
+        let gone = vec![(Ticket(10), LeaseId(7)), (Ticket(11), LeaseId(7))];
+        assert_eq!(
+            keepalives.answered(&answer, |_| true),
+            Some(Answered { sent: at(0), gone, has_ages: false })
+        );
+        let except = vec![LeaseId(7)];
+        let renewal = Renewal { lease: HOST, sent: at(0), except, callers: vec![] };
+        assert_eq!(keepalives.take_renewals(Index(3)), [renewal], "counted from the sending");
+        assert_eq!(keepalives.answered(&answer, |_| true), None, "an answer counts once");
+    }
+
+    #[test]
+    fn a_lease_is_neither_extended_nor_renewed_until_its_entry_is_applied() {
+        let (mut keepalives, promises) = (Keepalives::default(), with_child(10_000));
+        keepalives.set_host(Some(HOST), at(0));
+        keepalives.queue(Ticket(10), LeaseId(7));
+        let context = keepalives.take_due(&promises, STATE, at(0)).expect("both are due").context;
+        let unapplied = vec![(LeaseId(2), Index(5)), (LeaseId(7), Index(5))];
+        keepalives
+            .answered(&KeepaliveAnswer { context, unapplied, ..Default::default() }, |_| true);
+        let renewals = keepalives.take_renewals(Index(4));
+        assert!(renewals.len() == 1 && renewals[0].except.contains(&LeaseId(2)), "{renewals:?}");
+
+        keepalives.queue(Ticket(11), LeaseId(7));
+        let request = keepalives.take_due(&promises, STATE, at(1_000)).expect("the host is due");
+        assert!(request.leases == [HOST] && request.except.contains(&LeaseId(2)), "{request:?}");
+
+        let renewals = keepalives.take_renewals(Index(5));
+        assert_eq!((renewals[0].lease, &renewals[1].callers[..]), (LeaseId(2), &[Ticket(10)][..]));
+        let request = keepalives.take_due(&promises, STATE, at(2_000)).expect("both are due");
+        assert_eq!((request.leases, request.except), (vec![HOST, LeaseId(7)], vec![]));
+    }
+
+    #[test]
+    fn keepalives_fall_in_step_with_heartbeats_and_are_never_late() {
+        for (ttl, start) in [(3_000, 10), (3_000, 150), (3_000, 290), (8_000, 77), (20_000, 200)] {
+            let (mut keepalives, promises) = (Keepalives::default(), with_child(ttl));
+            keepalives.set_host(Some(HOST), at(start));
+            let mut sent = Vec::new();
+            for now in start..60_000 {
+                // A timer fires a little late.
+                let is_timer = keepalives.next_deadline() < Some(at(now));
+                if now % 300 == 0 {
+                    keepalives.heartbeat_arrived(at(now));
+                } else if !is_timer {
+                    continue;
+                }
+                sent.extend(keepalives.take_due(&promises, STATE, at(now)).map(|_| now));
+            }
+            assert!(sent.windows(2).all(|pair| pair[1] - pair[0] <= ttl / 10 + 1), "{sent:?}");
+            assert!(sent[20..].iter().all(|now| now % 300 == 0), "{sent:?}");
+        }
+    }
+
+    #[test]
+    fn unanswered_keepalives_are_sent_to_the_new_leader() {
+        let (mut keepalives, mut callers) = (Keepalives::default(), Callers::default());
+        callers.add(Ticket(10), at(60_000));
+        keepalives.queue(Ticket(10), LeaseId(7));
+        keepalives.queue(Ticket(11), LeaseId(8));
+        let lost =
+            keepalives.take_due(&Promises::default(), STATE, at(0)).expect("two callers wait");
+        keepalives.resend(at(50), &callers);
+        keepalives.restart(at(50));
+        let again = keepalives
+            .take_due(&Promises::default(), STATE, at(50))
+            .expect("one caller still waits");
+        assert_eq!((lost.leases.len(), again.leases), (2, vec![LeaseId(7)]));
+        assert!(again.context > lost.context, "a late answer to the first must not count");
+        let late = KeepaliveAnswer { context: lost.context, ..Default::default() };
+        assert_eq!(keepalives.answered(&late, |_| true), None);
+    }
+}

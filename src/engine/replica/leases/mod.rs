@@ -1,0 +1,337 @@
+//! Connects the parts of the lease protocol with the log, the peers and the callers.
+//!
+//! | on | file | decides |
+//! |---|---|---|
+//! | the holder's node | `keepalives.rs` | what is renewed, and when a renewal counts |
+//! | the holder's node | `promises.rs` | for how long a holder may rely on its lease |
+//! | each node | `lease_entries.rs` | which entries a renewal must wait for |
+//! | each node | `renewal_times.rs` | when each lease was last renewed |
+//! | the voters | `lease_elections.rs` | how these times reach the next leader |
+//! | the leader | `expiry.rs` | which leases are overdue |
+
+pub(super) mod elections;
+pub(super) mod entries;
+pub(super) mod expiry;
+#[cfg(test)]
+mod failover_test;
+pub(super) mod guards;
+pub(super) mod keepalives;
+#[cfg(test)]
+mod model_test;
+pub(super) mod promises;
+pub(super) mod renewal_times;
+pub(super) mod restart;
+pub(super) mod time_left;
+pub(super) mod waiter;
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits};
+use crate::engine::raft::Role;
+use crate::engine::replica::leases::elections::Vote;
+use crate::engine::replica::leases::entries::{Effect, LeaseEntries};
+use crate::engine::replica::leases::keepalives::SenderState;
+use crate::engine::replica::leases::renewal_times::{RenewalTimes, ReportedTimes};
+use crate::engine::replica::requests::admission::ReceivedKeepalive;
+use crate::engine::replica::{PromiseState, Replica, Ticket, View};
+use crate::engine::state::{
+    Applied, Bind, LeaseChange, Operation, Outcome, QueueName, Refusal, StateMachine,
+    parse_queue_key,
+};
+use crate::engine::wire::{KeepaliveAnswer, KeepaliveRequest, PeerMessage};
+
+/// What each node remembers about all leases, in case it becomes the leader.
+#[derive(Debug)]
+pub(super) struct LeaseRecords {
+    pub(super) times: RenewalTimes,
+    entries: LeaseEntries,
+    /// The responses to this node's campaign, by their term and their voter.
+    pub(super) votes: BTreeMap<(Term, NodeId), Vote>,
+    /// The last term whose leader has received this node's ages.
+    pub(super) ages_sent: Term,
+    /// When this node's role or its leader last changed.
+    pub(super) role_since: Instant,
+    /// When this node last led or received a heartbeat; the start of its clock if it never has.
+    pub(super) leader_seen: Instant,
+    /// The newest configuration when this node last looked.
+    pub(super) membership: Index,
+    /// Its index in this node's log, which also changes when the log is cut.
+    pub(super) members_in_log: Index,
+    /// The contexts of keepalives that a quorum has confirmed, each with its read index.
+    confirmed: Vec<(ReadContext, Index)>,
+}
+
+impl LeaseRecords {
+    /// Returns the records of a state whose entries this process has not applied itself.
+    pub(super) fn of(machine: &StateMachine, now: Instant) -> Self {
+        Self {
+            times: RenewalTimes::unknown(machine.leases(), now),
+            entries: LeaseEntries::after(machine.applied_index()),
+            votes: BTreeMap::new(),
+            leader_seen: Instant::ZERO,
+            ages_sent: Term(0),
+            role_since: now,
+            membership: Index(0),
+            members_in_log: Index(0),
+            confirmed: Vec::new(),
+        }
+    }
+}
+
+impl Replica {
+    /// Follows what an applied entry has done to leases.
+    pub(super) fn apply_to_leases(&mut self, view: &mut View, now: Instant, applied: &Applied) {
+        let index = view.machine.applied_index();
+        for &change in &applied.leases {
+            match change {
+                LeaseChange::Began(id) => {
+                    let Some(lease) = view.machine.lease(id) else { continue };
+                    self.leases.times.begin(lease, now);
+                    if let Some(expiry) = &mut self.expiry {
+                        expiry.schedule(id, now + lease.ttl);
+                    }
+                    if lease.bind != Bind::Node {
+                        self.leases.entries.note(id, lease.parent, index, Effect::Began);
+                    } else if (lease.node, lease.boot) == (self.node, self.boot) {
+                        self.keepalives.set_host(Some(id), now);
+                    }
+                }
+                LeaseChange::Ended(id) => {
+                    let timed = self.leases.times.get(id).copied();
+                    if timed.is_some_and(|timed| timed.bind == Bind::Restart) {
+                        self.revoke_run_out(view, view.promises.lost());
+                    }
+                    let parent = timed.and_then(|timed| timed.parent);
+                    self.leases.entries.note(id, parent, index, Effect::Ended);
+                    self.leases.times.end(id);
+                    if let Some(expiry) = &mut self.expiry {
+                        expiry.end(id);
+                    }
+                    if view.promises.end(id) {
+                        self.published.promises.push(id);
+                    }
+                    if self.keepalives.host() == Some(id) {
+                        self.keepalives.set_host(None, now);
+                    }
+                }
+            }
+        }
+        for lease in applied.affected.iter().filter_map(|&id| view.machine.lease(id)) {
+            self.leases.entries.note(lease.id, lease.parent, index, Effect::Changed);
+        }
+        self.published.leases.extend(applied.leases.iter().copied());
+    }
+
+    /// Notes that this node has caught up since its start.
+    pub(super) fn leases_caught_up(&mut self) {
+        if !self.leadership.leads {
+            // The grants that it applied on the way count from now, unless the leader knows better.
+            self.leases.times.may_have_missed(self.now);
+        }
+        self.cancel_former_waiters();
+    }
+
+    /// Queues a caller's keepalive. A bound lease can be renewed only on its own node, and only
+    /// until it is lost there.
+    pub(super) fn queue_keepalive(&mut self, ticket: Ticket, lease: LeaseId, now: Instant) {
+        let is_refused = {
+            let view = self.view();
+            let promise = view.promises.promise(lease, now);
+            view.machine.lease(lease).is_some_and(|lease| lease.bind != Bind::None)
+                && promise.is_none_or(|promise| promise.state == PromiseState::Lost)
+        };
+        if is_refused {
+            self.answer(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));
+        } else {
+            self.keepalives.queue(ticket, lease);
+        }
+    }
+
+    /// Sends the keepalives that are due.
+    pub(super) fn route_keepalives(&mut self, now: Instant) {
+        let Some(leader) = self.leadership.leader else { return };
+        if self.format.present < 3 && self.falls_behind().is_some() {
+            // The leader would not say which leases the missing entries affect.
+            return self.keepalives.hold_back(now);
+        }
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let applied = view.machine.applied_index();
+        // A new leader first needs the ages of all other voters.
+        let is_settled = now.since(self.leases.role_since) >= self.options.raft.heartbeat_interval;
+        let may_lead = self.raft.role() == Role::Follower && self.caught_up && is_settled;
+        let state = match self.format.present {
+            ..3 => SenderState::Unreported,
+            _ if may_lead && self.leases.times.is_estimate() => SenderState::WantsAges(applied),
+            _ => SenderState::Applied(applied),
+        };
+        let Some(request) = self.keepalives.take_due(&view.promises, state, now) else { return };
+        drop(view);
+        if leader == self.node {
+            self.receive_keepalive(leader, request, now);
+        } else {
+            self.send(leader, PeerMessage::Keepalive(request));
+        }
+    }
+
+    /// Queues a keepalive until a quorum confirms that this node leads.
+    pub(super) fn receive_keepalive(
+        &mut self,
+        from: NodeId,
+        mut request: KeepaliveRequest,
+        at: Instant,
+    ) {
+        if self.leadership.leads {
+            let unknown = self.leases.entries.unknown_children(&request);
+            request.except.extend(&unknown);
+            self.admission.keepalive(ReceivedKeepalive { from, at, request, unknown });
+        }
+    }
+
+    /// Notes that a quorum has confirmed that this node led when the keepalives of `context`
+    /// arrived. The log was committed up to `index` then.
+    pub(super) fn keepalives_confirmed(&mut self, context: ReadContext, index: Index) {
+        if self.expiry.is_some() {
+            self.leases.confirmed.push((context, index));
+        }
+    }
+
+    /// Renews the leases of the confirmed keepalives, and responds.
+    pub(super) fn renew_confirmed(&mut self, now: Instant) {
+        let applied = self.view().machine.applied_index();
+        let ready = self.leases.confirmed.extract_if(.., |&mut (_, index)| index <= applied);
+        let ready = ready.flat_map(|(context, _)| self.admission.keepalives_confirmed(context));
+        for received in ready.collect::<Vec<_>>() {
+            let Some(expiry) = &self.expiry else { return };
+            let LeaseRecords { times, entries, .. } = &mut self.leases;
+            let request = &received.request;
+            let gone = [expiry.renew(times, request, received.at), received.unknown].concat();
+            let alive = request.leases.iter().copied().filter(|&it| times.get(it).is_some());
+            let unapplied = request.applied.map(|applied| entries.unapplied(alive, applied));
+            let answer = KeepaliveAnswer {
+                context: request.context,
+                gone,
+                unapplied: unapplied.unwrap_or_default(),
+                ages: if request.wants_ages { times.ages(now) } else { Vec::new() },
+            };
+            if received.from == self.node {
+                self.receive_keepalive_answer(now, &answer);
+            } else {
+                self.send(received.from, PeerMessage::KeepaliveAnswer(answer));
+            }
+        }
+    }
+
+    /// Handles the leader's response to a keepalive.
+    pub(super) fn receive_keepalive_answer(&mut self, now: Instant, answer: &KeepaliveAnswer) {
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let is_known = |lease| view.machine.lease(lease).is_some();
+        let Some(answered) = self.keepalives.answered(answer, is_known) else { return };
+        drop(view);
+        if answered.has_ages {
+            self.leases.times.correct(&ReportedTimes::of(&answer.ages, now), answered.sent);
+        }
+        for (ticket, lease) in answered.gone {
+            self.answer(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));
+        }
+    }
+
+    /// Extends the promises of the renewals whose entries this node has applied, and responds to
+    /// their callers.
+    pub(super) fn extend_promises(&mut self, now: Instant) {
+        let applied = self.view().machine.applied_index();
+        let renewals = self.keepalives.take_renewals(applied);
+        if renewals.is_empty() {
+            return;
+        }
+        // A promise that has run out must be lost before a renewal can revive it.
+        self.advance_promises(now);
+        let shared = self.shared_view();
+        let View { machine, promises, .. } = &mut *Self::view_mut(&shared);
+        for mut renewal in renewals {
+            if mutation::active(Mutation::PromiseFromAnswer) {
+                renewal.sent = now;
+            }
+            let outcome = match machine.lease(renewal.lease) {
+                Some(lease) => {
+                    self.published.promises.extend(promises.renew(lease, &renewal));
+                    Outcome::Done { revision: machine.revision() }
+                }
+                None => Refusal::LeaseNotFound { lease: renewal.lease }.into(),
+            };
+            for ticket in renewal.callers {
+                self.answer(ticket, Ok(outcome.clone()));
+            }
+        }
+    }
+
+    /// Updates the state of all promises to `now`.
+    pub(super) fn advance_promises(&mut self, now: Instant) {
+        // The view is locked for writing only if a promise changes, because the lock blocks
+        // readers.
+        if self.view().promises.next_deadline().is_none_or(|due| due > now) {
+            return;
+        }
+        let shared = self.shared_view();
+        let mut view = Self::view_mut(&shared);
+        let changed = view.promises.advance(now);
+        self.revoke_run_out(&view, changed.iter().copied());
+        self.published.status |= changed.iter().any(|&lease| view.promises.has_run_out(lease));
+        self.published.promises.extend(changed);
+    }
+
+    /// Revokes those of `leases` that are lost, and on which nobody can rely any more. Before
+    /// format 3, the host's keepalives cannot leave them out, and would renew them forever.
+    pub(super) fn revoke_run_out(&mut self, view: &View, leases: impl Iterator<Item = LeaseId>) {
+        if self.format.present >= 3 {
+            return;
+        }
+        // An earlier boot may have told the holder that the lease outlasts an announced restart.
+        let is_over = |&lease: &LeaseId| {
+            view.promises.has_run_out(lease) && view.machine.restarts_before(lease).next().is_none()
+        };
+        for part in
+            leases.filter(is_over).collect::<Vec<_>>().chunks(limits::BOUND_LEASES_BATCH_MAX)
+        {
+            let operation = Operation::RevokeLeases { leases: part.to_vec(), by: None };
+            self.requests.submit_own(operation, self.now);
+        }
+    }
+
+    /// Never renews a bound lease again.
+    pub(super) fn abandon_lease(&mut self, lease: LeaseId) {
+        if Self::view_mut(&self.view).promises.abandon(lease) {
+            self.published.promises.push(lease);
+            self.published.status = true;
+        }
+    }
+
+    /// Removes the queue entry of a waiter that has disconnected.
+    pub(super) fn withdraw(&mut self, queue: QueueName, token: Token, now: Instant) {
+        let operation = match self.format.present {
+            // This keeps a lock that the waiter got meanwhile: it may know that from another node.
+            ..3 => Operation::CancelWait { queue, token },
+            _ => Operation::Withdraw { queue, token },
+        };
+        self.requests.submit_own(operation, now);
+    }
+
+    /// Removes the waiters whose connections ended with an earlier boot of this node. The lock
+    /// holders among those callers stay until their leases expire, because they may still work.
+    fn cancel_former_waiters(&mut self) {
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let former = view.machine.leases().filter(|it| it.node == self.node && it.boot < self.boot);
+        for lease in former.filter(|it| it.owned_by_place && it.process.is_none()) {
+            if lease.keys.len() == 1
+                && let Some(key) = lease.keys.first()
+                && let Some((queue, ..)) = parse_queue_key(key)
+                && let Ok(Some(record)) = view.machine.get(key, None)
+                && let token = Token(record.create_revision.get())
+                && view.machine.is_waiting(&queue, token)
+            {
+                self.requests.submit_own(Operation::CancelWait { queue, token }, self.now);
+            }
+        }
+    }
+}

@@ -1,0 +1,494 @@
+//! Computes what this node may tell holders about their leases: active, at risk or lost, and for
+//! how long they are valid.
+//!
+//! A *promise* says until when a holder may rely on its lease. It ends before the lease can expire
+//! on any leader's clock. The two clocks need not be compared:
+//!
+//! - The leader counts the full time to live from when it received a keepalive.
+//! - This node counts from *before* it sent that keepalive, on a clock that also runs during
+//!   suspend, and that NTP does not steer.
+//! - This node also subtracts a margin, because the two clocks may run at different rates.
+//!
+//! A bound lease is renewed by each confirmed keepalive of the host lease. A confirmation counts
+//! only if this node knew the bound lease before. If the bound lease is overdue when the
+//! confirmation arrives, its promise is lost first, and stays lost. Otherwise a grant that this
+//! node applies late could revive a lease that has already expired in the cluster. The host's
+//! keepalives leave a lost lease out, so that it expires.
+//!
+//! `keepalives.rs` decides when keepalives are sent. `expiry.rs` on the leader decides when a lease
+//! expires.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::limits::promise_margin;
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Instant, LeaseId, Span};
+use crate::engine::replica::leases::keepalives::Renewal;
+use crate::engine::state::{Bind, Lease};
+
+/// The promise that a holder gets for its lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Promise {
+    /// The state of the promise.
+    pub state: PromiseState,
+    /// Time from now during which nobody else can acquire what the lease protects. Zero if lost.
+    pub valid_for: Span,
+}
+
+/// The state of a promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum PromiseState {
+    /// A keepalive was confirmed recently.
+    Active,
+    /// A confirmation is overdue. The promise still holds for its remaining time.
+    AtRisk,
+    /// The promise has ended. For a bound lease, this state is final.
+    Lost,
+}
+
+/// The promises of one node.
+///
+/// Invariants:
+/// - A promise is made only for a lease that was granted to this node, or whose keepalive was
+///   confirmed to it.
+/// - The time from which a promise counts never moves back.
+/// - A lost promise of a bound lease stays lost: its holder was informed, and may have stopped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Promises {
+    promised: BTreeMap<LeaseId, PromisedLease>,
+    /// For each host lease: when its last confirmed keepalive was sent, measured before sending.
+    hosts: BTreeMap<LeaseId, Instant>,
+    /// For each promise that is not lost, a time at or before its next change of state.
+    due: BTreeSet<(Instant, LeaseId)>,
+    /// The promises at risk, each after the lease by which it is renewed: its host lease if it has
+    /// one, otherwise itself. A late renewal finds what it renews without a look at all others.
+    at_risk: BTreeSet<(LeaseId, LeaseId)>,
+    /// The bound leases whose holders were told, or may have been told, that they are lost.
+    lost: BTreeSet<LeaseId>,
+    /// Number of bound leases for each time to live. The shortest one determines how often
+    /// keepalives are sent.
+    ttls: BTreeMap<Span, usize>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct PromisedLease {
+    ttl: Span,
+    bind: Bind,
+    parent: Option<LeaseId>,
+    base: Instant,
+    /// The last confirmation of the host lease that does not renew this lease: it left the lease
+    /// out, or came before the promise began. The lease may have expired by then, and this node may
+    /// not have applied the expiry yet.
+    host_before: Option<Instant>,
+    last_state: PromiseState,
+    /// The time of this promise in `due`.
+    due: Instant,
+}
+
+impl PromisedLease {
+    fn is_bound(&self) -> bool {
+        self.bind != Bind::None
+    }
+
+    /// Returns the lease whose keepalives renew the promise of `id`: its host lease, or itself.
+    fn renewed_by(&self, id: LeaseId) -> LeaseId {
+        self.parent.unwrap_or(id)
+    }
+
+    fn at_risk_from(&self, base: Instant) -> Instant {
+        base + self.ttl.divided_by(2)
+    }
+
+    fn lost_from(&self, base: Instant) -> Instant {
+        base + promised_part(self.ttl)
+    }
+}
+
+fn promised_part(ttl: Span) -> Span {
+    ttl.less(promise_margin(ttl))
+}
+
+impl Promises {
+    /// Returns the promise for a lease at `now`, or `None` if this node has no promise for it.
+    pub fn promise(&self, lease: LeaseId, now: Instant) -> Option<Promise> {
+        let promised = self.promised.get(&lease)?;
+        let base = self.base(promised);
+        let lost_from = promised.lost_from(base);
+        let is_final = promised.last_state == PromiseState::Lost || self.lost.contains(&lease);
+        if is_final || now >= lost_from {
+            return Some(Promise { state: PromiseState::Lost, valid_for: Span::ZERO });
+        }
+        let overdue = now >= promised.at_risk_from(base);
+        let state = if overdue { PromiseState::AtRisk } else { PromiseState::Active };
+        Some(Promise { state, valid_for: lost_from.since(now) })
+    }
+
+    /// Returns the number of promises.
+    pub fn len(&self) -> usize {
+        self.promised.len()
+    }
+
+    /// Returns true if there are no promises.
+    pub fn is_empty(&self) -> bool {
+        self.promised.is_empty()
+    }
+
+    /// Starts the promise for a lease, or renews it. Its grant or keepalive was sent at `since` or
+    /// later. Returns the lease if it is no longer at risk.
+    pub(crate) fn keep(&mut self, lease: &Lease, since: Instant) -> Vec<LeaseId> {
+        assert!(lease.bind != Bind::Node, "host lease {} must not have a promise", lease.id);
+        if self.promised.contains_key(&lease.id) {
+            return self.confirm(lease.id, since);
+        }
+        let mut promised = PromisedLease {
+            ttl: lease.ttl,
+            bind: lease.bind,
+            parent: lease.parent,
+            base: since,
+            host_before: lease.parent.and_then(|host| self.hosts.get(&host)).copied(),
+            last_state: PromiseState::Active,
+            due: since,
+        };
+        promised.due = promised.at_risk_from(since);
+        if promised.is_bound() {
+            *self.ttls.entry(promised.ttl).or_default() += 1;
+        }
+        self.due.insert((promised.due, lease.id));
+        self.promised.insert(lease.id, promised);
+        Vec::new()
+    }
+
+    /// Extends the promises that a renewal covers. Returns the leases that are no longer at risk.
+    /// The caller has [advanced](Self::advance) to the current time.
+    pub(crate) fn renew(&mut self, lease: &Lease, renewal: &Renewal) -> Vec<LeaseId> {
+        match lease.bind {
+            Bind::None => self.keep(lease, renewal.sent),
+            Bind::Node => self.confirm_host(lease.id, &renewal.except, renewal.sent),
+            Bind::Connection | Bind::Process | Bind::Restart => {
+                self.confirm(lease.id, renewal.sent)
+            }
+        }
+    }
+
+    /// Renews the promises of a host lease's children, except those in the list.
+    fn confirm_host(&mut self, host: LeaseId, except: &[LeaseId], sent: Instant) -> Vec<LeaseId> {
+        for &child in except {
+            self.leave_out(child, sent);
+        }
+        let base = self.hosts.entry(host).or_insert(sent);
+        *base = (*base).max(sent);
+        self.recover(host, sent)
+    }
+
+    /// Keeps the confirmations of the host lease up to `sent` from extending a promise further.
+    fn leave_out(&mut self, lease: LeaseId, sent: Instant) {
+        let Some(&promised) = self.promised.get(&lease) else { return };
+        let (base, host_before) = (self.base(&promised), promised.host_before.max(Some(sent)));
+        self.promised.insert(lease, PromisedLease { base, host_before, ..promised });
+    }
+
+    /// Makes the promise of a bound lease lost, before its time. What was reported stays true,
+    /// because the lease only expires. Returns false if nothing has changed.
+    pub(crate) fn abandon(&mut self, lease: LeaseId) -> bool {
+        if !self.promised.get(&lease).is_some_and(PromisedLease::is_bound) {
+            return false;
+        }
+        self.leave_out(lease, Instant::from_micros(u64::MAX));
+        self.lost.insert(lease)
+    }
+
+    /// Returns the bound leases that this node must not renew any more.
+    pub(crate) fn lost(&self) -> impl Iterator<Item = LeaseId> {
+        let is_renewed = mutation::active(Mutation::LostLeaseRenewed);
+        self.lost.iter().copied().filter(move |_| !is_renewed)
+    }
+
+    /// Returns true if the lease is bound, and must not be renewed any more.
+    pub(crate) fn is_lost(&self, lease: LeaseId) -> bool {
+        self.lost.contains(&lease)
+    }
+
+    /// Returns true if all that was reported about a bound lease has run out.
+    pub(crate) fn has_run_out(&self, lease: LeaseId) -> bool {
+        self.lost.contains(&lease) && self.promised[&lease].last_state == PromiseState::Lost
+    }
+
+    /// Renews the promise of one lease, after a keepalive was confirmed that was sent at `sent`.
+    fn confirm(&mut self, lease: LeaseId, sent: Instant) -> Vec<LeaseId> {
+        let Some(promised) = self.promised.get_mut(&lease).filter(|_| !self.lost.contains(&lease))
+        else {
+            return Vec::new();
+        };
+        promised.base = promised.base.max(sent);
+        if promised.last_state == PromiseState::Lost {
+            promised.last_state = PromiseState::Active;
+            let from = promised.at_risk_from(promised.base);
+            self.schedule(lease, from);
+        }
+        self.recover(lease, sent)
+    }
+
+    /// Makes the promises active again that a keepalive of `lease` has taken out of risk.
+    fn recover(&mut self, lease: LeaseId, sent: Instant) -> Vec<LeaseId> {
+        let mut recovered = self.at_risk_below(lease);
+        recovered.retain(|&id| {
+            let promised = self.promised[&id];
+            let from = promised.at_risk_from(self.base(&promised));
+            let is_renewed = from > sent;
+            if is_renewed {
+                self.set_state(id, PromiseState::Active);
+                self.schedule(id, from);
+            }
+            is_renewed
+        });
+        recovered
+    }
+
+    /// Lets an existing promise last as long as one that is made at `since` for a lease of `ttl`.
+    pub(crate) fn prolong(&mut self, lease: LeaseId, since: Instant, ttl: Span) {
+        let more = promised_part(ttl).less(promised_part(self.promised[&lease].ttl));
+        self.confirm(lease, since + more);
+    }
+
+    /// Returns the promises at risk that a keepalive of `lease` renews: its own, and those of its
+    /// children.
+    fn at_risk_below(&self, lease: LeaseId) -> Vec<LeaseId> {
+        let of_own = |promised: &PromisedLease| (promised.renewed_by(lease), lease);
+        let own = self.promised.get(&lease).map(of_own).filter(|own| self.at_risk.contains(own));
+        let children = self.at_risk.range((lease, LeaseId(u64::MIN))..=(lease, LeaseId(u64::MAX)));
+        let children = children.filter(|&&(_, id)| id != lease);
+        own.iter().chain(children).map(|&(_, id)| id).collect()
+    }
+
+    /// Ends the promise for a lease that has ended in the cluster. Returns true if there was one.
+    pub(crate) fn end(&mut self, lease: LeaseId) -> bool {
+        self.hosts.remove(&lease);
+        let Some(promised) = self.promised.remove(&lease) else { return false };
+        self.at_risk.remove(&(promised.renewed_by(lease), lease));
+        self.due.remove(&(promised.due, lease));
+        self.lost.remove(&lease);
+        if promised.is_bound() {
+            let count = self.ttls.get_mut(&promised.ttl).expect("every bound lease is counted");
+            *count -= 1;
+            if *count == 0 {
+                self.ttls.remove(&promised.ttl);
+            }
+        }
+        true
+    }
+
+    /// Updates the state of all promises to `now`. Returns the leases whose state changed.
+    pub(crate) fn advance(&mut self, now: Instant) -> Vec<LeaseId> {
+        let mut changed = Vec::new();
+        while let Some(&(at, id)) = self.due.first() {
+            if at > now {
+                break;
+            }
+            self.due.pop_first();
+            let promised = self.promised[&id];
+            let base = self.base(&promised);
+            let (risk, lost) = (promised.at_risk_from(base), promised.lost_from(base));
+            let state = if now >= lost {
+                PromiseState::Lost
+            } else if now >= risk {
+                self.schedule(id, lost);
+                PromiseState::AtRisk
+            } else {
+                self.schedule(id, risk);
+                PromiseState::Active
+            };
+            if state != promised.last_state {
+                self.set_state(id, state);
+                changed.push(id);
+            }
+        }
+        changed
+    }
+
+    /// Returns when to call [`advance`](Self::advance) next.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.due.first().map(|&(at, _)| at)
+    }
+
+    /// Returns the shortest time to live among the bound leases.
+    pub(crate) fn shortest_bound_ttl(&self) -> Option<Span> {
+        self.ttls.first_key_value().map(|(&ttl, _)| ttl)
+    }
+
+    fn set_state(&mut self, id: LeaseId, state: PromiseState) {
+        let promised = self.promised.get_mut(&id).expect("only promises change their state");
+        promised.last_state = state;
+        if state == PromiseState::Lost && promised.is_bound() {
+            self.lost.insert(id);
+        }
+        let element = (promised.renewed_by(id), id);
+        match state {
+            PromiseState::AtRisk => self.at_risk.insert(element),
+            PromiseState::Active | PromiseState::Lost => self.at_risk.remove(&element),
+        };
+    }
+
+    /// Sets when the promise may change its state next.
+    fn schedule(&mut self, id: LeaseId, at: Instant) {
+        let promised = self.promised.get_mut(&id).expect("only promises change their state");
+        self.due.remove(&(promised.due, id));
+        promised.due = at;
+        self.due.insert((at, id));
+    }
+
+    fn base(&self, promised: &PromisedLease) -> Instant {
+        let host = promised.parent.and_then(|parent| self.hosts.get(&parent)).copied();
+        host.filter(|_| host > promised.host_before)
+            .map_or(promised.base, |host| promised.base.max(host))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PromiseState, Promises};
+    use crate::base::{Instant, LeaseId, Span};
+    use crate::engine::replica::tests::cluster::lease_record;
+    use crate::engine::state::{Bind, Lease};
+
+    fn lease(id: u64, bind: Bind, parent: Option<u64>) -> Lease {
+        lease_record(id, Span::from_secs(8), bind, parent)
+    }
+
+    fn at(millis: u64) -> Instant {
+        Instant::ZERO + Span::from_millis(millis)
+    }
+
+    fn state(promises: &Promises, id: u64, millis: u64) -> PromiseState {
+        promises.promise(LeaseId(id), at(millis)).expect("a promise was made").state
+    }
+
+    #[test]
+    fn a_promise_ends_a_margin_before_the_lease() {
+        let mut promises = Promises::default();
+        promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
+        assert_eq!(state(&promises, 7, 3_999), PromiseState::Active);
+        assert_eq!(state(&promises, 7, 4_000), PromiseState::AtRisk);
+        assert_eq!(state(&promises, 7, 7_499), PromiseState::AtRisk);
+        assert_eq!(state(&promises, 7, 7_500), PromiseState::Lost, "the margin is a sixteenth");
+        assert_eq!(promises.advance(at(4_000)), vec![LeaseId(7)]);
+        assert_eq!(promises.advance(at(7_499)), vec![]);
+        assert_eq!(promises.advance(at(7_500)), vec![LeaseId(7)]);
+    }
+
+    #[test]
+    fn a_confirmed_host_lease_carries_its_children_and_no_others() {
+        let mut promises = Promises::default();
+        promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
+        promises.keep(&lease(8, Bind::Connection, Some(2)), at(0));
+        assert_eq!(promises.advance(at(5_000)).len(), 2);
+        assert_eq!(promises.confirm_host(LeaseId(1), &[], at(4_500)), vec![LeaseId(7)]);
+        assert_eq!(state(&promises, 7, 5_000), PromiseState::Active);
+        assert_eq!(state(&promises, 8, 5_000), PromiseState::AtRisk);
+        assert_eq!(
+            promises.advance(at(8_000)),
+            vec![LeaseId(8)],
+            "only the lease without a confirmed host is lost"
+        );
+    }
+
+    #[test]
+    fn earlier_confirmation_does_not_renew_a_promise() {
+        // A host is cut off while its lock is granted, and the lock expires. When the host is back,
+        // its host lease is confirmed before the host has applied the grant.
+        let mut promises = Promises::default();
+        promises.confirm_host(LeaseId(1), &[], at(9_000));
+        promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
+        assert_eq!(state(&promises, 7, 9_001), PromiseState::Lost);
+        // A grant that is not overdue is renewed by later confirmations.
+        promises.keep(&lease(8, Bind::Connection, Some(1)), at(8_000));
+        promises.confirm_host(LeaseId(1), &[], at(10_000));
+        assert_eq!(state(&promises, 8, 17_000), PromiseState::AtRisk);
+    }
+
+    #[test]
+    fn lost_promise_is_final_only_for_a_bound_lease() {
+        let mut promises = Promises::default();
+        promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
+        promises.keep(&lease(9, Bind::None, None), at(0));
+        promises.advance(at(8_000));
+        promises.confirm_host(LeaseId(1), &[], at(8_000));
+        promises.confirm(LeaseId(9), at(8_000));
+        assert_eq!(state(&promises, 7, 8_001), PromiseState::Lost);
+        assert_eq!(state(&promises, 9, 8_001), PromiseState::Active);
+        assert_eq!(
+            promises.next_deadline(),
+            Some(at(12_000)),
+            "a revived promise has a timer again"
+        );
+    }
+
+    #[test]
+    fn a_child_that_is_left_out_or_abandoned_is_not_extended() {
+        let mut promises = Promises::default();
+        promises.keep(&lease(7, Bind::Process, Some(1)), at(0));
+        promises.keep(&lease(8, Bind::Process, Some(1)), at(0));
+        promises.confirm_host(LeaseId(1), &[], at(1_000));
+        promises.abandon(LeaseId(8));
+        promises.confirm_host(LeaseId(1), &[LeaseId(7)], at(2_000));
+        assert_eq!(state(&promises, 7, 8_499), PromiseState::AtRisk);
+        assert_eq!(state(&promises, 7, 8_500), PromiseState::Lost);
+        promises.confirm_host(LeaseId(1), &[], at(3_000));
+        assert_eq!(state(&promises, 7, 8_500), PromiseState::AtRisk);
+        assert_eq!(state(&promises, 8, 3_000), PromiseState::Lost);
+        assert_eq!(Vec::from_iter(promises.lost()), [LeaseId(8)]);
+        promises.advance(at(8_499));
+        assert!(!promises.has_run_out(LeaseId(8)), "its holder may still rely on it");
+        promises.advance(at(8_500));
+        assert!(promises.has_run_out(LeaseId(8)));
+    }
+
+    #[test]
+    fn late_renewal_looks_only_at_what_it_renews() {
+        let mut promises = Promises::default();
+        for id in 100..1_100 {
+            promises.keep(&lease(id, Bind::None, None), at(0));
+            promises.keep(&lease(id + 10_000, Bind::Process, Some(id % 10)), at(0));
+        }
+        assert_eq!(promises.advance(at(5_000)).len(), 2_000, "all are at risk");
+        let looked_at = (100..1_100).map(|id| promises.at_risk_below(LeaseId(id)).len());
+        assert_eq!(looked_at.sum::<usize>(), 1_000, "each renews only itself");
+        assert_eq!(promises.at_risk_below(LeaseId(3)).len(), 100, "a host renews its children");
+        assert_eq!(promises.at_risk_below(LeaseId(10_103)), vec![LeaseId(10_103)]);
+        for id in 100..1_100 {
+            assert_eq!(promises.confirm(LeaseId(id), at(5_000)), vec![LeaseId(id)]);
+        }
+        assert_eq!(promises.due.len(), 2_000, "each promise has one timer");
+    }
+
+    #[test]
+    fn an_ended_promise_leaves_nothing_behind() {
+        let mut promises = Promises::default();
+        let mut long = lease(9, Bind::None, None);
+        long.ttl = Span::from_secs(24 * 3_600);
+        promises.keep(&long, at(0));
+        assert!(promises.end(LeaseId(9)), "there was a promise");
+        assert_eq!(promises.next_deadline(), None);
+    }
+
+    #[test]
+    fn an_old_confirmation_that_arrives_late_moves_nothing_back() {
+        let mut promises = Promises::default();
+        promises.keep(&lease(9, Bind::None, None), at(5_000));
+        promises.confirm(LeaseId(9), at(1_000));
+        let promise = promises.promise(LeaseId(9), at(5_000)).expect("a promise was made");
+        assert_eq!(promise.valid_for, Span::from_millis(7_500));
+    }
+
+    #[test]
+    fn the_shortest_time_to_live_follows_what_is_kept() {
+        let mut promises = Promises::default();
+        promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
+        let mut short = lease(8, Bind::Connection, Some(1));
+        short.ttl = Span::from_secs(2);
+        promises.keep(&short, at(0));
+        assert_eq!(promises.shortest_bound_ttl(), Some(Span::from_secs(2)));
+        assert!(promises.end(LeaseId(8)), "there was a promise");
+        assert_eq!(promises.shortest_bound_ttl(), Some(Span::from_secs(8)));
+        assert!(!promises.end(LeaseId(8)), "the promise has already ended");
+    }
+}

@@ -1,0 +1,316 @@
+//! Remembers when each lease was last renewed, so that an election does not restart the count.
+//!
+//! A keepalive is confirmed only after a majority of the voters has answered a heartbeat, and that
+//! heartbeat names the leases. Each vote carries the ages that its voter knows. The two majorities
+//! have a voter in common, so the latest time among the votes is no earlier than the last renewal.
+//!
+//! Every time here may be too late, but never earlier than a renewal that this node has
+//! acknowledged. A node that may have missed renewals, for example before its start, assumes that
+//! all leases were renewed then. It asks the leader for the true ages afterwards, and a new leader
+//! takes the majority that knows best.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Instant, LeaseId, NodeId, Span, limits};
+use crate::engine::raft::Membership;
+use crate::engine::state::{Bind, Lease};
+use crate::engine::wire::{KeepaliveRequest, LeaseAge};
+
+/// When each lease of the applied state was last renewed, by this node's clock.
+///
+/// Invariants:
+/// - `children` has a pair (host lease, lease) for exactly those leases that have a parent.
+/// - `left_out` is a subset of `children`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct RenewalTimes {
+    leases: BTreeMap<LeaseId, Timed>,
+    children: BTreeSet<(LeaseId, LeaseId)>,
+    /// The children that the last keepalive of their host lease did not renew.
+    left_out: BTreeSet<(LeaseId, LeaseId)>,
+    /// Any lease may have been renewed until this time, without this node knowing.
+    unseen_until: Option<Instant>,
+}
+
+/// A lease as far as its expiry is concerned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Timed {
+    pub(crate) ttl: Span,
+    pub(crate) parent: Option<LeaseId>,
+    pub(crate) bind: Bind,
+    generation: u64,
+    /// The last renewal, apart from those of its host lease.
+    renewed: Instant,
+}
+
+/// The renewal times that another node has reported, by this node's clock.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct ReportedTimes(BTreeMap<(LeaseId, u64), Instant>);
+
+impl ReportedTimes {
+    /// Converts ages that arrived at `now`. Their time in transit only makes the result later.
+    pub(crate) fn of(ages: &[LeaseAge], now: Instant) -> Self {
+        Self(ages.iter().map(|it| ((it.lease, it.generation), now - it.age)).collect())
+    }
+
+    /// Returns for each lease the earliest time for which a quorum of these voters vouches.
+    pub(crate) fn of_best_quorum(voters: &BTreeMap<NodeId, &Self>, members: &Membership) -> Self {
+        let leases: BTreeSet<_> = voters.values().flat_map(|it| it.0.keys().copied()).collect();
+        let best = leases.into_iter().filter_map(|lease| {
+            let time = |voter| voters.get(&voter)?.0.get(&lease).copied();
+            let vouches =
+                |&at: &Instant| members.is_quorum(|it| time(it).is_some_and(|it| it <= at));
+            Some((lease, voters.keys().filter_map(|&voter| time(voter)).filter(vouches).min()?))
+        });
+        Self(best.collect())
+    }
+
+    /// A node that has not applied an adoption attributes the new host's keepalives to no lease.
+    /// So its time counts only for the generation that it knows.
+    fn get(&self, id: LeaseId, timed: &Timed) -> Option<Instant> {
+        self.0.get(&(id, timed.generation)).copied()
+    }
+}
+
+impl RenewalTimes {
+    /// Returns the table for leases about whose renewals nothing is known.
+    pub(crate) fn unknown<'a>(leases: impl Iterator<Item = &'a Lease>, now: Instant) -> Self {
+        let mut times = Self::default();
+        for lease in leases {
+            times.begin(lease, now);
+        }
+        times.may_have_missed(now);
+        times
+    }
+
+    /// Starts the full time of a lease whose grant or change was applied at `now`.
+    pub(crate) fn begin(&mut self, lease: &Lease, now: Instant) {
+        self.end(lease.id);
+        let Lease { ttl, parent, bind, generation, .. } = *lease;
+        self.leases.insert(lease.id, Timed { ttl, parent, bind, generation, renewed: now });
+        self.children.extend(parent.map(|parent| (parent, lease.id)));
+    }
+
+    /// Removes a lease that has ended.
+    pub(crate) fn end(&mut self, lease: LeaseId) {
+        if let Some(Timed { parent: Some(parent), .. }) = self.leases.remove(&lease) {
+            self.children.remove(&(parent, lease));
+            self.left_out.remove(&(parent, lease));
+        }
+    }
+
+    /// Notes a keepalive that arrived at `at`.
+    pub(crate) fn renew_all(&mut self, request: &KeepaliveRequest, at: Instant) {
+        for &lease in &request.leases {
+            self.renew(lease, &request.except, at);
+        }
+    }
+
+    /// Renews a lease. A host lease also renews its children, except those in the list.
+    pub(crate) fn renew(&mut self, lease: LeaseId, except: &[LeaseId], at: Instant) {
+        if self.children(lease).next().is_some() {
+            let is_child = |id: &LeaseId| self.children.contains(&(lease, *id));
+            let except: Vec<_> = except.iter().copied().filter(is_child).collect();
+            for &child in &except {
+                let renewed = self.renewed(child);
+                self.leases.entry(child).and_modify(|timed| timed.renewed = renewed);
+            }
+            self.left_out.extract_if(pairs_of(lease), |_| true).for_each(drop);
+            self.left_out.extend(except.into_iter().map(|child| (lease, child)));
+        }
+        self.leases.entry(lease).and_modify(|timed| timed.renewed = timed.renewed.max(at));
+    }
+
+    /// Notes that leases may have been renewed until `now` without this node knowing which.
+    pub(crate) fn may_have_missed(&mut self, now: Instant) {
+        // A lease that is applied later counts from then anyway.
+        if !self.leases.is_empty() {
+            self.unseen_until = Some(now);
+        }
+    }
+
+    /// Returns true if the leader knows better times.
+    pub(crate) fn is_estimate(&self) -> bool {
+        self.unseen_until.is_some()
+    }
+
+    /// Takes over the leader's times, which it reported after a quorum had confirmed it. They cover
+    /// everything that this node saw or missed before it `asked`, and nothing later.
+    pub(crate) fn correct(&mut self, leader: &ReportedTimes, asked: Instant) {
+        if self.unseen_until.is_some_and(|unseen| unseen < asked) {
+            self.lower(leader, asked);
+        }
+    }
+
+    /// Takes over earlier times for the leases that were last renewed `before` the given time.
+    pub(crate) fn lower(&mut self, better: &ReportedTimes, before: Instant) {
+        self.replace_all(|id, timed, own| match better.get(id, timed) {
+            Some(reported) if own < before => own.min(reported),
+            _ => own,
+        });
+    }
+
+    /// Takes over the times of the voters that have elected this node. No lease was renewed after
+    /// `last_led` (`Raft::last_led`), which stands in for the leases that a vote does not name.
+    pub(crate) fn merge_votes<'a>(
+        &mut self,
+        votes: impl Iterator<Item = &'a ReportedTimes> + Clone,
+        last_led: Instant,
+    ) {
+        self.replace_all(|id, timed, own| {
+            if timed.bind == Bind::Restart {
+                return own;
+            }
+            if mutation::active(Mutation::ElectionForgetsAges) {
+                return last_led;
+            }
+            if mutation::active(Mutation::AgesInVotesIgnored) {
+                return own.min(last_led);
+            }
+            let reported = votes.clone().map(|vote| vote.get(id, timed).unwrap_or(last_led));
+            reported.fold(own, Instant::max).min(last_led)
+        });
+    }
+
+    fn replace_all(&mut self, time: impl Fn(LeaseId, &Timed, Instant) -> Instant) {
+        let all = self.leases.iter().map(|(&id, timed)| time(id, timed, self.renewed(id)));
+        let all: Vec<Instant> = all.collect();
+        for (timed, renewed) in self.leases.values_mut().zip(all) {
+            timed.renewed = renewed;
+        }
+        let own = |id| self.leases.get(&id).map(|timed| timed.renewed);
+        let older = self.children.iter().filter(|&&(host, child)| own(child) < own(host));
+        self.left_out = older.copied().collect();
+        self.unseen_until = None;
+    }
+
+    /// Returns the ages for another node: those of the leases that end first, up to a limit.
+    pub(crate) fn ages(&self, now: Instant) -> Vec<LeaseAge> {
+        let end = |(&id, timed): (&LeaseId, &Timed)| (self.renewed(id) + timed.ttl, id);
+        let mut ends: Vec<(Instant, LeaseId)> = self.leases.iter().map(end).collect();
+        if ends.len() > limits::LEASE_AGES_MAX {
+            ends.select_nth_unstable(limits::LEASE_AGES_MAX);
+            ends.truncate(limits::LEASE_AGES_MAX);
+        }
+        let age = |(_, lease)| LeaseAge {
+            lease,
+            generation: self.leases[&lease].generation,
+            age: now.since(self.renewed(lease)),
+        };
+        ends.into_iter().map(age).collect()
+    }
+
+    /// Returns when an existing lease was last renewed, by a keepalive of its own or of its host.
+    pub(crate) fn renewed(&self, id: LeaseId) -> Instant {
+        let timed = &self.leases[&id];
+        // Nobody renews the announcement of a restart.
+        if timed.bind == Bind::Restart {
+            return timed.renewed;
+        }
+        let host = timed.parent.filter(|&host| !self.left_out.contains(&(host, id)));
+        let host = host.and_then(|host| self.leases.get(&host)).map(|host| host.renewed);
+        host.into_iter().chain(self.unseen_until).fold(timed.renewed, Instant::max)
+    }
+
+    /// Returns a lease, if it exists.
+    pub(crate) fn get(&self, id: LeaseId) -> Option<&Timed> {
+        self.leases.get(&id)
+    }
+
+    /// Returns all leases.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (LeaseId, &Timed)> {
+        self.leases.iter().map(|(&id, timed)| (id, timed))
+    }
+
+    /// Returns the children of a host lease.
+    pub(crate) fn children(&self, host: LeaseId) -> impl Iterator<Item = LeaseId> {
+        self.children.range(pairs_of(host)).map(|&(_, child)| child)
+    }
+}
+
+fn pairs_of(host: LeaseId) -> std::ops::RangeInclusive<(LeaseId, LeaseId)> {
+    (host, LeaseId(u64::MIN))..=(host, LeaseId(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{RenewalTimes, ReportedTimes};
+    use crate::base::{Instant, LeaseId, Span, limits};
+    use crate::engine::replica::tests::cluster::lease_record;
+    use crate::engine::state::{Bind, Lease};
+
+    const HOST: LeaseId = LeaseId(1);
+    const CHILD: LeaseId = LeaseId(5);
+
+    fn at(secs: u64) -> Instant {
+        Instant::ZERO + Span::from_secs(secs)
+    }
+
+    fn leases() -> [Lease; 2] {
+        let host = lease_record(1, Span::from_secs(60), Bind::Node, None);
+        [host, lease_record(5, Span::from_secs(10), Bind::Process, Some(1))]
+    }
+
+    fn begun_at(secs: u64) -> RenewalTimes {
+        let mut times = RenewalTimes::default();
+        leases().iter().for_each(|lease| times.begin(lease, at(secs)));
+        times
+    }
+
+    #[test]
+    fn a_child_that_is_left_out_keeps_its_last_renewal() {
+        let mut times = begun_at(0);
+        times.renew(HOST, &[], at(2));
+        times.renew(HOST, &[CHILD], at(3));
+        times.renew(HOST, &[CHILD], at(4));
+        assert_eq!((times.renewed(HOST), times.renewed(CHILD)), (at(4), at(2)));
+        times.renew(HOST, &[], at(5));
+        assert_eq!(times.renewed(CHILD), at(5));
+        times.renew(HOST, &[CHILD], at(6));
+        times.end(CHILD);
+        times.end(HOST);
+        assert_eq!(times, RenewalTimes::default());
+    }
+
+    #[test]
+    fn a_new_leader_takes_the_latest_time_of_its_voters() {
+        let (mut own, mut voter) = (begun_at(0), begun_at(0));
+        voter.renew(HOST, &[], at(2));
+        voter.renew(HOST, &[CHILD], at(7));
+        let vote = ReportedTimes::of(&voter.ages(at(9)), at(9));
+        own.merge_votes([&vote].into_iter(), at(8));
+        assert_eq!((own.renewed(HOST), own.renewed(CHILD)), (at(7), at(2)));
+    }
+
+    #[test]
+    fn a_vote_says_nothing_about_a_lease_that_was_adopted_since() {
+        let mut own = begun_at(0);
+        own.begin(&Lease { generation: 2, ..leases()[1].clone() }, at(1));
+        let vote = ReportedTimes::of(&begun_at(0).ages(at(9)), at(9));
+        own.merge_votes([&vote].into_iter(), at(8));
+        assert_eq!(own.renewed(CHILD), at(8));
+    }
+
+    #[test]
+    fn a_restarted_voter_learns_the_ages_but_keeps_what_it_saw_since() {
+        let leader = ReportedTimes::of(&begun_at(0).ages(at(7)), at(7));
+        let mut times = RenewalTimes::unknown(leases().iter(), at(5));
+        times.renew(HOST, &[CHILD], at(8));
+        times.correct(&leader, at(4));
+        assert!(times.is_estimate(), "it has missed renewals after it asked");
+        times.correct(&leader, at(6));
+        assert_eq!((times.renewed(HOST), times.renewed(CHILD)), (at(8), at(0)));
+        assert!(!times.is_estimate());
+    }
+
+    #[test]
+    fn of_too_many_leases_those_that_end_first_are_reported() {
+        let mut times = RenewalTimes::default();
+        let count = limits::LEASE_AGES_MAX as u64;
+        for id in 1..=count + 10 {
+            times.begin(&lease_record(id, Span::from_secs(100_000 - id), Bind::None, None), at(0));
+        }
+        let ages = times.ages(at(1));
+        assert!(ages.len() as u64 == count && ages.iter().all(|it| it.lease > LeaseId(10)));
+    }
+}

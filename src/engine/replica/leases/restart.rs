@@ -1,0 +1,59 @@
+//! Announces that this daemon stops, so that short leases outlast its restart.
+//!
+//! The announcement is a lease that nobody renews (`Bind::Restart`). Until it expires, no leader
+//! ends the short leases of this node, which can therefore promise their holders the time of the
+//! announcement. The next start cannot withdraw it, because the holders rely on that promise.
+
+use crate::base::{Instant, LeaseId, NodeId, Span, limits};
+use crate::engine::replica::{PromiseState, Replica, View};
+use crate::engine::state::{Bind, Lease, NewLease, Operation};
+
+/// What a daemon does before it stops.
+#[derive(Debug)]
+pub struct RestartNotice {
+    /// The operation to submit.
+    pub operation: Operation,
+    /// How long to serve afterwards, until each holder has asked for its new promise.
+    pub linger: Span,
+}
+
+/// Our clients ask at least eight times within a time to live.
+const LINGER_PART_OF_TTL: u64 = 5;
+
+impl View {
+    /// Returns how `node` announces its restart, or `None` if no lease needs that.
+    pub fn restart_notice(&self, node: NodeId, now: Instant) -> Option<RestartNotice> {
+        let longest = self.short_leases(node, now).map(|lease| lease.ttl).max()?;
+        (self.machine.format() >= 2).then(|| RestartNotice {
+            operation: Operation::GrantLease(NewLease {
+                ttl: limits::RESTART_TTL,
+                bind: Bind::Restart,
+                pid: None,
+                uid: 0,
+                info: "the daemon restarts".to_owned(),
+                process: None,
+            }),
+            linger: longest.divided_by(LINGER_PART_OF_TTL),
+        })
+    }
+
+    /// Returns the leases of `node` that a restart would cost, and on which somebody relies.
+    fn short_leases(&self, node: NodeId, now: Instant) -> impl Iterator<Item = &Lease> {
+        self.machine.leases().filter(move |lease| {
+            let promise = self.promises.promise(lease.id, now);
+            let is_promised = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
+            is_promised && lease.node == node && lease.waits_for_restart()
+        })
+    }
+}
+
+impl Replica {
+    /// Prolongs the promises for short leases. The announcement was submitted at `since`.
+    pub(crate) fn restart_announced(&mut self, view: &mut View, since: Instant, now: Instant) {
+        let leases: Vec<LeaseId> = view.short_leases(self.node, now).map(|it| it.id).collect();
+        for &lease in &leases {
+            view.promises.prolong(lease, since, limits::RESTART_TTL);
+        }
+        self.published.promises.extend(leases);
+    }
+}

@@ -1,0 +1,72 @@
+//! Asks the leader how long a lease still lives, because only it sees the keepalives of all hosts.
+//!
+//! No quorum confirms the answer, so it is for people and not a promise (`promises.rs`).
+
+use std::collections::BTreeMap;
+
+use crate::base::{Instant, LeaseId, NodeId, Span};
+use crate::engine::replica::requests::callers::Callers;
+use crate::engine::replica::{Replica, Ticket};
+use crate::engine::state::{Outcome, Refusal};
+use crate::engine::wire::PeerMessage;
+
+/// The questions of this node's callers that have no answer yet.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseTimes {
+    /// By their contexts, which stay the same when they are sent again.
+    open: BTreeMap<u64, (Ticket, LeaseId)>,
+    unsent: Vec<u64>,
+}
+
+impl LeaseTimes {
+    /// Queues all questions again, and forgets the callers that have left.
+    pub(crate) fn resend(&mut self, callers: &Callers) {
+        self.open.retain(|_, (ticket, _)| callers.contains(*ticket));
+        self.unsent = self.open.keys().copied().collect();
+    }
+}
+
+impl Replica {
+    pub(crate) fn ask_lease_time(&mut self, ticket: Ticket, lease: LeaseId) {
+        let context = self.next_context().get();
+        self.lease_times.open.insert(context, (ticket, lease));
+        if self.format.present >= 2 {
+            self.lease_times.unsent.push(context);
+        } else {
+            // The leader may not understand the question.
+            let full = self.view().machine.lease(lease).map(|lease| lease.ttl);
+            self.receive_lease_time(context, full);
+        }
+    }
+
+    pub(crate) fn route_lease_times(&mut self, now: Instant) {
+        let Some(leader) = self.leadership.leader else { return };
+        for context in std::mem::take(&mut self.lease_times.unsent) {
+            let Some(&(_, lease)) = self.lease_times.open.get(&context) else { continue };
+            match leader == self.node {
+                true => self.tell_lease_time(now, leader, context, lease),
+                false => self.send(leader, PeerMessage::LeaseTime { context, lease }),
+            }
+        }
+    }
+
+    /// Answers a question, if this node counts the time of leases.
+    pub(crate) fn tell_lease_time(&mut self, now: Instant, to: NodeId, context: u64, id: LeaseId) {
+        let Some(expiry) = &self.expiry else { return };
+        let times = &self.leases.times;
+        let end = times.get(id).map(|_| expiry.overdue_from(times, &self.view().machine, id));
+        let left = end.map(|end| end.since(now));
+        match to == self.node {
+            true => self.receive_lease_time(context, left),
+            false => self.send(to, PeerMessage::LeaseTimeAnswer { context, left }),
+        }
+    }
+
+    pub(crate) fn receive_lease_time(&mut self, context: u64, left: Option<Span>) {
+        let Some((ticket, lease)) = self.lease_times.open.remove(&context) else { return };
+        self.answer(
+            ticket,
+            Ok(left.map_or(Refusal::LeaseNotFound { lease }.into(), Outcome::TimeLeft)),
+        );
+    }
+}

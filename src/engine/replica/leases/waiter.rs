@@ -1,0 +1,174 @@
+//! Decides what a caller that has asked for a lock, an election or a barrier is told.
+//!
+//! `guards.rs` decides what becomes of its lease or queue entry when its request ends.
+
+use crate::base::{Instant, LeaseId, Revision, Span, Token};
+use crate::engine::replica::{Promise, PromiseState, View};
+use crate::engine::state::{Bind, QueueName};
+
+/// A holder is informed this long before its promise ends, so that the message arrives in time.
+pub const LOST_MESSAGE_MARGIN: Span = Span::from_millis(25);
+
+/// A request that has an entry in a queue.
+#[derive(Clone, Debug)]
+pub struct Waiter {
+    /// The queue.
+    pub queue: QueueName,
+    /// The lease of the entry.
+    pub lease: LeaseId,
+    /// The token of the entry.
+    pub token: Token,
+    /// When the caller stops waiting.
+    pub deadline: Option<Instant>,
+    /// How the caller learns where it stands.
+    pub reporting: Reporting,
+}
+
+/// How a caller learns where it stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reporting {
+    /// By one response, when it holds the lock. It may renew its lease through any node.
+    Once,
+    /// By a stream, which ends as soon as this node no longer vouches for the lease.
+    Stream,
+}
+
+/// Where a caller stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It holds the lock, and may be told so.
+    Held(Promise),
+    /// Its entry is first, but this node must renew the lease before it can say for how long.
+    NeedsRenewal,
+    /// Its request ends. The caller of [`Waiter::standing`] must abandon an unconfirmed lease.
+    Lost(Loss),
+    /// Its barrier opened in this revision.
+    Ready(Revision),
+    /// Its deadline has passed: the entry must leave the queue, unless it holds by then.
+    TimedOut,
+    /// It waits for this many entries to leave, or to enter the barrier.
+    Waiting(u64),
+}
+
+/// Why a caller has lost its entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The lease has ended.
+    LeaseEnded,
+    /// The entry was released.
+    Released,
+    /// The lease could not be renewed in time.
+    Unconfirmed,
+}
+
+impl Promise {
+    /// Returns true if a holder must be told now that its lease is lost.
+    pub fn is_ending(self) -> bool {
+        self.state == PromiseState::Lost || self.valid_for <= LOST_MESSAGE_MARGIN
+    }
+}
+
+impl Waiter {
+    /// Returns where the caller stands in this node's view.
+    pub fn standing(&self, view: &View, now: Instant) -> Standing {
+        let place = view.machine.place(&self.queue, self.token);
+        // An open barrier is a fact of the log, whatever happened to the lease since.
+        if let Some(released) = place.and_then(|place| place.released) {
+            return Standing::Ready(released);
+        }
+        let Some(lease) = view.machine.lease(self.lease) else {
+            return Standing::Lost(Loss::LeaseEnded);
+        };
+        let Some(place) = place else { return Standing::Lost(Loss::Released) };
+        let needs_promise = self.reporting == Reporting::Stream || lease.bind != Bind::None;
+        let promise = match view.promises.promise(self.lease, now) {
+            Some(promise) if !promise.is_ending() => Some(promise),
+            Some(_) if needs_promise => return Standing::Lost(Loss::Unconfirmed),
+            None if needs_promise => return Standing::Lost(Loss::LeaseEnded),
+            Some(_) | None => None,
+        };
+        if place.ahead == 0 {
+            promise.map_or(Standing::NeedsRenewal, Standing::Held)
+        } else if self.deadline.is_some_and(|deadline| deadline <= now) {
+            Standing::TimedOut
+        } else {
+            Standing::Waiting(place.ahead)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
+    use crate::base::{NodeId, Span};
+    use crate::engine::replica::tests::cluster::{Cluster, lock};
+    use crate::engine::state::{Acquire, Bind, Holder, Operation, Outcome, QueueKind};
+
+    const TTL: Span = Span::from_secs(10);
+    const NODE: NodeId = NodeId(1);
+
+    fn enqueue(cluster: &mut Cluster, change: impl FnOnce(&mut Acquire)) -> Waiter {
+        let Operation::Acquire(mut acquire) = lock("l", TTL) else { unreachable!() };
+        change(&mut acquire);
+        let queue = acquire.queue.clone();
+        let ticket = cluster.submit(NODE, Operation::Acquire(acquire), TTL);
+        cluster.settle();
+        let Some(&Ok(Outcome::Acquired { lease, token, .. })) = cluster.answer(NODE, ticket) else {
+            panic!("the request was not applied");
+        };
+        Waiter { queue, lease, token, deadline: None, reporting: Reporting::Stream }
+    }
+
+    fn standing(cluster: &Cluster, waiter: &Waiter, after: Span) -> Standing {
+        waiter.standing(&cluster.replicas[&NODE].view(), cluster.now + after)
+    }
+
+    fn elected() -> Cluster {
+        let mut cluster = Cluster::new(3);
+        cluster.elect();
+        cluster
+    }
+
+    #[test]
+    fn only_a_waiter_times_out() {
+        let cluster = &mut elected();
+        let deadline = Some(cluster.now + Span::from_secs(1));
+        let [holder, waiter] = [(); 2].map(|()| Waiter { deadline, ..enqueue(cluster, |_| {}) });
+        assert_eq!(standing(cluster, &waiter, Span::ZERO), Standing::Waiting(1));
+        assert_eq!(standing(cluster, &waiter, Span::from_secs(1)), Standing::TimedOut);
+        assert!(matches!(standing(cluster, &holder, Span::from_secs(1)), Standing::Held(_)));
+    }
+
+    #[test]
+    fn a_loss_is_reported_before_the_lease_can_expire() {
+        let cluster = &mut elected();
+        for caller in [(); 2].map(|()| enqueue(cluster, |_| {})) {
+            let valid_for = cluster.promise(NODE, caller.lease).unwrap().valid_for;
+            let last_moment = valid_for.less(LOST_MESSAGE_MARGIN);
+            assert_eq!(standing(cluster, &caller, last_moment), Standing::Lost(Loss::Unconfirmed));
+        }
+    }
+
+    #[test]
+    fn a_release_and_the_end_of_the_lease_are_told_apart() {
+        let cluster = &mut elected();
+        let lease = cluster.grant(NODE, TTL, Bind::None);
+        let holder = enqueue(cluster, |acquire| acquire.holder = Holder::Existing(lease));
+        let (queue, token) = (holder.queue.clone(), holder.token);
+        for (operation, loss) in [
+            (Operation::Release { queue, token, by: None }, Loss::Released),
+            (Operation::RevokeLeases { leases: vec![lease], by: None }, Loss::LeaseEnded),
+        ] {
+            cluster.submit(NODE, operation, TTL);
+            cluster.settle();
+            assert_eq!(standing(cluster, &holder, Span::ZERO), Standing::Lost(loss));
+        }
+    }
+
+    #[test]
+    fn an_open_barrier_stays_open_when_the_lease_is_lost() {
+        let cluster = &mut elected();
+        let party = enqueue(cluster, |acquire| acquire.queue.kind = QueueKind::Barrier);
+        assert!(matches!(standing(cluster, &party, TTL), Standing::Ready(_)));
+    }
+}

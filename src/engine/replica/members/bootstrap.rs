@@ -1,0 +1,349 @@
+//! Brings a blank node into its cluster, at the first boot or after an operator has added it.
+//!
+//! At the first boot, all listed members must be up, blank and configured with the same list. The
+//! voter with the smallest name then creates the cluster's identity, which contains the incarnation
+//! of every member. It makes the identity durable before it sends it to anyone. The other members
+//! adopt the identity from any node that has it.
+//!
+//! A member that loses its data directory comes back with a new incarnation, which the identity
+//! does not contain. So it cannot vote a second time in the same term, not even during the first
+//! boot. Such a node keeps asking until an operator replaces the member. A node that the cluster
+//! does not know keeps asking until an operator adds it.
+//!
+//! A cluster is founded once. A node creates no identity if its host has been a member before, or
+//! if a member of a running cluster has dialed it.
+//!
+//! `node/` asks the other nodes. This file decides what their answers mean.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{ClusterId, Index, NodeId, Rng, WallMillis};
+use crate::engine::raft::{Member, Membership};
+use crate::engine::state::EpochStart;
+use crate::engine::wire::{Claim, ClaimedState, Genesis, HelloAnswer, HelloRefusal};
+
+/// One member as listed in the configuration file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seed {
+    /// The address at which the other members reach it.
+    pub address: String,
+    /// True if the member votes.
+    pub voter: bool,
+}
+
+/// The next step of a blank node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BootstrapStep {
+    /// Make this durable, then start as a member.
+    Adopt(Genesis),
+    /// Give up: asking again would get the same answer.
+    Refused {
+        /// The name of the node that refused.
+        by: String,
+        /// The reason for the refusal.
+        refusal: HelloRefusal,
+    },
+    /// The cluster runs and this node is not in it: an operator has to add it. Ask again in a
+    /// moment.
+    Unlisted {
+        /// The name of the node that answered.
+        by: String,
+        /// True if the cluster has a member of this name with another data directory.
+        replaces: bool,
+    },
+    /// Ask the members in `waiting_for` again in a moment.
+    Wait,
+}
+
+/// A blank node that is looking for its cluster.
+#[derive(Debug)]
+pub struct Bootstrap {
+    name: String,
+    seeds: BTreeMap<String, Seed>,
+    known: BTreeMap<String, NodeId>,
+    /// The newest format that each known node can read.
+    formats: BTreeMap<String, u32>,
+    /// When this node began to look, which dates the first epoch.
+    began: WallMillis,
+    /// The members of a running cluster that have dialed this node.
+    running: BTreeSet<String>,
+    /// Draws the identity of the cluster. `None` if this node must not create one.
+    rng: Option<Rng>,
+}
+
+impl Bootstrap {
+    /// Creates a blank node named `name` that claims to be `own`. `rng` must be seeded from the
+    /// kernel's randomness, because the cluster's identity is drawn from it.
+    ///
+    /// Panics if the list has no voter or does not contain `name`. The caller has checked the
+    /// configuration before.
+    pub fn new(
+        name: String,
+        own: &Claim,
+        seeds: BTreeMap<String, Seed>,
+        began: WallMillis,
+        rng: Rng,
+    ) -> Self {
+        assert!(seeds.contains_key(&name), "{name} is not among the listed members");
+        assert!(seeds.values().any(|seed| seed.voter), "no listed member votes");
+        let known = BTreeMap::from([(name.clone(), own.node)]);
+        let formats = BTreeMap::from([(name.clone(), own.format)]);
+        Self { name, seeds, known, formats, began, running: BTreeSet::new(), rng: Some(rng) }
+    }
+
+    /// Lets this node only adopt an identity, because its cluster exists already.
+    pub fn forbid_founding(&mut self) {
+        self.rng = None;
+    }
+
+    /// Returns a hash of the member list, which must be the same on all blank members.
+    pub fn members_digest(seeds: &BTreeMap<String, Seed>) -> u64 {
+        // FNV-1a over lines that no name or address can imitate, because neither contains a
+        // newline.
+        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+        for (name, seed) in seeds {
+            let line = format!("{name}\n{}\n{}\n", seed.address, seed.voter);
+            for byte in line.bytes() {
+                hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+            }
+        }
+        hash
+    }
+
+    /// Returns the other nodes to ask next: those that have not been seen, and those that may have
+    /// the identity. A voter that was blank may have adopted it since, from a creator that then
+    /// died. A learner that has it need not be polled, because it dials the voters.
+    pub fn waiting_for(&self) -> Vec<String> {
+        if mutation::active(Mutation::FoundersAskOnlyFirst) {
+            return self.missing();
+        }
+        let listed = self.seeds.iter();
+        let listed = listed.filter(|(name, seed)| seed.voter || !self.known.contains_key(*name));
+        let names: BTreeSet<&String> = listed.map(|(name, _)| name).chain(&self.running).collect();
+        names.into_iter().filter(|name| **name != self.name).cloned().collect()
+    }
+
+    /// Returns a member of a running cluster that has dialed this node, if there is one.
+    pub fn dialed_by(&self) -> Option<&String> {
+        self.running.first()
+    }
+
+    /// Returns the other members that delay the first boot: those that have not been seen yet, and
+    /// always the voter that creates the identity.
+    pub fn missing(&self) -> Vec<String> {
+        let coordinator = self.coordinator();
+        let others = self.seeds.keys().filter(|name| **name != self.name);
+        others
+            .filter(|name| *name == coordinator || !self.known.contains_key(*name))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the step before a round of questions. A cluster of one needs no answer.
+    pub fn begin(&mut self) -> BootstrapStep {
+        self.step()
+    }
+
+    /// Handles a member's answer to a bootstrap hello. Returns the next step.
+    pub fn answered(&mut self, peer: &str, answer: &HelloAnswer) -> BootstrapStep {
+        match answer {
+            HelloAnswer::Genesis(genesis) => {
+                let listed = genesis.membership.members().get(&self.known[&self.name]);
+                match listed {
+                    Some(member) if member.name == self.name => {
+                        BootstrapStep::Adopt(genesis.clone())
+                    }
+                    Some(_) | None => self.unlisted(peer, true),
+                }
+            }
+            HelloAnswer::Blank { claim } => self.seen(peer, claim),
+            HelloAnswer::Refused(HelloRefusal::NotReady) | HelloAnswer::Accepted { .. } => {
+                BootstrapStep::Wait
+            }
+            HelloAnswer::Refused(HelloRefusal::Incarnation) => self.unlisted(peer, true),
+            HelloAnswer::Refused(HelloRefusal::Removed | HelloRefusal::Unknown) => {
+                self.unlisted(peer, false)
+            }
+            HelloAnswer::Refused(refusal) => self.refused(peer, *refusal),
+        }
+    }
+
+    /// Notes a node that sent a hello or an answer. Returns the next step.
+    pub fn seen(&mut self, peer: &str, claim: &Claim) -> BootstrapStep {
+        if matches!(claim.state, ClaimedState::Member { .. }) {
+            self.running.insert(peer.to_owned());
+            self.forbid_founding();
+            return BootstrapStep::Wait;
+        }
+        if !self.seeds.contains_key(peer) {
+            return BootstrapStep::Wait;
+        }
+        self.known.insert(peer.to_owned(), claim.node);
+        self.formats.insert(peer.to_owned(), claim.format);
+        self.step()
+    }
+
+    fn unlisted(&self, peer: &str, replaces: bool) -> BootstrapStep {
+        BootstrapStep::Unlisted { by: peer.to_owned(), replaces }
+    }
+
+    fn refused(&self, peer: &str, refusal: HelloRefusal) -> BootstrapStep {
+        BootstrapStep::Refused { by: peer.to_owned(), refusal }
+    }
+
+    fn coordinator(&self) -> &String {
+        let mut voters = self.seeds.iter().filter(|(_, seed)| seed.voter);
+        voters.next().map(|(name, _)| name).expect("new() checked that a member votes")
+    }
+
+    fn step(&mut self) -> BootstrapStep {
+        let complete = self.seeds.keys().all(|name| self.known.contains_key(name));
+        if self.coordinator() != &self.name || !complete {
+            return BootstrapStep::Wait;
+        }
+        let distinct: BTreeSet<NodeId> = self.known.values().copied().collect();
+        if distinct.len() < self.seeds.len() {
+            // Two data directories have the same incarnation: one is a copy of the other.
+            return self.refused(&self.name, HelloRefusal::Incarnation);
+        }
+        let pick = |voter: bool| -> BTreeSet<NodeId> {
+            let named = self.seeds.iter().filter(|(_, seed)| seed.voter == voter);
+            named.map(|(name, _)| self.known[name]).collect()
+        };
+        let members = self.seeds.iter().map(|(name, seed)| {
+            let member = Member { name: name.clone(), address: seed.address.clone() };
+            (self.known[name], member)
+        });
+        let membership =
+            Membership::new(pick(true), BTreeSet::new(), pick(false), members.collect())
+                .expect("every seed is a voter or a learner, has one member, and one votes");
+        let Some(rng) = &mut self.rng else { return BootstrapStep::Wait };
+        let cluster = ClusterId(rng.next_u64() | 1);
+        let epoch = EpochStart::draw(self.began, rng.next_u64()).epoch;
+        let format = self.formats.values().copied().min().unwrap_or(1);
+        let (epoch, format) = ((format >= 2).then_some(epoch), (format >= 3).then_some(format));
+        BootstrapStep::Adopt(Genesis { cluster, membership, index: Index(0), epoch, format })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::{Bootstrap, BootstrapStep, Seed};
+    use crate::base::{Boot, ClusterId, Index, NodeId, Rng, Term, WallMillis};
+    use crate::engine::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal};
+
+    fn seeds() -> BTreeMap<String, Seed> {
+        let seed =
+            |name: &str, voter| (name.to_owned(), Seed { address: format!("{name}:1"), voter });
+        BTreeMap::from([seed("a", false), seed("b", true), seed("c", true), seed("d", true)])
+    }
+
+    fn start(name: &str, node: u64) -> Bootstrap {
+        Bootstrap::new(name.to_owned(), &blank(node), seeds(), WallMillis(0), Rng::new(node))
+    }
+
+    fn blank(node: u64) -> Claim {
+        let state = ClaimedState::Blank { members_digest: Bootstrap::members_digest(&seeds()) };
+        Claim { node: NodeId(node), boot: Boot(1), format: 1, state }
+    }
+
+    #[test]
+    fn first_voter_creates_the_identity_after_it_saw_all_members() {
+        let mut first = start("b", 2);
+        assert_eq!(first.seen("a", &blank(1)), BootstrapStep::Wait);
+        assert_eq!(first.seen("c", &blank(3)), BootstrapStep::Wait);
+        assert_eq!(first.missing(), vec!["d".to_owned()]);
+        let BootstrapStep::Adopt(genesis) = first.seen("d", &blank(4)) else {
+            panic!("b creates the identity after it has seen all members");
+        };
+        assert_eq!(genesis.membership.voters().len(), 3);
+        assert!(genesis.membership.learners().contains(&NodeId(1)), "a is a learner");
+
+        let mut other = start("c", 3);
+        for (name, node) in [("a", 1), ("b", 2), ("d", 4)] {
+            assert_eq!(other.seen(name, &blank(node)), BootstrapStep::Wait, "c creates none");
+        }
+        assert_eq!(other.missing(), ["b"]);
+        assert_eq!(other.waiting_for(), ["b", "d"], "b may die after it has told only d");
+        let answer = HelloAnswer::Genesis(genesis.clone());
+        assert_eq!(other.answered("d", &answer), BootstrapStep::Adopt(genesis));
+    }
+
+    #[test]
+    fn member_wiped_during_the_first_boot_must_be_replaced() {
+        let mut first = start("b", 2);
+        for (name, node) in [("a", 1), ("c", 3)] {
+            first.seen(name, &blank(node));
+        }
+        let BootstrapStep::Adopt(genesis) = first.seen("d", &blank(4)) else {
+            panic!("b creates the identity after it has seen all members");
+        };
+        let mut wiped = start("c", 33);
+        let unlisted = BootstrapStep::Unlisted { by: "b".to_owned(), replaces: true };
+        assert_eq!(wiped.answered("b", &HelloAnswer::Genesis(genesis)), unlisted);
+        let refused = HelloAnswer::Refused(HelloRefusal::Incarnation);
+        assert_eq!(wiped.answered("b", &refused), unlisted);
+    }
+
+    #[test]
+    fn a_node_that_the_cluster_does_not_know_waits_to_be_added() {
+        let mut new = start("d", 4);
+        let unknown = HelloAnswer::Refused(HelloRefusal::Unknown);
+        let unlisted = BootstrapStep::Unlisted { by: "b".to_owned(), replaces: false };
+        assert_eq!(new.answered("b", &unknown), unlisted);
+        assert_eq!(new.waiting_for(), ["a", "b", "c"], "d keeps asking");
+    }
+
+    #[test]
+    fn node_that_a_member_has_dialed_asks_it_and_founds_nothing() {
+        let state = ClaimedState::Member {
+            cluster: ClusterId(1),
+            term: Term(1),
+            last_term: Term(1),
+            last_index: Index(1),
+            membership: Index(0),
+        };
+        let mut first = start("b", 2);
+        first.seen("a", &blank(1));
+        first.seen("a", &Claim { state, ..blank(1) });
+        first.seen("c", &blank(3));
+        assert_eq!(first.seen("d", &blank(4)), BootstrapStep::Wait);
+        assert_eq!(first.waiting_for(), ["a", "c", "d"]);
+    }
+
+    #[test]
+    fn cluster_begins_in_the_newest_format_that_all_members_can_read() {
+        for format in [1, 2, 3] {
+            let new = |node| Claim { format: 3, ..blank(node) };
+            let mut first =
+                Bootstrap::new("b".to_owned(), &new(2), seeds(), WallMillis(0), Rng::new(1));
+            first.seen("a", &Claim { format, ..blank(1) });
+            first.seen("c", &new(3));
+            let BootstrapStep::Adopt(genesis) = first.seen("d", &new(4)) else {
+                panic!("b has seen all members")
+            };
+            assert_eq!(genesis.epoch.is_some(), format >= 2);
+            assert_eq!(genesis.first_state().format(), format);
+        }
+    }
+
+    #[test]
+    fn copied_data_directory_is_refused() {
+        let mut first = start("b", 2);
+        first.seen("a", &blank(1));
+        first.seen("c", &blank(3));
+        assert!(matches!(first.seen("d", &blank(3)), BootstrapStep::Refused { .. }));
+    }
+
+    #[test]
+    fn cluster_of_one_starts_alone() {
+        let seeds =
+            BTreeMap::from([("n1".to_owned(), Seed { address: "n1:1".to_owned(), voter: true })]);
+        let mut only =
+            Bootstrap::new("n1".to_owned(), &blank(9), seeds, WallMillis(0), Rng::new(1));
+        assert!(matches!(only.begin(), BootstrapStep::Adopt(_)));
+    }
+}

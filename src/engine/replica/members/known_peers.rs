@@ -1,0 +1,545 @@
+//! Decides who may connect, by the membership and by what the sender of a hello promised before.
+//!
+//! `peer/` checks certificates. It asks this file only after the names in the certificate, in the
+//! hello and in the configuration agree.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::base::{ClusterId, Index, NodeId, Term};
+use crate::engine::raft::{Member, Membership};
+use crate::engine::storage::PeerMark;
+use crate::engine::wire::{
+    Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
+};
+
+/// The number of removed nodes whose marks are kept. An operator may add a removed node again, and
+/// an old copy of its data directory is then still refused.
+const REMOVED_MARKS_MAX: usize = 32;
+
+/// The knowledge about this node and its peers that is needed to answer a hello.
+///
+/// A *mark* is the highest boot, term and last entry that a peer has shown to this node.
+///
+/// Invariants:
+/// - The boot and the term of a mark never decrease, and within a term its last entry does not
+///   either. Only the marks of removed nodes are dropped, and never of the last `REMOVED_MARKS_MAX`
+///   of them.
+/// - The claim contains only what is durable on this node.
+#[derive(Debug)]
+pub struct KnownPeers {
+    claim: Claim,
+    genesis: Option<Genesis>,
+    /// The newest configuration that is known to be committed here, and its index.
+    committed: Membership,
+    committed_index: Index,
+    /// All nodes that may connect: the members of the committed configuration and of the one in
+    /// force, and removed nodes that have not yet received the entry that removes them.
+    known: BTreeMap<NodeId, Member>,
+    marks: BTreeMap<NodeId, PeerMark>,
+    marks_changed: bool,
+    /// The removed nodes that still have a mark, in the order of their removal.
+    removed: VecDeque<NodeId>,
+    /// The newest configuration that an accepted peer has claimed. While this node lacks it, an
+    /// unknown peer may be a new member.
+    claimed_index: Index,
+    /// The format in which the members write. All nodes that connect must be able to read it.
+    format: u32,
+    /// The newest format that each peer can read, as it has claimed last.
+    readable: BTreeMap<NodeId, u32>,
+}
+
+impl KnownPeers {
+    /// Creates the table of a node that is not a member yet.
+    pub fn blank(claim: Claim) -> Self {
+        assert!(
+            matches!(claim.state, ClaimedState::Blank { .. }),
+            "a node without a cluster identity claims to be a member"
+        );
+        Self {
+            claim,
+            genesis: None,
+            committed: Membership::default(),
+            committed_index: Index(0),
+            known: BTreeMap::new(),
+            marks: BTreeMap::new(),
+            marks_changed: false,
+            removed: VecDeque::new(),
+            claimed_index: Index(0),
+            format: 1,
+            readable: BTreeMap::new(),
+        }
+    }
+
+    /// Creates the table of a member. `membership` is a committed configuration with its index.
+    pub fn member(
+        claim: Claim,
+        genesis: Genesis,
+        membership: (Index, Membership),
+        marks: Vec<PeerMark>,
+    ) -> Self {
+        assert!(
+            matches!(claim.state, ClaimedState::Member { cluster, .. }
+                if cluster == genesis.cluster),
+            "a member claims another cluster than its own"
+        );
+        let known = membership.1.members().clone();
+        // The state may name a newer one.
+        let format = genesis.first_state().format();
+        let mut known_peers = Self {
+            claim,
+            genesis: Some(genesis),
+            committed: Membership::default(),
+            committed_index: Index(0),
+            known: BTreeMap::new(),
+            marks: marks.into_iter().map(|mark| (mark.node, mark)).collect(),
+            marks_changed: false,
+            removed: VecDeque::new(),
+            claimed_index: Index(0),
+            format,
+            readable: BTreeMap::new(),
+        };
+        known_peers.set_members(membership, known);
+        known_peers
+    }
+
+    /// Returns what this node claims about itself in a hello.
+    pub fn claim(&self) -> Claim {
+        self.claim.clone()
+    }
+
+    /// Returns the cluster's identity, or `None` if this node is blank.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.genesis.as_ref().map(|genesis| genesis.cluster)
+    }
+
+    /// Returns the names of the voters in the newest configuration that is known to be committed
+    /// here.
+    pub fn voters(&self) -> BTreeSet<String> {
+        self.committed.voter_names()
+    }
+
+    /// Returns the answer to a hello. The caller has compared it with the certificate, and checked
+    /// the names in it.
+    pub fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
+        if hello.claim.format < self.format {
+            return HelloAnswer::Refused(HelloRefusal::Format);
+        }
+        let answer = match (&hello.claim.state, &self.genesis) {
+            (ClaimedState::Blank { members_digest }, None) => {
+                return self.answer_blank_node(*members_digest);
+            }
+            (ClaimedState::Blank { .. }, Some(genesis)) => {
+                return self.answer_added_node(genesis, hello);
+            }
+            // The member asks which incarnation it is about to add.
+            (ClaimedState::Member { .. }, None) if hello.class == LinkClass::Bootstrap => {
+                return HelloAnswer::Blank { claim: self.claim() };
+            }
+            (ClaimedState::Member { .. }, None) => Err(HelloRefusal::NotReady),
+            (ClaimedState::Member { .. }, Some(_)) => self.check_member(&hello.name, &hello.claim),
+        };
+        match answer {
+            Ok(()) => HelloAnswer::Accepted { claim: self.claim() },
+            Err(refusal) => HelloAnswer::Refused(refusal),
+        }
+    }
+
+    /// Returns the node that answered this node's hello, or why its answer is not accepted.
+    pub fn accept_answer(
+        &self,
+        peer_name: &str,
+        answer: &HelloAnswer,
+    ) -> Result<NodeId, HelloRefusal> {
+        match answer {
+            HelloAnswer::Accepted { claim, .. } => {
+                self.check_member(peer_name, claim)?;
+                if claim.format < self.format {
+                    return Err(HelloRefusal::Format);
+                }
+                Ok(claim.node)
+            }
+            HelloAnswer::Blank { .. } | HelloAnswer::Genesis(_) => Err(HelloRefusal::NotReady),
+            HelloAnswer::Refused(refusal) => Err(*refusal),
+        }
+    }
+
+    fn answer_blank_node(&self, members_digest: u64) -> HelloAnswer {
+        match self.claim.state {
+            ClaimedState::Blank { members_digest: ours } if ours == members_digest => {
+                HelloAnswer::Blank { claim: self.claim() }
+            }
+            ClaimedState::Blank { .. } | ClaimedState::Member { .. } => {
+                HelloAnswer::Refused(HelloRefusal::ListedMembersDiffer)
+            }
+        }
+    }
+
+    /// Answers a blank node that looks for its cluster. The node receives the configuration that
+    /// contains it, but only once that is committed: an uncommitted one may still be replaced.
+    fn answer_added_node(&self, genesis: &Genesis, hello: &Hello) -> HelloAnswer {
+        match self.committed.members().get(&hello.claim.node) {
+            Some(member) if member.name == hello.name => HelloAnswer::Genesis(Genesis {
+                membership: self.committed.clone(),
+                index: self.committed_index,
+                ..*genesis
+            }),
+            Some(_) => HelloAnswer::Refused(HelloRefusal::Incarnation),
+            None if self.knows(hello.claim.node) => HelloAnswer::Refused(HelloRefusal::NotReady),
+            None if self.known.values().any(|member| member.name == hello.name) => {
+                HelloAnswer::Refused(HelloRefusal::Incarnation)
+            }
+            None => HelloAnswer::Refused(HelloRefusal::Unknown),
+        }
+    }
+
+    fn check_member(&self, name: &str, claim: &Claim) -> Result<(), HelloRefusal> {
+        let ClaimedState::Member { cluster, term, last_term, last_index, membership } = claim.state
+        else {
+            return Err(HelloRefusal::Incarnation);
+        };
+        if self.cluster() != Some(cluster) {
+            // Checked before the names: a node of another cluster may have a member's name.
+            return Err(HelloRefusal::ClusterIdentity);
+        }
+        match self.known.get(&claim.node) {
+            Some(member) if member.name == name => {}
+            Some(_) => return Err(HelloRefusal::Incarnation),
+            // The sender has seen changes that this node has not. They may have made it a member,
+            // and it may be the leader that will send them to this node.
+            None if membership > self.committed_index => {}
+            None => return Err(HelloRefusal::Removed),
+        }
+        match self.marks.get(&claim.node) {
+            Some(mark) => {
+                // What a peer acknowledged in a term stays in its log during that term. Only the
+                // leader of a later term may replace it, and then the log may be shorter for a
+                // while.
+                let lost = term == mark.term
+                    && (last_term, last_index) < (mark.last_term, mark.last_index);
+                let older = claim.boot < mark.boot || term < mark.term || lost;
+                if older { Err(HelloRefusal::RolledBack) } else { Ok(()) }
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns true if the node may connect.
+    pub(crate) fn knows(&self, node: NodeId) -> bool {
+        self.known.contains_key(&node)
+    }
+
+    /// Sets the newest configuration known to be committed, with its index. `contacts` are the
+    /// nodes that may connect because of the configuration in force.
+    pub(crate) fn set_members(
+        &mut self,
+        (index, committed): (Index, Membership),
+        contacts: BTreeMap<NodeId, Member>,
+    ) {
+        if let ClaimedState::Member { membership, .. } = &mut self.claim.state {
+            *membership = index;
+        }
+        self.known = contacts;
+        for (node, member) in committed.members() {
+            self.known.entry(*node).or_insert_with(|| member.clone());
+        }
+        (self.committed_index, self.committed) = (index, committed);
+        if self.committed_index >= self.claimed_index && index > Index(0) {
+            self.forget_removed_nodes();
+        }
+    }
+
+    fn forget_removed_nodes(&mut self) {
+        self.removed.retain(|node| !self.known.contains_key(node));
+        let is_new = |node| !self.known.contains_key(&node) && !self.removed.contains(&node);
+        let mut new: Vec<&PeerMark> = self.marks.values().filter(|it| is_new(it.node)).collect();
+        // After a start, only the marks tell which node was seen last.
+        new.sort_by_key(|mark| (mark.term, mark.last_index));
+        self.removed.extend(new.into_iter().map(|mark| mark.node));
+        let excess = self.removed.len().saturating_sub(REMOVED_MARKS_MAX);
+        for node in self.removed.drain(..excess) {
+            self.marks.remove(&node);
+            self.readable.remove(&node);
+            self.marks_changed = true;
+        }
+    }
+
+    /// Sets the term, and the term and index of the last entry, that are durable on this node.
+    pub(crate) fn set_durable(&mut self, durable: (Term, Term, Index)) {
+        if let ClaimedState::Member { term, last_term, last_index, .. } = &mut self.claim.state {
+            (*term, *last_term, *last_index) = durable;
+        }
+    }
+
+    /// Sets the format in which the members write.
+    pub(crate) fn set_format(&mut self, format: u32) {
+        self.format = format;
+    }
+
+    /// Returns the newest format that all members can read; zero if one of them has not connected
+    /// since this node started.
+    pub(crate) fn format_of_all(&self, members: &Membership) -> u32 {
+        let readable = |node: &NodeId| match *node == self.claim.node {
+            true => self.claim.format,
+            false => self.readable.get(node).copied().unwrap_or(0),
+        };
+        members.members().keys().map(readable).min().unwrap_or(0)
+    }
+
+    /// Remembers which format an accepted member can read, and raises its mark to the boot and term
+    /// that it claims. The last entry that it claims is no promise, because a leader of the same
+    /// term may still replace that entry.
+    pub fn mark_claim(&mut self, claim: &Claim) {
+        self.readable.insert(claim.node, claim.format);
+        let ClaimedState::Member { term, membership, .. } = claim.state else { return };
+        self.claimed_index = self.claimed_index.max(membership);
+        let (last_term, last_index) = (Term(0), Index(0));
+        let (node, boot) = (claim.node, claim.boot);
+        self.raise_mark(PeerMark { node, boot, term, last_term, last_index });
+    }
+
+    /// Raises the mark of a peer that has acknowledged all entries up to `last` as durable in
+    /// `term`.
+    pub(crate) fn mark_promise(&mut self, node: NodeId, term: Term, last: (Term, Index)) {
+        let boot = self.marks.get(&node).map_or(Default::default(), |mark| mark.boot);
+        self.raise_mark(PeerMark { node, boot, term, last_term: last.0, last_index: last.1 });
+    }
+
+    fn raise_mark(&mut self, new: PeerMark) {
+        let mark = self.marks.entry(new.node).or_insert_with(|| {
+            self.marks_changed = true;
+            new
+        });
+        if new.boot > mark.boot {
+            self.marks_changed = true;
+        }
+        mark.boot = mark.boot.max(new.boot);
+        let (before, after) = (
+            (mark.term, mark.last_term, mark.last_index),
+            (new.term, new.last_term, new.last_index),
+        );
+        // Also true in a later term with an older last entry: nothing was acknowledged in that term
+        // yet.
+        if after > before {
+            (mark.term, mark.last_term, mark.last_index) = after;
+            self.marks_changed = true;
+        }
+    }
+
+    /// Returns all marks, to make them durable, if any has changed since the last call.
+    pub(crate) fn take_changed_marks(&mut self) -> Vec<PeerMark> {
+        if !std::mem::take(&mut self.marks_changed) {
+            return Vec::new();
+        }
+        self.marks.values().copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::{KnownPeers, REMOVED_MARKS_MAX};
+    use crate::base::{Boot, ClusterId, Index, NodeId, Term};
+    use crate::engine::raft::{Member, Membership};
+    use crate::engine::wire::{
+        Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
+    };
+
+    fn claim(node: u64, boot: u64, term: u64, last: (u64, u64)) -> Claim {
+        let state = ClaimedState::Member {
+            cluster: ClusterId(1),
+            term: Term(term),
+            last_term: Term(last.0),
+            last_index: Index(last.1),
+            membership: Index(0),
+        };
+        Claim { node: NodeId(node), boot: Boot(boot), format: 1, state }
+    }
+
+    fn known_peers() -> KnownPeers {
+        let voters = BTreeSet::from([NodeId(1), NodeId(2)]);
+        let member = |node: &NodeId| {
+            (*node, Member { name: format!("n{node}"), address: format!("n{node}:1") })
+        };
+        let members: BTreeMap<_, _> = voters.iter().map(member).collect();
+        let membership =
+            Membership::new(voters, BTreeSet::new(), BTreeSet::new(), members).expect("both vote");
+        let genesis = Genesis {
+            cluster: ClusterId(1),
+            membership: membership.clone(),
+            index: Index(0),
+            epoch: None,
+            format: None,
+        };
+        let committed = (Index(10), membership);
+        KnownPeers::member(claim(1, 1, 1, (1, 1)), genesis, committed, Vec::new())
+    }
+
+    fn check_answer(known_peers: &mut KnownPeers, claim: Claim) -> Result<NodeId, HelloRefusal> {
+        let answer = HelloAnswer::Accepted { claim: claim.clone() };
+        let accepted = known_peers.accept_answer("n2", &answer);
+        if accepted.is_ok() {
+            known_peers.mark_claim(&claim);
+        }
+        accepted
+    }
+
+    #[test]
+    fn shorter_log_in_a_later_term_is_no_rollback() {
+        // In term 3, the member acknowledged an entry that was never committed. The leader of term
+        // 4 has entries of term 2 in that place, and only a part of them has arrived. For a while,
+        // the member's last entry is therefore of an older term than the one that was replaced.
+        let mut known_peers = known_peers();
+        assert_eq!(check_answer(&mut known_peers, claim(2, 1, 3, (2, 50))), Ok(NodeId(2)));
+        known_peers.mark_promise(NodeId(2), Term(3), (Term(3), Index(60)));
+        let replaced = HelloAnswer::Accepted { claim: claim(2, 2, 4, (2, 51)) };
+        assert_eq!(known_peers.accept_answer("n2", &replaced), Ok(NodeId(2)), "a new term");
+        // Or the member votes in term 4 before anything is replaced, and a hello reports that
+        // first.
+        assert_eq!(check_answer(&mut known_peers, claim(2, 1, 4, (3, 60))), Ok(NodeId(2)));
+        assert_eq!(check_answer(&mut known_peers, claim(2, 2, 4, (2, 51))), Ok(NodeId(2)));
+        known_peers.mark_promise(NodeId(2), Term(4), (Term(2), Index(51)));
+        assert_eq!(check_answer(&mut known_peers, claim(2, 2, 4, (4, 90))), Ok(NodeId(2)));
+    }
+
+    #[test]
+    fn old_copy_of_a_data_directory_is_refused() {
+        let mut known_peers = known_peers();
+        assert_eq!(check_answer(&mut known_peers, claim(2, 5, 3, (2, 50))), Ok(NodeId(2)));
+        known_peers.mark_promise(NodeId(2), Term(3), (Term(3), Index(60)));
+        let older = Err(HelloRefusal::RolledBack);
+        assert_eq!(check_answer(&mut known_peers, claim(2, 4, 3, (3, 60))), older, "older boot");
+        assert_eq!(check_answer(&mut known_peers, claim(2, 6, 2, (3, 60))), older, "older term");
+        assert_eq!(check_answer(&mut known_peers, claim(2, 6, 3, (3, 59))), older, "shorter log");
+        assert_eq!(check_answer(&mut known_peers, claim(2, 6, 3, (3, 60))), Ok(NodeId(2)));
+    }
+
+    fn hello(claim: Claim) -> Hello {
+        Hello {
+            class: LinkClass::Consensus,
+            cluster_name: "c".to_owned(),
+            name: "n2".to_owned(),
+            to_name: "n1".to_owned(),
+            to_node: None,
+            claim,
+        }
+    }
+
+    /// Returns a hello of `node`, named `name`, that claims the configuration at `index`.
+    fn hello_with_configuration(name: &str, node: u64, index: u64) -> Hello {
+        let mut claim = claim(node, 1, 1, (1, 1));
+        if let ClaimedState::Member { membership, .. } = &mut claim.state {
+            *membership = Index(index);
+        }
+        Hello { name: name.to_owned(), claim, ..hello(known_peers().claim()) }
+    }
+
+    #[test]
+    fn node_with_a_newer_configuration_may_connect() {
+        // This node was away while n3 was added and became leader. If this node refused n3 as
+        // unknown, nobody could ever send it the new members.
+        let mut known_peers = known_peers();
+        let newer = hello_with_configuration("n3", 3, 11);
+        assert!(matches!(known_peers.answer_hello(&newer), HelloAnswer::Accepted { .. }));
+        let removed = HelloAnswer::Refused(HelloRefusal::Removed);
+        for index in [0, 10] {
+            assert_eq!(
+                known_peers.answer_hello(&hello_with_configuration("n3", 3, index)),
+                removed,
+                "not newer: {index}"
+            );
+        }
+        let (committed, known) = (known_peers.committed.clone(), known_peers.known.clone());
+        known_peers.set_members((Index(11), committed), known);
+        assert_eq!(known_peers.answer_hello(&newer), removed);
+    }
+
+    #[test]
+    fn only_the_last_removed_nodes_keep_their_marks() {
+        let mut known_peers = known_peers();
+        let (committed, members) = (known_peers.committed.clone(), known_peers.known.clone());
+        known_peers.mark_claim(&claim(2, 5, 1, (1, 1)));
+        for (index, node) in (11..).zip((100..200).rev()) {
+            known_peers.mark_claim(&claim(node, 5, 1, (1, 1)));
+            known_peers.set_members((Index(index), committed.clone()), members.clone());
+        }
+        let kept: Vec<u64> =
+            known_peers.take_changed_marks().iter().map(|mark| mark.node.get()).collect();
+        assert_eq!(kept, Vec::from_iter([2].into_iter().chain((100..).take(REMOVED_MARKS_MAX))));
+        assert_eq!(known_peers.readable.len(), kept.len());
+        let answer = |name, node, index| {
+            known_peers.answer_hello(&hello_with_configuration(name, node, index))
+        };
+        assert_eq!(answer("n199", 199, 11), HelloAnswer::Refused(HelloRefusal::Removed));
+        let rolled_back = HelloAnswer::Refused(HelloRefusal::RolledBack);
+        assert_eq!(answer("n2", 2, 11), rolled_back);
+        assert_eq!(answer("n100", 100, 500), rolled_back, "it was added again");
+    }
+
+    #[test]
+    fn members_that_this_node_does_not_know_yet_keep_their_marks() {
+        let mut known_peers = known_peers();
+        for node in 100..200 {
+            known_peers.mark_claim(&hello_with_configuration("new", node, 500).claim);
+        }
+        let (committed, members) = (known_peers.committed.clone(), known_peers.known.clone());
+        known_peers.set_members((Index(11), committed), members);
+        assert_eq!(known_peers.take_changed_marks().len(), 100);
+    }
+
+    #[test]
+    fn both_incarnations_may_connect_during_a_replacement() {
+        let mut known_peers = known_peers();
+        let mut contacts = known_peers.known.clone();
+        contacts.insert(NodeId(22), Member { name: "n2".to_owned(), address: "n2:2".to_owned() });
+        let committed = known_peers.committed.clone();
+        known_peers.set_members((Index(10), committed), contacts);
+        for node in [2, 22] {
+            assert!(matches!(
+                known_peers.answer_hello(&hello_with_configuration("n2", node, 0)),
+                HelloAnswer::Accepted { .. }
+            ));
+        }
+        let other = HelloAnswer::Refused(HelloRefusal::Incarnation);
+        assert_eq!(
+            known_peers.answer_hello(&hello_with_configuration("n1", 22, 0)),
+            other,
+            "it is named n2"
+        );
+    }
+
+    #[test]
+    fn blank_node_gets_its_identity_after_its_addition_is_committed() {
+        let mut known_peers = known_peers();
+        let blank = |name: &str, node| {
+            let state = ClaimedState::Blank { members_digest: 5 };
+            let claim = Claim { node: NodeId(node), boot: Boot(1), format: 1, state };
+            Hello { name: name.to_owned(), ..hello(claim) }
+        };
+        let refused = HelloAnswer::Refused;
+        assert_eq!(known_peers.answer_hello(&blank("n3", 3)), refused(HelloRefusal::Unknown));
+        assert_eq!(
+            known_peers.answer_hello(&blank("n2", 22)),
+            refused(HelloRefusal::Incarnation),
+            "wiped"
+        );
+        let mut contacts = known_peers.known.clone();
+        contacts.insert(NodeId(3), Member { name: "n3".to_owned(), address: "n3:1".to_owned() });
+        let before = known_peers.committed.clone();
+        known_peers.set_members((Index(10), before.clone()), contacts.clone());
+        assert_eq!(known_peers.answer_hello(&blank("n3", 3)), refused(HelloRefusal::NotReady));
+        let learners = BTreeSet::from([NodeId(3)]);
+        let after =
+            Membership::new(before.voters().clone(), BTreeSet::new(), learners, contacts.clone());
+        let after = after.expect("a new learner is valid");
+        known_peers.set_members((Index(11), after.clone()), contacts);
+        let genesis = Genesis {
+            cluster: ClusterId(1),
+            membership: after,
+            index: Index(11),
+            epoch: None,
+            format: None,
+        };
+        assert_eq!(known_peers.answer_hello(&blank("n3", 3)), HelloAnswer::Genesis(genesis));
+    }
+}

@@ -1,0 +1,200 @@
+//! Creates a replica from the contents of its two files.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, RwLock};
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Index, Instant, Rng, Term};
+use crate::engine::raft::{Raft, RestoreError, Restored};
+use crate::engine::replica::core::Leadership;
+use crate::engine::replica::disk::Disk;
+use crate::engine::replica::divergence::Digests;
+use crate::engine::replica::handover::LeadershipTransfer;
+use crate::engine::replica::leases::LeaseRecords;
+use crate::engine::replica::leases::keepalives::Keepalives;
+use crate::engine::replica::leases::time_left::LeaseTimes;
+use crate::engine::replica::members::Members;
+use crate::engine::replica::members::own_membership::OwnMembership;
+use crate::engine::replica::members::upgrade::Format;
+use crate::engine::replica::requests::admission::Admission;
+use crate::engine::replica::requests::callers::Callers;
+use crate::engine::replica::requests::reads::Reads;
+use crate::engine::replica::requests::{PendingRequests, first_number};
+use crate::engine::replica::retention::Retention;
+use crate::engine::replica::snapshots::checkpoint::Checkpoint;
+use crate::engine::replica::snapshots::receiver::Receiver;
+use crate::engine::replica::snapshots::sender::Sender;
+use crate::engine::replica::{KnownPeers, Options, Promises, Published, Replica, View};
+use crate::engine::state::{Operation, StateMachine};
+use crate::engine::storage::RecoveredLog;
+use crate::engine::watch::History;
+use crate::engine::wire::{Claim, ClaimedState, Genesis, WireError};
+
+/// The reason why a replica cannot be created from the files.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoverError {
+    /// The log has contents that the consensus core never writes.
+    #[error("the log in raft.log is inconsistent: {0}")]
+    Log(#[from] RestoreError),
+    /// The node has no cluster identity yet: it must join a cluster first.
+    #[error("this data directory does not belong to a cluster yet")]
+    NoGenesis,
+    /// An entry of the log cannot be decoded.
+    #[error("entry {index} of the log cannot be decoded ({error}): upgrade this program")]
+    Entry {
+        /// The index of the entry.
+        index: Index,
+        /// The decoding error.
+        error: WireError,
+    },
+    /// The saved state is older than the first entry in the log: the entries between them are
+    /// missing.
+    #[error(
+        "state.redb ends at index {state} and the log in raft.log begins after {log}: the entries \
+         between them are missing; restore both files together, or replace this member"
+    )]
+    Gap {
+        /// The applied index of the saved state.
+        state: Index,
+        /// The index before the first entry of the log.
+        log: Index,
+    },
+}
+
+/// The contents of a node's two files.
+#[derive(Debug)]
+pub struct Recovery {
+    /// The contents of `raft.log`.
+    pub log: RecoveredLog,
+    /// The state restored from `state.redb`. `None` if the file is new.
+    pub machine: Option<StateMachine>,
+}
+
+impl Replica {
+    /// Creates a replica from its files, with all entries applied that they know to be committed.
+    /// `rng` is used for election timeouts.
+    pub fn recover(
+        recovery: Recovery,
+        options: Options,
+        rng: Rng,
+        now: Instant,
+    ) -> Result<Self, RecoverError> {
+        let Recovery { mut log, machine } = recovery;
+        let genesis = log.genesis.clone().ok_or(RecoverError::NoGenesis)?;
+        let machine = machine.unwrap_or_else(|| genesis.first_state());
+        let applied = machine.applied_index();
+        if applied < log.cut.index {
+            return Err(RecoverError::Gap { state: applied, log: log.cut.index });
+        }
+        let (node, boot) = (log.identity.node, log.boot);
+        let last = last_of(&log);
+        let restored = restored(&mut log, &genesis, applied);
+        let raft = Raft::new(node, options.raft.clone(), restored, rng, now)?;
+        let claim = claim(&log, &genesis, options.format, last);
+        let members = (Index(0), raft.membership().clone());
+        let known_peers = KnownPeers::member(claim, genesis.clone(), members, log.marks);
+        let history = History::of(options.watch_history(), &machine);
+        let leases = LeaseRecords::of(&machine, now);
+        let view = View { machine, history, promises: Promises::default(), removed: None };
+        let mut replica = Self {
+            node,
+            boot,
+            cluster: genesis.cluster,
+            raft,
+            view: Arc::new(RwLock::new(view)),
+            known_peers: Arc::new(Mutex::new(known_peers)),
+            callers: Callers::default(),
+            requests: PendingRequests::new(node, boot),
+            reads: Reads::default(),
+            admission: Admission::default(),
+            keepalives: Keepalives::of_boot(boot),
+            expiry: None,
+            leases,
+            members: Members::of_boot(boot),
+            now,
+            own_membership: OwnMembership::since(genesis.index),
+            checkpoint: Checkpoint::new(applied, &options),
+            retention: Retention::default(),
+            unwritten: VecDeque::new(),
+            lazy_hard_state: None,
+            written_term: log.hard_state.term,
+            written_last: last,
+            durable_term: log.hard_state.term,
+            durable_last: last,
+            writes: 0,
+            leadership: Leadership::default(),
+            format: Format::default(),
+            lease_times: LeaseTimes::default(),
+            contexts_used: first_number(boot),
+            stopped: false,
+            forwarding_paused_until: None,
+            resend_at: None,
+            caught_up: false,
+            disk: Disk::default(),
+            digests: Digests::default(),
+            transfer: LeadershipTransfer::default(),
+            sender: Sender::of_boot(boot),
+            receiver: Receiver::default(),
+            draining: false,
+            actions: Vec::new(),
+            published: Published::default(),
+            options,
+        };
+        replica.begin(now);
+        Ok(replica)
+    }
+
+    fn begin(&mut self, now: Instant) {
+        let format = self.view().machine.format();
+        self.follow_format(format);
+        while self.raft.has_ready() && !mutation::active(Mutation::StartServesSavedState) {
+            let ready = self.raft.ready();
+            self.process_ready(now, ready);
+        }
+        // The first request of this boot makes those of earlier boots stale, and ends their host
+        // leases if nothing depends on them.
+        let mut first = Operation::AdoptLeases { leases: Vec::new() };
+        if mutation::active(Mutation::BootEndsLocks) {
+            first = Operation::NodeBooted;
+        }
+        self.requests.submit_own(first, now);
+        let (index, membership) = self.raft.committed_membership();
+        let membership = membership.clone();
+        self.members_applied(now, index, &membership);
+        self.publish_own_membership();
+        self.update_contacts();
+    }
+}
+
+/// Returns the initial state of the consensus core. Moves the entries out of `log`.
+fn restored(log: &mut RecoveredLog, genesis: &Genesis, applied: Index) -> Restored {
+    let membership = log.first_membership().unwrap_or(&genesis.membership);
+    Restored {
+        hard_state: log.hard_state,
+        snapshot_index: log.cut.index,
+        snapshot_term: log.cut.term,
+        membership: membership.clone(),
+        entries: std::mem::take(&mut log.entries),
+        applied,
+    }
+}
+
+/// Returns the term and index of the last durable entry.
+fn last_of(log: &RecoveredLog) -> (Term, Index) {
+    let last = log.entries.last();
+    last.map_or((log.cut.term, log.cut.index), |entry| (entry.term, entry.index))
+}
+
+fn claim(
+    log: &RecoveredLog,
+    genesis: &Genesis,
+    format: u32,
+    (last_term, last_index): (Term, Index),
+) -> Claim {
+    let (cluster, term) = (genesis.cluster, log.hard_state.term);
+    // `KnownPeers` fills in the index of the membership.
+    let membership = Index(0);
+    let state = ClaimedState::Member { cluster, term, last_term, last_index, membership };
+    Claim { node: log.identity.node, boot: log.boot, format, state }
+}

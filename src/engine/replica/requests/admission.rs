@@ -1,0 +1,281 @@
+//! Decides which requests a leader appends, and holds keepalives until they are confirmed.
+//!
+//! Limits are checked here, before an entry exists. Applying must not depend on a limit of one
+//! node, because nodes with different limits would then have different states. A request that is in
+//! the log but not yet applied is not appended again, however often it is sent. One that was
+//! already applied is dropped by `state/`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::group_commit::Group;
+use super::reservations::{Origin, PREFIX, Reservations};
+use crate::base::mutation::{self, Mutation};
+use crate::base::{
+    Instant, LeaseId, NodeId, ReadContext, RequestId, Sequence, WallMillis, is_activity_record,
+    limits,
+};
+use crate::engine::replica::Now;
+use crate::engine::replica::log_clock::LogClock;
+use crate::engine::replica::members::upgrade::exceeds_format_1;
+use crate::engine::state::{
+    Command, Holder, Operation, RevisionEvents, StateMachine, Txn, TxnOperation,
+};
+use crate::engine::wire::{ForwardRefusal, ForwardedCommand, KeepaliveRequest, decode_command};
+
+/// Requests and keepalives that a leader is processing in its term.
+///
+/// Invariants:
+/// - `in_log` holds the requests that this leader accepted and has not applied yet.
+#[derive(Debug, Default)]
+pub(crate) struct Admission {
+    in_log: BTreeSet<RequestId>,
+    accepted: Vec<Bytes>,
+    accepted_ids: Vec<(NodeId, Sequence, u32, RequestId)>,
+    last_group: Option<Group>,
+    keepalives: Vec<ReceivedKeepalive>,
+    awaiting_confirmation: BTreeMap<ReadContext, Vec<ReceivedKeepalive>>,
+    /// The reservations in the applied state; `None` if they may have changed since they were read.
+    reservations: Option<Reservations>,
+    clock: LogClock,
+}
+
+/// A keepalive with its sender and its time of arrival.
+#[derive(Clone, Debug)]
+pub(crate) struct ReceivedKeepalive {
+    pub(crate) from: NodeId,
+    pub(crate) at: Instant,
+    pub(crate) request: KeepaliveRequest,
+    /// The children that the leader has added to `request.except`.
+    pub(crate) unknown: Vec<LeaseId>,
+}
+
+/// Conditions on this node that may make the leader refuse new entries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pressure {
+    pub(crate) disk_full: bool,
+    /// True if the free space is below the reserve.
+    pub(crate) disk_low: bool,
+    pub(crate) log_full: bool,
+    /// The time of the last poll.
+    pub(crate) now: Instant,
+    pub(crate) store_bytes_max: u64,
+}
+
+impl Admission {
+    /// Checks a forwarded command. An accepted command waits to be appended.
+    pub(crate) fn offer(
+        &mut self,
+        origin: Origin<'_>,
+        forwarded: &ForwardedCommand,
+        machine: &StateMachine,
+        pressure: Pressure,
+    ) -> Result<(), ForwardRefusal> {
+        let command = decode_command(&forwarded.command).map_err(|_| ForwardRefusal::Malformed)?;
+        if command.request.node != origin.node || command.request.sequence != forwarded.sequence {
+            return Err(ForwardRefusal::Malformed);
+        }
+        // A member that lags sends its request until it has applied the entry. Another entry would
+        // only make the log longer, and the member lag more.
+        if self.in_log.contains(&command.request) || machine.is_finished(command.request) {
+            return Ok(());
+        }
+        self.check(origin, &command, machine, pressure)?;
+        self.in_log.insert(command.request);
+        self.accepted.push(forwarded.command.clone());
+        let id = (origin.node, forwarded.sequence, forwarded.attempt, command.request);
+        self.accepted_ids.push(id);
+        Ok(())
+    }
+
+    fn check(
+        &mut self,
+        origin: Origin<'_>,
+        command: &Command,
+        machine: &StateMachine,
+        pressure: Pressure,
+    ) -> Result<(), ForwardRefusal> {
+        if machine.format() < 2 && exceeds_format_1(&command.operation) {
+            return Err(ForwardRefusal::Malformed);
+        }
+        if pressure.disk_full {
+            return Err(ForwardRefusal::DiskFull);
+        }
+        if pressure.log_full && !matches!(command.operation, Operation::ExpireLeases { .. }) {
+            return Err(ForwardRefusal::Overloaded);
+        }
+        let key = command.idempotency.as_ref();
+        if key.is_some_and(|key| machine.idempotent_outcome(key).is_some()) {
+            // The entry will change nothing and repeat the former outcome. A refusal would claim
+            // that the write was not applied, although it was.
+            return Ok(());
+        }
+        // The reserve is there for locks, leases, jobs, reboots, and what frees space.
+        if pressure.disk_low && adds_data(&command.operation, |key| !is_activity_record(key)) {
+            return Err(ForwardRefusal::DiskFull);
+        }
+        if mutation::active(Mutation::ReserveRefusesExpiry) && pressure.disk_low {
+            return Err(ForwardRefusal::DiskFull);
+        }
+        if !self.reservations(machine).allow(origin, &command.operation, machine) {
+            return Err(ForwardRefusal::Forbidden);
+        }
+        let now = self.clock.steady(machine.wall(), pressure.now);
+        // A backup replaces the present keys, so each of the two has the whole quota. It gets an
+        // eighth more, because the last writes to a full store have exceeded the quota.
+        let stored_bytes = match command.operation {
+            Operation::RestoreKeys { .. } => machine.staged_bytes(now) / 9 * 8,
+            _ => machine.history_bytes(),
+        };
+        if stored_bytes >= pressure.store_bytes_max && adds_data(&command.operation, |_| true) {
+            return Err(ForwardRefusal::Quota);
+        }
+        if grants_lease(&command.operation) && machine.lease_count() >= limits::LEASES_MAX {
+            return Err(ForwardRefusal::Leases);
+        }
+        if let Operation::Acquire(acquire) = &command.operation
+            && machine.queue_length(&acquire.queue) >= limits::QUEUE_LENGTH_MAX
+        {
+            return Err(ForwardRefusal::Queue);
+        }
+        if key.is_some_and(|key| !machine.has_room_for(key, now)) {
+            return Err(ForwardRefusal::IdempotencyKeys);
+        }
+        Ok(())
+    }
+
+    /// Returns the reservations in force.
+    pub(crate) fn reservations(&mut self, machine: &StateMachine) -> &Reservations {
+        self.reservations.get_or_insert_with(|| Reservations::read(machine))
+    }
+
+    /// Forgets the reservations that were read if one of them changed.
+    pub(crate) fn keys_changed(&mut self, events: &RevisionEvents) {
+        if events.events.iter().any(|event| event.record.key.starts_with(PREFIX)) {
+            self.reservations = None;
+        }
+    }
+
+    /// Returns the time on the clock of the log. `newest` is the newest stamp in the log.
+    pub(crate) fn log_time(&mut self, newest: WallMillis, now: Now) -> WallMillis {
+        self.clock.read(newest, now)
+    }
+
+    /// Returns true if accepted commands wait to be appended.
+    pub(crate) fn has_accepted(&self) -> bool {
+        !self.accepted.is_empty()
+    }
+
+    /// Returns the accepted commands that are not appended yet, in order.
+    pub(crate) fn accepted(&self) -> &[Bytes] {
+        &self.accepted
+    }
+
+    /// Returns the commands that were appended last in this term.
+    pub(crate) fn last_group(&self) -> Option<Group> {
+        self.last_group
+    }
+
+    /// Notes that all accepted commands are in the log now.
+    pub(crate) fn appended(&mut self, now: Instant) {
+        self.last_group = Some(Group { entries: self.accepted.len(), at: now });
+        self.accepted.clear();
+        self.accepted_ids.clear();
+    }
+
+    /// Drops the accepted commands, because they could not be appended. Returns the sender,
+    /// sequence and attempt of each, so that the senders can be informed.
+    pub(crate) fn reject_accepted(&mut self) -> Vec<(NodeId, Sequence, u32)> {
+        self.accepted.clear();
+        let rejected = std::mem::take(&mut self.accepted_ids);
+        for (_, _, _, request) in &rejected {
+            self.in_log.remove(request);
+        }
+        rejected.into_iter().map(|(node, sequence, attempt, _)| (node, sequence, attempt)).collect()
+    }
+
+    /// Notes that the entry of this request was applied.
+    pub(crate) fn applied(&mut self, request: &RequestId) {
+        self.in_log.remove(request);
+    }
+
+    /// Queues a keepalive.
+    pub(crate) fn keepalive(&mut self, received: ReceivedKeepalive) {
+        self.keepalives.push(received);
+    }
+
+    /// Returns true if keepalives wait for a confirmation that has not been requested yet.
+    pub(crate) fn has_keepalives(&self) -> bool {
+        !self.keepalives.is_empty()
+    }
+
+    /// Makes the queued keepalives wait for the quorum's confirmation of `context`.
+    pub(crate) fn await_confirmation(&mut self, context: ReadContext) {
+        self.awaiting_confirmation.insert(context, std::mem::take(&mut self.keepalives));
+    }
+
+    /// Returns the keepalives that wait for the confirmation of a quorum.
+    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = &KeepaliveRequest> + Clone {
+        self.awaiting_confirmation.values().flatten().map(|received| &received.request)
+    }
+
+    /// Removes and returns the keepalives that waited for `context`.
+    pub(crate) fn keepalives_confirmed(&mut self, context: ReadContext) -> Vec<ReceivedKeepalive> {
+        self.awaiting_confirmation.remove(&context).unwrap_or_default()
+    }
+
+    /// Forgets everything, because this node no longer leads. The senders send their requests
+    /// again.
+    pub(crate) fn reset(&mut self) {
+        *self = Self::default();
+    }
+}
+
+/// Returns true if one of the lists of a transaction sets a key that `counts`.
+fn puts_key(txn: &Txn, counts: fn(&[u8]) -> bool) -> bool {
+    txn.then.iter().chain(&txn.or_else).any(|operation| match operation {
+        TxnOperation::Delete(_) | TxnOperation::Get(_) => false,
+        TxnOperation::Put { key, .. } => counts(key),
+        TxnOperation::Txn(txn) => puts_key(txn, counts),
+    })
+}
+
+fn adds_data(operation: &Operation, counts: fn(&[u8]) -> bool) -> bool {
+    match operation {
+        Operation::Proclaim { .. } | Operation::RestoreKeys { .. } => true,
+        Operation::Put { key, .. } => counts(key),
+        Operation::Txn(txn) => puts_key(txn, counts),
+        // Locks and leases must stay usable when configuration has filled the store or the disk,
+        // and operations that free space must always be possible.
+        Operation::AbortRestore { .. }
+        | Operation::Acquire(_)
+        | Operation::AdoptLeases { .. }
+        | Operation::BeginRestore { .. }
+        | Operation::BeginRestoreAt { .. }
+        | Operation::BindLease { .. }
+        | Operation::CancelWait { .. }
+        | Operation::Compact { .. }
+        | Operation::Delete { .. }
+        | Operation::DeleteRest { .. }
+        | Operation::ExpireLeases { .. }
+        | Operation::FinishRestore { .. }
+        | Operation::Forget { .. }
+        | Operation::GrantChosenLease { .. }
+        | Operation::GrantLease(_)
+        | Operation::NodeBooted
+        | Operation::RaiseFormat { .. }
+        | Operation::Release { .. }
+        | Operation::RevokeLeases { .. }
+        | Operation::StartEpoch { .. }
+        | Operation::Withdraw { .. } => false,
+    }
+}
+
+fn grants_lease(operation: &Operation) -> bool {
+    match operation {
+        Operation::Acquire(acquire) => matches!(acquire.holder, Holder::New(_)),
+        Operation::GrantChosenLease { .. } | Operation::GrantLease(_) => true,
+        _ => false,
+    }
+}

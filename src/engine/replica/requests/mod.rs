@@ -1,0 +1,393 @@
+//! Keeps the requests of this node's callers: numbers them, queues them for the leader, and reports
+//! the outcome of each exactly once.
+//!
+//! A request keeps its number in every attempt. So it is applied once, however often it is sent:
+//! `state/` drops the repetitions. If a request times out without an outcome, its result is
+//! *unknown* exactly if some attempt was sent and not rejected. Otherwise it is certainly not
+//! applied.
+//!
+//! `routing.rs` sends the requests to the leader. `admission.rs` decides whether the leader accepts
+//! them.
+
+pub(super) mod admission;
+pub(super) mod callers;
+#[cfg(test)]
+mod forwarded_test;
+pub(super) mod group_commit;
+pub(super) mod reads;
+pub(super) mod removed;
+#[cfg(test)]
+mod removed_test;
+pub(super) mod reservations;
+#[cfg(test)]
+mod reservations_test;
+pub(super) mod routing;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Boot, Instant, NodeId, RequestId, Sequence, Span, limits};
+use crate::engine::raft::transfer_time;
+use crate::engine::replica::{RequestError, Ticket, UnavailableReason};
+use crate::engine::state::{Command, IdempotencyKey, Operation};
+use crate::engine::wire::{ForwardRefusal, ForwardedCommand, encode_command};
+
+/// The requests of one boot that are not finished.
+///
+/// Invariants:
+/// - Every request with a number below the floor is finished: its outcome was reported, or its
+///   caller no longer waits.
+/// - A request is in `queue` exactly if no attempt of it is under way.
+/// - `open_attempts` lists the attempts that may still be appended to the log. It is empty for the
+///   node's own requests, because nobody needs to know whether they are unknown.
+///   Attempt 0 stands for the parts of a large request that are already applied.
+#[derive(Debug)]
+pub(super) struct PendingRequests {
+    node: NodeId,
+    boot: Boot,
+    next: Sequence,
+    pending: BTreeMap<Sequence, Pending>,
+    queue: VecDeque<Sequence>,
+    tickets: BTreeMap<Ticket, Sequence>,
+}
+
+#[derive(Debug)]
+struct Pending {
+    /// The caller that waits. `None` for the node's own requests, which are retried until they
+    /// succeed.
+    ticket: Option<Ticket>,
+    command: Bytes,
+    received: Instant,
+    attempts: u32,
+    /// The numbers of the attempts that were sent and not rejected.
+    open_attempts: Vec<u32>,
+    sent_at: Option<Instant>,
+    /// The last reason why the leader rejected the request.
+    refusal: Option<RequestError>,
+}
+
+/// Returns the number before the first one that a boot gives to its requests, reads and keepalives.
+/// Each boot has its own range of numbers. `peer/` keeps a few messages for a node that is down, so
+/// this boot may receive answers that were meant for the previous one.
+pub(super) fn first_number(boot: Boot) -> u64 {
+    boot.get() << 32
+}
+
+/// A request that is finished.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct FinishedRequest {
+    /// The caller's ticket. `None` for a request of the node itself.
+    pub(super) ticket: Option<Ticket>,
+    /// When this node received the request.
+    pub(super) received: Instant,
+}
+
+impl PendingRequests {
+    pub(super) fn new(node: NodeId, boot: Boot) -> Self {
+        Self {
+            node,
+            boot,
+            next: Sequence(first_number(boot)).next(),
+            pending: BTreeMap::new(),
+            queue: VecDeque::new(),
+            tickets: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the number of unfinished requests of the node itself.
+    pub(super) fn own(&self) -> usize {
+        self.pending.len() - self.tickets.len()
+    }
+
+    /// Adds a request of a caller.
+    pub(super) fn submit(
+        &mut self,
+        ticket: Ticket,
+        operation: Operation,
+        idempotency: Option<IdempotencyKey>,
+        uid: Option<u32>,
+        now: Instant,
+    ) -> Result<(), RequestError> {
+        let window = self.next.get() - self.floor().get();
+        if self.pending.len() >= limits::PENDING_REQUESTS_MAX
+            || window >= limits::DEDUPE_WINDOW_MAX as u64
+        {
+            return Err(RequestError::TooManyRequests);
+        }
+        self.add(operation, idempotency, uid, now, Some(ticket));
+        Ok(())
+    }
+
+    /// Adds the rest of a large request, after an entry has applied a part of it. The rest gets its
+    /// own number, and the same caller waits for it. The caller is never told that nothing was
+    /// applied. Without a caller, the rest is retried until it succeeds.
+    pub(super) fn submit_rest(
+        &mut self,
+        settled: Option<FinishedRequest>,
+        rest: Operation,
+        part: &Command,
+        now: Instant,
+    ) {
+        let ticket = settled.and_then(|settled| settled.ticket);
+        let sequence = self.add(rest, part.idempotency.clone(), part.uid, now, ticket);
+        let pending = self.pending.get_mut(&sequence).expect("the request was just added");
+        if ticket.is_some() {
+            pending.open_attempts.push(0);
+        }
+    }
+
+    /// Adds a request of the node itself, which is retried until it has an outcome.
+    pub(super) fn submit_own(&mut self, operation: Operation, now: Instant) {
+        self.add(operation, None, None, now, None);
+    }
+
+    fn add(
+        &mut self,
+        operation: Operation,
+        idempotency: Option<IdempotencyKey>,
+        uid: Option<u32>,
+        now: Instant,
+        ticket: Option<Ticket>,
+    ) -> Sequence {
+        let sequence = self.next;
+        self.next = self.next.next();
+        let request = RequestId { node: self.node, boot: self.boot, sequence };
+        let floor = self.pending.first_key_value().map_or(sequence, |(&first, _)| first);
+        let command = Command { request, floor, idempotency, uid, operation };
+        let pending = Pending {
+            ticket,
+            command: encode_command(&command),
+            received: now,
+            attempts: 0,
+            open_attempts: Vec::new(),
+            sent_at: None,
+            refusal: None,
+        };
+        self.pending.insert(sequence, pending);
+        self.queue.push_back(sequence);
+        if let Some(ticket) = ticket {
+            self.tickets.insert(ticket, sequence);
+        }
+        sequence
+    }
+
+    /// Returns the first number that is not finished.
+    fn floor(&self) -> Sequence {
+        self.pending.first_key_value().map_or(self.next, |(&first, _)| first)
+    }
+
+    /// Returns true if a request has to be sent.
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Removes queued requests to send them, at least one and up to `bytes_max` bytes. Each counts
+    /// as a new attempt.
+    pub(super) fn take_queued(&mut self, bytes_max: usize, now: Instant) -> Vec<ForwardedCommand> {
+        let mut taken = Vec::with_capacity(self.queue.len());
+        let mut bytes = 0;
+        while let Some(&sequence) = self.queue.front() {
+            let Some(pending) = self.pending.get_mut(&sequence) else {
+                self.queue.pop_front();
+                continue;
+            };
+            bytes += pending.command.len() + 32;
+            if bytes > bytes_max && !taken.is_empty() {
+                break;
+            }
+            self.queue.pop_front();
+            pending.attempts += 1;
+            if pending.ticket.is_some() {
+                pending.open_attempts.push(pending.attempts);
+            }
+            pending.sent_at = Some(now);
+            taken.push(ForwardedCommand {
+                sequence,
+                attempt: pending.attempts,
+                command: pending.command.clone(),
+            });
+        }
+        taken
+    }
+
+    /// Puts requests without an outcome back into the queue, if they were sent before
+    /// `sent_before`. The requests of callers also get the time that a slow link needs for all of
+    /// them, or their copies would jam that link.
+    pub(super) fn resend(&mut self, sent_before: Instant) {
+        let transfer = transfer_time(self.pending.values().map(|it| it.command.len()).sum());
+        for (&sequence, pending) in &mut self.pending {
+            let transfer = pending.ticket.map_or(Span::ZERO, |_| transfer);
+            if pending.sent_at.is_some_and(|sent_at| sent_at + transfer < sent_before) {
+                pending.sent_at = None;
+                self.queue.push_back(sequence);
+            }
+        }
+        // The leader appends requests in this order. Callers expect their requests in the order
+        // sent.
+        self.queue.make_contiguous().sort_unstable();
+    }
+
+    /// Handles the rejection of one attempt, of which nothing was appended. Returns the answer for
+    /// the caller if the request is certainly not applied and will not be retried. A repeated
+    /// rejection is ignored.
+    pub(super) fn refused(
+        &mut self,
+        sequence: Sequence,
+        attempt: u32,
+        refusal: ForwardRefusal,
+    ) -> Option<(Ticket, RequestError)> {
+        let pending = self.pending.get_mut(&sequence)?;
+        let is_own = pending.ticket.is_none();
+        match pending.open_attempts.iter().position(|&open| open == attempt) {
+            Some(place) => drop(pending.open_attempts.swap_remove(place)),
+            None if is_own => {}
+            None => return None,
+        }
+        let is_latest = attempt == pending.attempts && pending.sent_at.is_some();
+        if is_latest {
+            pending.sent_at = None;
+        }
+        let error = match refusal {
+            ForwardRefusal::NotLeader => {
+                if is_latest {
+                    self.queue.push_back(sequence);
+                }
+                return None;
+            }
+            ForwardRefusal::Forbidden => RequestError::Forbidden,
+            ForwardRefusal::DiskFull => RequestError::Unavailable(UnavailableReason::DiskFull),
+            ForwardRefusal::Malformed => RequestError::Unavailable(UnavailableReason::Malformed),
+            ForwardRefusal::IdempotencyKeys => {
+                RequestError::Unavailable(UnavailableReason::IdempotencyKeys)
+            }
+            ForwardRefusal::Leases => RequestError::Unavailable(UnavailableReason::Leases),
+            ForwardRefusal::Queue => RequestError::Unavailable(UnavailableReason::Queue),
+            ForwardRefusal::Overloaded => RequestError::Unavailable(UnavailableReason::Overloaded),
+            ForwardRefusal::Quota => RequestError::QuotaExceeded,
+        };
+        pending.refusal = Some(error);
+        // A forbidden request is not retried, not even one of the node itself.
+        let pursued = is_own && error != RequestError::Forbidden;
+        if !pending.open_attempts.is_empty() || pursued {
+            // An earlier attempt may still be applied, or the node itself needs the request: retry
+            // later.
+            if is_latest {
+                pending.sent_at = Some(pending.received);
+            }
+            return None;
+        }
+        let ticket = pending.ticket;
+        self.finish(sequence);
+        ticket.map(|ticket| (ticket, error))
+    }
+
+    /// Finishes a request of this boot whose entry was applied.
+    pub(super) fn applied(&mut self, sequence: Sequence) -> Option<FinishedRequest> {
+        self.finish(sequence)
+    }
+
+    /// Finishes the requests whose entries this node never applied, because a snapshot replaced its
+    /// state. Returns their tickets and commands.
+    pub(super) fn finish_skipped(
+        &mut self,
+        is_finished: impl Fn(Sequence) -> bool,
+    ) -> Vec<(Option<Ticket>, Bytes)> {
+        let all = self.pending.iter();
+        let skipped =
+            all.filter(|(sequence, pending)| pending.attempts > 0 && is_finished(**sequence));
+        let skipped: Vec<(Sequence, Bytes)> =
+            skipped.map(|(&sequence, pending)| (sequence, pending.command.clone())).collect();
+        let finish = |(sequence, command)| {
+            (self.finish(sequence).and_then(|settled| settled.ticket), command)
+        };
+        skipped.into_iter().map(finish).collect()
+    }
+
+    /// Finishes the request of a caller that gets no outcome. Returns the error for the caller:
+    /// `OutcomeUnknown` if the request may still be applied, otherwise `error`. Without `error`,
+    /// the request has timed out.
+    pub(super) fn give_up(
+        &mut self,
+        ticket: Ticket,
+        error: Option<RequestError>,
+    ) -> Option<RequestError> {
+        let sequence = *self.tickets.get(&ticket)?;
+        let pending = &self.pending[&sequence];
+        let certain = mutation::active(Mutation::UnknownReportedAsRefused);
+        let error = match pending.open_attempts.is_empty() || certain {
+            true => error.or(pending.refusal).unwrap_or(RequestError::NoLeader),
+            false => RequestError::OutcomeUnknown,
+        };
+        self.finish(sequence);
+        Some(error)
+    }
+
+    fn finish(&mut self, sequence: Sequence) -> Option<FinishedRequest> {
+        let Pending { ticket, received, .. } = self.pending.remove(&sequence)?;
+        if let Some(ticket) = ticket {
+            self.tickets.remove(&ticket);
+        }
+        Some(FinishedRequest { ticket, received })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PendingRequests;
+    use crate::base::{Boot, Instant, NodeId};
+    use crate::engine::replica::{RequestError, Ticket};
+    use crate::engine::state::Operation;
+    use crate::engine::wire::ForwardRefusal;
+
+    fn handed_over(boot: u64) -> (PendingRequests, crate::engine::wire::ForwardedCommand) {
+        let mut requests = PendingRequests::new(NodeId(1), Boot(boot));
+        let operation = Operation::NodeBooted;
+        requests.submit(Ticket(1), operation, None, None, Instant::ZERO).expect("there is room");
+        let mut taken = requests.take_queued(usize::MAX, Instant::ZERO);
+        let taken = taken.pop().expect("it waited");
+        (requests, taken)
+    }
+
+    #[test]
+    fn a_large_request_is_not_repeated_while_a_slow_link_may_still_carry_it() {
+        let (mut requests, _) = handed_over(1);
+        requests.pending.values_mut().for_each(|it| it.command = vec![0; 1 << 20].into());
+        requests.resend(Instant::from_micros(5_000_000));
+        assert!(!requests.has_queued());
+        requests.resend(Instant::from_micros(9_000_000));
+        assert!(requests.has_queued());
+    }
+
+    #[test]
+    fn rejection_for_the_previous_boot_is_ignored() {
+        let (_, before) = handed_over(1);
+        let (mut requests, _) = handed_over(2);
+        let refusal = ForwardRefusal::Overloaded;
+        assert_eq!(requests.refused(before.sequence, before.attempt, refusal), None);
+        let unknown = Some(RequestError::OutcomeUnknown);
+        assert_eq!(requests.give_up(Ticket(1), None), unknown, "the attempt may be applied");
+    }
+
+    #[test]
+    fn repeated_rejection_does_not_count_for_other_attempts() {
+        // The first attempt reaches a leader that appends it and is then replaced. The second
+        // attempt is rejected by a node that does not lead, and this rejection arrives twice. An
+        // earlier version counted rejections instead of naming attempts, and reported "certainly
+        // not applied". Found by the simulator.
+        let (mut requests, first) = handed_over(1);
+        requests.resend(Instant::from_micros(1));
+        let second = requests
+            .take_queued(usize::MAX, Instant::ZERO)
+            .pop()
+            .expect("the request is queued again");
+        assert_eq!((first.attempt, second.attempt), (1, 2));
+        for _ in 0..2 {
+            let refusal = ForwardRefusal::NotLeader;
+            assert_eq!(requests.refused(second.sequence, second.attempt, refusal), None);
+        }
+        let unknown = Some(RequestError::OutcomeUnknown);
+        assert_eq!(requests.give_up(Ticket(1), None), unknown, "the first attempt may be applied");
+    }
+}

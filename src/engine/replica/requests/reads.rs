@@ -1,0 +1,142 @@
+//! Keeps the reads that wait: for a read index from the leader, for that index to be applied, or
+//! for a revision.
+//!
+//! All linearizable reads that wait share one read index request to the leader, which a quorum
+//! confirms (`raft/`). A read is answered once its read index is applied. Its caller then reads the
+//! view.
+
+use std::collections::BTreeMap;
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Index, Instant, ReadContext, Revision};
+use crate::engine::replica::Ticket;
+use crate::engine::replica::requests::callers::Callers;
+
+/// Reads that are not answered yet. Some of their callers may have left.
+///
+/// Invariants:
+/// - A context is never used twice within a boot.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    unsent: Vec<Ticket>,
+    requested: BTreeMap<ReadContext, (Instant, Vec<Ticket>)>,
+    confirmed: BTreeMap<Index, Vec<Ticket>>,
+    revisions: BTreeMap<Revision, Vec<Ticket>>,
+}
+
+impl Reads {
+    /// Adds a linearizable read: it must see everything that was committed before now.
+    pub(crate) fn ask(&mut self, ticket: Ticket) {
+        self.unsent.push(ticket);
+    }
+
+    /// Adds a read that needs `revision` or a later one in this node's own state.
+    pub(crate) fn wait_for(&mut self, ticket: Ticket, revision: Revision) {
+        self.revisions.entry(revision).or_default().push(ticket);
+    }
+
+    /// Returns true if a read index request has to be sent.
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    /// Notes that a read index request with `context` was sent for all reads that needed one.
+    pub(crate) fn requested(&mut self, context: ReadContext, now: Instant) {
+        let tickets = std::mem::take(&mut self.unsent);
+        let earlier = self.requested.insert(context, (now, tickets));
+        assert!(earlier.is_none(), "read context {context} was used twice");
+    }
+
+    /// Notes that the leader confirmed `context`: its reads are answered once `index` is applied.
+    pub(crate) fn confirmed(&mut self, context: ReadContext, index: Index) {
+        if let Some((_, tickets)) = self.requested.remove(&context) {
+            self.confirmed.entry(index).or_default().extend(tickets);
+        }
+    }
+
+    /// Queues the reads of `context` again, because their read index request failed.
+    pub(crate) fn aborted(&mut self, context: ReadContext) {
+        if let Some((_, tickets)) = self.requested.remove(&context) {
+            self.unsent.extend(tickets);
+        }
+    }
+
+    /// Queues again all reads whose read index was requested before `sent_before`, and forgets the
+    /// callers that have left.
+    pub(crate) fn resend(&mut self, sent_before: Instant, callers: &Callers) {
+        let lost = self.requested.extract_if(.., |_, (at, _)| *at < sent_before);
+        self.unsent.extend(lost.flat_map(|(_, (_, tickets))| tickets));
+        self.unsent.retain(|&ticket| callers.contains(ticket));
+        let keep = |tickets: &mut Vec<Ticket>| {
+            tickets.retain(|&ticket| callers.contains(ticket));
+            !tickets.is_empty()
+        };
+        self.confirmed.retain(|_, tickets| keep(tickets));
+        self.revisions.retain(|_, tickets| keep(tickets));
+    }
+
+    /// Returns the reads that need an entry after `index`.
+    pub(crate) fn waiting_beyond(&self, index: Index) -> impl Iterator<Item = Ticket> {
+        self.confirmed.range(index.next()..).flat_map(|(_, tickets)| tickets).copied()
+    }
+
+    /// Removes and returns the reads that can be answered, given what the view now holds.
+    pub(crate) fn take_served(&mut self, applied: Index, revision: Revision) -> Vec<Ticket> {
+        let mut served = Vec::new();
+        while let Some(entry) = self.confirmed.first_entry()
+            && (*entry.key() <= applied || mutation::active(Mutation::ReadBeforeApplied))
+        {
+            served.append(&mut entry.remove());
+        }
+        while let Some(entry) = self.revisions.first_entry()
+            && (*entry.key() <= revision || mutation::active(Mutation::RevisionWaitIgnored))
+        {
+            served.append(&mut entry.remove());
+        }
+        served
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reads;
+    use crate::base::{Index, Instant, ReadContext, Revision, Span};
+    use crate::engine::replica::Ticket;
+    use crate::engine::replica::requests::callers::Callers;
+
+    fn at(millis: u64) -> Instant {
+        Instant::ZERO + Span::from_millis(millis)
+    }
+
+    #[test]
+    fn a_read_waits_for_its_index_and_not_for_another() {
+        let mut reads = Reads::default();
+        reads.ask(Ticket(1));
+        reads.requested(ReadContext(1), at(0));
+        reads.ask(Ticket(2));
+        reads.requested(ReadContext(2), at(1));
+        reads.confirmed(ReadContext(2), Index(9));
+        reads.confirmed(ReadContext(1), Index(5));
+        assert_eq!(reads.take_served(Index(4), Revision(1)), vec![]);
+        assert_eq!(reads.take_served(Index(5), Revision(1)), vec![Ticket(1)]);
+        assert_eq!(reads.take_served(Index(9), Revision(1)), vec![Ticket(2)]);
+    }
+
+    #[test]
+    fn a_lost_request_is_sent_again_for_the_callers_that_still_wait() {
+        let (mut reads, mut callers) = (Reads::default(), Callers::default());
+        callers.add(Ticket(2), at(100));
+        reads.ask(Ticket(1));
+        reads.ask(Ticket(2));
+        reads.wait_for(Ticket(3), Revision(7));
+        reads.requested(ReadContext(1), at(0));
+        reads.resend(at(0), &callers);
+        assert!(!reads.has_unsent(), "it may still be answered");
+        reads.resend(at(1), &callers);
+        reads.confirmed(ReadContext(1), Index(5));
+        assert_eq!(reads.take_served(Index(9), Revision(9)), vec![], "a late answer is ignored");
+        reads.requested(ReadContext(2), at(1));
+        reads.confirmed(ReadContext(2), Index(5));
+        assert_eq!(reads.take_served(Index(9), Revision(9)), vec![Ticket(2)]);
+    }
+}

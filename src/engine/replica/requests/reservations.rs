@@ -1,0 +1,348 @@
+//! Decides which names each node may change: administration, reports on certificates, and names
+//! that are reserved under `_access/`.
+//!
+//! Three rules hold without any reservation:
+//!
+//! - Only the state machine writes the keys of places in queues.
+//! - Only voters administer the cluster. Learners run on many hosts that are less protected.
+//! - Each node may report on its own certificate.
+//!
+//! A reservation *reserves* names for nodes: other nodes may not change them. Names without a
+//! reservation are free for all nodes, so an incomplete reservation locks nobody out. A node is
+//! identified by its member name, which the transport compared with its certificate.
+//!
+//! Reservations are checked only when a leader accepts a request for its log. They never change the
+//! effect of an entry that is in the log.
+
+use bytes::Bytes;
+
+use crate::base::{KeyRange, NamePattern, NodeId, Term, limits};
+use crate::engine::state::{
+    Bind, Lease, Operation, QueueKind, QueueName, RangeContent, RangeQuery, Selection,
+    StateMachine, Txn, TxnOperation, parse_queue_key,
+};
+
+/// The prefix of the keys that hold reservations.
+pub(crate) const PREFIX: &[u8] = b"_access/";
+/// Prefixes of the keys of places in queues. Only the state machine writes these keys.
+const PLACES: [&[u8]; 3] = [b"_barriers/", b"_elections/", b"_locks/"];
+/// Prefixes under which each node writes one key with its own name (`enroll/records.rs`).
+const REPORTS: [&[u8]; 2] = [b"_ca/nodes/", b"_ca/signers/"];
+
+/// All reservations of the cluster.
+#[derive(Debug, Default)]
+pub struct Reservations {
+    all: Vec<Reservation>,
+}
+
+/// The names that one reservation reserves, and for which nodes.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Reservation {
+    nodes: Vec<NamePattern>,
+    write: Vec<NamePattern>,
+    lock: Vec<NamePattern>,
+    campaign: Vec<NamePattern>,
+    admin: bool,
+}
+
+/// The node that asks a leader to append an entry.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin<'a> {
+    /// The node's incarnation.
+    pub node: NodeId,
+    /// The node's member name. `None` if it is not a member.
+    pub name: Option<&'a str>,
+    /// True if the node is a voter in the configuration in force.
+    pub votes: bool,
+    /// True if the node is the leader itself.
+    pub leads: bool,
+    /// The leader's current term.
+    pub term: Term,
+}
+
+/// A permission that an operation needs.
+enum Permission {
+    Admin,
+    Campaign(Bytes),
+    Lock(Bytes),
+    /// No node may do this.
+    Never,
+    /// Writing the record that the node of this name keeps about itself.
+    Report(Bytes),
+    Write(KeyRange),
+}
+
+impl Reservations {
+    /// Reads all reservations from the state.
+    pub fn read(machine: &StateMachine) -> Self {
+        let mut all = Vec::new();
+        let mut query = RangeQuery {
+            selection: Selection::Prefix(Bytes::from_static(PREFIX)),
+            start_after: None,
+            limit: limits::LIST_KEYS_MAX,
+            bytes_max: limits::PAGE_BYTES_MAX,
+            at: None,
+            content: RangeContent::Records,
+        };
+        while let Ok(page) = machine.range(&query) {
+            for record in &page.records {
+                match Reservation::parse(&record.value) {
+                    Some(reservation) => all.push(reservation),
+                    None => {
+                        let key = String::from_utf8_lossy(&record.key);
+                        tracing::warn!(%key, "ignored an invalid reservation: write it again");
+                    }
+                }
+            }
+            match page.records.last().filter(|_| page.more) {
+                Some(last) => query.start_after = Some(last.key.clone()),
+                None => break,
+            }
+        }
+        Self { all }
+    }
+
+    /// Returns true if there are no reservations.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Returns true if the node may do this operation.
+    pub fn allow(&self, origin: Origin<'_>, operation: &Operation, machine: &StateMachine) -> bool {
+        needed_permissions(origin, operation, machine).iter().all(|it| self.allows(origin, it))
+    }
+
+    /// Returns true if the node may administer the cluster. Every voter may, unless
+    /// administration is reserved for certain nodes.
+    pub fn allow_administration(&self, origin: Origin<'_>) -> bool {
+        let mut all = self.all.iter().filter(|reservation| reservation.admin).peekable();
+        match all.peek() {
+            Some(_) => all.any(|reservation| reservation.names(origin.name)),
+            None => origin.votes,
+        }
+    }
+
+    fn allows(&self, origin: Origin<'_>, used: &Permission) -> bool {
+        let one = |name: &Bytes| KeyRange::Key(name.clone());
+        match used {
+            Permission::Admin => self.allow_administration(origin),
+            Permission::Campaign(name) => self.is_free(origin, &one(name), |it| &it.campaign),
+            Permission::Lock(name) => self.is_free(origin, &one(name), |it| &it.lock),
+            Permission::Never => false,
+            Permission::Report(name) => origin.name.is_some_and(|own| own.as_bytes() == name),
+            Permission::Write(range) => self.is_free(origin, range, |it| &it.write),
+        }
+    }
+
+    /// Returns true if no part of the range is reserved for other nodes only.
+    fn is_free(
+        &self,
+        origin: Origin<'_>,
+        range: &KeyRange,
+        list: impl Fn(&Reservation) -> &Vec<NamePattern>,
+    ) -> bool {
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.all.iter().partition(|reservation| reservation.names(origin.name));
+        let patterns = others.into_iter().flat_map(&list);
+        patterns
+            .filter_map(|pattern| pattern.part_of(range))
+            .all(|part| own.iter().flat_map(|own| list(own)).any(|pattern| pattern.covers(&part)))
+    }
+}
+
+/// Returns the permissions that an operation needs. The node's own leases need none.
+fn needed_permissions(
+    origin: Origin<'_>,
+    operation: &Operation,
+    machine: &StateMachine,
+) -> Vec<Permission> {
+    match operation {
+        Operation::Acquire(acquire) => vec![queue(&acquire.queue)],
+        // A leader does this on its own.
+        Operation::Compact { .. } | Operation::RaiseFormat { .. } if origin.leads => Vec::new(),
+        Operation::AbortRestore { .. }
+        | Operation::BeginRestore { .. }
+        | Operation::BeginRestoreAt { .. }
+        | Operation::Compact { .. }
+        | Operation::FinishRestore { .. }
+        | Operation::Forget { .. }
+        | Operation::RestoreKeys { .. }
+        | Operation::StartEpoch { .. } => vec![Permission::Admin],
+        // The request of an earlier leader is outdated, because other nodes may have joined since.
+        Operation::RaiseFormat { .. } => vec![Permission::Never],
+        Operation::Delete { selection, .. } => vec![delete(selection)],
+        Operation::DeleteRest { selection, .. } => vec![delete(selection)],
+        // Only the leader of a term may expire leases in it. An entry that names another term has
+        // no effect.
+        Operation::ExpireLeases { term, .. } if *term == origin.term && !origin.leads => {
+            vec![Permission::Never]
+        }
+        Operation::AdoptLeases { .. }
+        | Operation::BindLease { .. }
+        | Operation::ExpireLeases { .. }
+        | Operation::GrantChosenLease { .. }
+        | Operation::GrantLease(_)
+        | Operation::NodeBooted => Vec::new(),
+        Operation::Proclaim { name, .. } => vec![Permission::Campaign(name.clone())],
+        Operation::Put { key, .. } => vec![write(&KeyRange::Key(key.clone()))],
+        Operation::CancelWait { queue: name, .. }
+        | Operation::Release { queue: name, .. }
+        | Operation::Withdraw { queue: name, .. } => {
+            vec![queue(name)]
+        }
+        Operation::RevokeLeases { leases, .. } => {
+            let all = leases.iter().filter_map(|&lease| machine.lease(lease));
+            let others = all.filter(|lease| lease.node != origin.node);
+            let ended = |lease: &Lease| match lease.bind {
+                // Revoking a host lease revokes all leases of that host. Only a leader does that,
+                // after the host was removed.
+                Bind::Node | Bind::Restart if !origin.leads => vec![Permission::Never],
+                _ => lease.keys.iter().map(ended).collect(),
+            };
+            others.flat_map(ended).collect()
+        }
+        Operation::Txn(txn) => written(txn),
+    }
+}
+
+/// Returns the permissions for the writes of both lists.
+fn written(txn: &Txn) -> Vec<Permission> {
+    let of_one = |operation: &TxnOperation| match operation {
+        TxnOperation::Delete(selection) => vec![delete(selection)],
+        TxnOperation::Get(_) => Vec::new(),
+        TxnOperation::Put { key, .. } => vec![write(&KeyRange::Key(key.clone()))],
+        TxnOperation::Txn(txn) => written(txn),
+    };
+    txn.then.iter().chain(&txn.or_else).flat_map(of_one).collect()
+}
+
+/// Returns the permission for a deletion. Deleting the key of one place is the same as releasing
+/// the place.
+fn delete(selection: &Selection) -> Permission {
+    match selection {
+        Selection::Key(key) => ended(key),
+        Selection::Prefix(_) | Selection::Range { .. } => write(&selection.key_range()),
+    }
+}
+
+fn queue(queue: &QueueName) -> Permission {
+    match queue.kind {
+        QueueKind::Election => Permission::Campaign(queue.name.clone()),
+        QueueKind::Barrier | QueueKind::Lock => Permission::Lock(queue.name.clone()),
+    }
+}
+
+/// Returns the permission to delete one key or place, directly or by ending its lease.
+fn ended(key: &Bytes) -> Permission {
+    match parse_queue_key(key) {
+        Some((name, ..)) => queue(&name),
+        None => write(&KeyRange::Key(key.clone())),
+    }
+}
+
+/// Returns the permission to write these keys. Reserved keys belong to the daemons
+/// (reservations, tokens, joins), and need administration. The empty prefix means all other keys.
+fn write(range: &KeyRange) -> Permission {
+    let touches = |namespace: &[u8]| match range {
+        KeyRange::Key(key) => key.starts_with(namespace),
+        KeyRange::Prefix(prefix) => {
+            !prefix.is_empty() && (prefix.starts_with(namespace) || namespace.starts_with(prefix))
+        }
+    };
+    if PLACES.into_iter().any(touches) {
+        return Permission::Never;
+    }
+    if let KeyRange::Key(key) = range
+        && let Some(node) = REPORTS.iter().find_map(|prefix| key.strip_prefix(*prefix))
+    {
+        return Permission::Report(key.slice_ref(node));
+    }
+    if range.has_reserved() { Permission::Admin } else { Permission::Write(range.clone()) }
+}
+
+impl Reservation {
+    fn names(&self, node: Option<&str>) -> bool {
+        let name = node.map(|node| KeyRange::Key(Bytes::copy_from_slice(node.as_bytes())));
+        name.is_some_and(|name| self.nodes.iter().any(|pattern| pattern.covers(&name)))
+    }
+
+    /// Parses the JSON that `api/` writes: no white space, and in strings no escapes except `\"`
+    /// and `\\`.
+    fn parse(value: &[u8]) -> Option<Self> {
+        let mut text = Reader { rest: std::str::from_utf8(value).ok()? };
+        let mut reservation = Self::default();
+        text.take('{')?;
+        loop {
+            let field = text.string()?;
+            text.take(':')?;
+            let list = match field.as_str() {
+                "nodes" => &mut reservation.nodes,
+                "write" => &mut reservation.write,
+                "lock" => &mut reservation.lock,
+                "campaign" => &mut reservation.campaign,
+                "admin" => {
+                    text.rest = text.rest.strip_prefix("true")?;
+                    reservation.admin = true;
+                    if text.take(',').is_some() {
+                        continue;
+                    }
+                    break;
+                }
+                _ => return None,
+            };
+            *list = text.list()?;
+            if text.take(',').is_none() {
+                break;
+            }
+        }
+        text.take('}')?;
+        text.rest.is_empty().then_some(reservation)
+    }
+}
+
+struct Reader<'a> {
+    rest: &'a str,
+}
+
+impl Reader<'_> {
+    fn take(&mut self, letter: char) -> Option<()> {
+        self.rest = self.rest.strip_prefix(letter)?;
+        Some(())
+    }
+
+    fn list(&mut self) -> Option<Vec<NamePattern>> {
+        let mut list = Vec::new();
+        self.take('[')?;
+        loop {
+            list.push(NamePattern::parse(&self.string()?).ok()?);
+            if self.take(',').is_none() {
+                break;
+            }
+        }
+        self.take(']')?;
+        Some(list)
+    }
+
+    fn string(&mut self) -> Option<String> {
+        self.take('"')?;
+        let mut text = String::new();
+        let mut letters = self.rest.char_indices();
+        while let Some((at, letter)) = letters.next() {
+            match letter {
+                '"' => {
+                    self.rest = &self.rest[at + 1..];
+                    return Some(text);
+                }
+                '\\' => {
+                    let (_, escaped) = letters.next()?;
+                    if !matches!(escaped, '"' | '\\') {
+                        return None;
+                    }
+                    text.push(escaped);
+                }
+                letter => text.push(letter),
+            }
+        }
+        None
+    }
+}

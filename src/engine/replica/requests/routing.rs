@@ -1,0 +1,312 @@
+//! Sends requests and reads to the leader. If this node leads, it appends the requests
+//! to its own log. Without a leader they wait.
+
+use std::sync::PoisonError;
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Index, Instant, NodeId, Sequence, Span, WallMillis, limits};
+use crate::engine::raft::{Payload, ProposeError, Raft, Role};
+use crate::engine::replica::core::{CAUGHT_UP, Leadership, NEVER};
+use crate::engine::replica::log_clock::stamp;
+use crate::engine::replica::requests::admission::Pressure;
+use crate::engine::replica::requests::reservations::Origin;
+use crate::engine::replica::{Action, Now, Replica, RequestError, Ticket};
+use crate::engine::state::{Operation, Outcome, StateMachine};
+use crate::engine::wire::{
+    ForwardRefusal, ForwardedCommand, PeerMessage, decode_stamp, stamp_command,
+};
+
+/// How long nothing is forwarded to a node that replied that it does not lead, unless the leader
+/// changes first. Without this pause, rejections and retries would follow each other in a fast
+/// loop.
+const FORWARDING_PAUSE: Span = Span::from_millis(20);
+
+impl Replica {
+    /// Handles a change of leader, term or role since the last call.
+    pub(crate) fn notice_leadership(&mut self, now: Instant) {
+        let leads = self.raft.role() == Role::Leader;
+        let current = Leadership { leader: self.raft.leader(), term: self.raft.term(), leads };
+        if current != self.leadership {
+            if !leads {
+                self.admission.reset();
+                self.expiry = None;
+            }
+            if (current.leads, current.term) != (self.leadership.leads, self.leadership.term) {
+                self.restart_snapshots();
+            }
+            self.leadership = current;
+            self.leases.role_since = now;
+            self.format.proposed = 0;
+            self.forwarding_paused_until = None;
+            self.published.status = true;
+            self.resend_all(now);
+            self.transfer.leader_changed(now);
+            self.check_caught_up();
+        }
+    }
+
+    /// Starts the read that shows whether this node has caught up, unless it succeeded before.
+    pub(crate) fn check_caught_up(&mut self) {
+        let is_asked = self.caught_up || self.callers.contains(CAUGHT_UP);
+        if !is_asked && self.leadership.leader.is_some() {
+            self.callers.add(CAUGHT_UP, NEVER);
+            self.reads.ask(CAUGHT_UP);
+        }
+    }
+
+    fn has_applied_own_term(&self) -> bool {
+        self.view().machine.applied_term() == self.raft.term()
+    }
+
+    /// Sends everything again that has no answer. It may be lost with the previous leader or
+    /// connection.
+    pub(crate) fn resend_all(&mut self, now: Instant) {
+        self.resend(NEVER);
+        self.keepalives.restart(now);
+    }
+
+    /// Sends everything again that was sent before `sent_before` and has no answer. Requests keep
+    /// their numbers.
+    pub(crate) fn resend(&mut self, sent_before: Instant) {
+        self.requests.resend(sent_before);
+        self.reads.resend(sent_before, &self.callers);
+        self.keepalives.resend(sent_before, &self.callers);
+        self.lease_times.resend(&self.callers);
+        self.members.resend(sent_before);
+    }
+
+    /// Proposes what the leader itself decides: expiry of overdue leases, compaction of the
+    /// history, and a newer format.
+    pub(crate) fn propose_leader_commands(&mut self, now: Now) {
+        let Some(expiry) = &mut self.expiry else { return };
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let overdue = expiry.take_overdue(&self.leases.times, &view.machine, now.instant);
+        // All leases of a host may expire at once, but one entry can end only a limited number.
+        for part in overdue.chunks(limits::ENTRY_CHANGES_MAX) {
+            let leases = part
+                .iter()
+                .filter_map(|&id| view.machine.lease(id))
+                .map(|lease| (lease.id, lease.generation))
+                .collect();
+            let term = self.raft.term();
+            self.requests.submit_own(Operation::ExpireLeases { term, leases }, now.instant);
+        }
+        let newest = newest_stamp(&self.raft, &view.machine);
+        let now = Now { wall: self.admission.log_time(newest, now), ..now };
+        let due = self.retention.due(&view.machine, &self.options, now);
+        drop(view);
+        if let Some(revision) = due {
+            self.requests.submit_own(Operation::Compact { revision }, now.instant);
+        }
+        self.raise_format(now.instant);
+    }
+
+    /// Sends the queued requests to the leader, or appends them if this node leads.
+    pub(crate) fn route_requests(&mut self, now: Now) {
+        if self.leadership.leads {
+            if self.raft.transferring().is_some() {
+                // The requests wait until another node leads, or until the leadership transfer
+                // fails.
+                return;
+            }
+            let commands = self.requests.take_queued(usize::MAX, now.instant);
+            let node = self.node;
+            self.receive_forwarded(node, &commands, self.forwarded_index());
+            self.append_accepted(now);
+            return;
+        }
+        let Some(leader) = self.leadership.leader else { return };
+        if self.forwarding_paused_until.is_some() {
+            return;
+        }
+        while self.requests.has_queued() {
+            let commands = self.requests.take_queued(limits::APPEND_BYTES_MAX, now.instant);
+            if commands.is_empty() {
+                break;
+            }
+            self.send(leader, PeerMessage::Forward { commands, applied: self.forwarded_index() });
+        }
+    }
+
+    /// Checks requests from a peer or from this node. Accepted ones wait to be appended. Rejected
+    /// ones are certainly not applied, because nothing of them is in the log.
+    pub(crate) fn receive_forwarded(
+        &mut self,
+        from: NodeId,
+        commands: &[ForwardedCommand],
+        applied: Index,
+    ) {
+        self.return_outdated_requests();
+        if !self.leadership.leads || !self.detects_duplicates(from, applied) {
+            let all = commands.iter().map(|c| (c.sequence, c.attempt)).collect();
+            self.refuse(from, all, ForwardRefusal::NotLeader);
+            return;
+        }
+        if from != self.node && !self.has_applied_own_term() && self.has_reservations() {
+            // Unapplied entries of earlier terms may contain more reservations. They must hold from
+            // the first request of this term.
+            let all = commands.iter().map(|c| (c.sequence, c.attempt)).collect();
+            self.refuse(from, all, ForwardRefusal::NotLeader);
+            return;
+        }
+        let pressure = Pressure {
+            disk_full: self.disk.full,
+            disk_low: self.disk.low,
+            now: self.now,
+            log_full: self.raft.log_bytes() >= limits::LOG_BYTES_MAX,
+            store_bytes_max: self.options.store_bytes_max,
+        };
+        let mut refused = Vec::new();
+        {
+            let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+            let origin = origin(&self.raft, self.node, from);
+            for command in commands {
+                if let Err(reason) = self.admission.offer(origin, command, &view.machine, pressure)
+                {
+                    refused.push((reason, (command.sequence, command.attempt)));
+                }
+            }
+        }
+        for (reason, attempt) in refused {
+            self.refuse(from, vec![attempt], reason);
+        }
+    }
+
+    /// Returns true if the node may administer the cluster.
+    pub(crate) fn may_administer(&mut self, node: NodeId) -> bool {
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let origin = origin(&self.raft, self.node, node);
+        self.admission.reservations(&view.machine).allow_administration(origin)
+    }
+
+    fn has_reservations(&mut self) -> bool {
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        !self.admission.reservations(&view.machine).is_empty()
+    }
+
+    fn append_accepted(&mut self, now: Now) {
+        if !self.admission.has_accepted() || self.group_deadline().is_some() {
+            return;
+        }
+        let log = {
+            let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+            self.admission.log_time(newest_stamp(&self.raft, &view.machine), now)
+        };
+        let stamp = stamp(log, now.wall, self.format.present);
+        let stamped =
+            self.admission.accepted().iter().map(|command| stamp_command(stamp, command)).collect();
+        match self.raft.propose(now.instant, stamped) {
+            Ok(_) => self.admission.appended(now.instant),
+            Err(error) => {
+                let reason = match error {
+                    ProposeError::TooMuchUncommitted { .. } => ForwardRefusal::Overloaded,
+                    // The node asks the next leader, or this one again a little later.
+                    _ => ForwardRefusal::NotLeader,
+                };
+                for (node, sequence, attempt) in self.admission.reject_accepted() {
+                    self.refuse(node, vec![(sequence, attempt)], reason);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn refuse(
+        &mut self,
+        to: NodeId,
+        requests: Vec<(Sequence, u32)>,
+        reason: ForwardRefusal,
+    ) {
+        if requests.is_empty() {
+            return;
+        }
+        if to == self.node {
+            for (sequence, attempt) in requests {
+                if let Some((ticket, error)) = self.requests.refused(sequence, attempt, reason) {
+                    self.answer(ticket, Err(error));
+                }
+            }
+        } else {
+            self.send(to, PeerMessage::ForwardRefused { requests, reason });
+        }
+    }
+
+    pub(crate) fn pause_forwarding(&mut self, now: Instant) {
+        self.forwarding_paused_until = Some(now + FORWARDING_PAUSE);
+    }
+
+    /// Requests one read index for all waiting reads and keepalives. For that, a quorum confirms
+    /// that the leader still leads.
+    pub(crate) fn request_read_index(&mut self, now: Instant) {
+        let keepalives = self.expiry.is_some() && self.admission.has_keepalives();
+        if self.leadership.leader.is_none() || !(self.reads.has_unsent() || keepalives) {
+            return;
+        }
+        let context = self.next_context();
+        if self.raft.read(now, context).is_err() {
+            return;
+        }
+        self.reads.requested(context, now);
+        if keepalives {
+            self.admission.await_confirmation(context);
+        }
+        if mutation::active(Mutation::KeepaliveWithoutQuorum) {
+            self.keepalives_confirmed(context, Index(0));
+        }
+    }
+
+    /// Answers the reads whose index or revision is now in the view. Refuses the reads and
+    /// keepalives that wait for entries which this node cannot store.
+    pub(crate) fn serve_reads(&mut self) {
+        let (applied, revision) = {
+            let view = self.view();
+            (view.machine.applied_index(), view.machine.revision())
+        };
+        let served: Vec<Ticket> = self.reads.take_served(applied, revision);
+        for ticket in served {
+            self.answer(ticket, Ok(Outcome::Done { revision }));
+        }
+        if let Some(reason) = self.falls_behind() {
+            let reads = self.reads.waiting_beyond(self.raft.durable().max(applied));
+            let reads: Vec<Ticket> = reads.filter(|ticket| *ticket != CAUGHT_UP).collect();
+            for ticket in reads.into_iter().chain(self.keepalives.take_behind()) {
+                self.answer(ticket, Err(RequestError::Unavailable(reason)));
+            }
+        }
+    }
+
+    pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
+        assert!(to != self.node, "a node must not send a message to itself");
+        let message = match message {
+            PeerMessage::Raft(message) => self.with_leases(message),
+            other => other,
+        };
+        self.actions.push(Action::Send { to, message });
+    }
+}
+
+/// Describes `node`, which asks the leader `own` to append an entry.
+fn origin(raft: &Raft, own: NodeId, node: NodeId) -> Origin<'_> {
+    let membership = raft.membership();
+    Origin {
+        node,
+        name: membership.members().get(&node).map(|member| member.name.as_str()),
+        votes: membership.is_voter(node),
+        leads: node == own,
+        term: raft.term(),
+    }
+}
+
+/// Returns the newest time stamp in the log: that of the last unapplied command, or else that of
+/// the state.
+fn newest_stamp(raft: &Raft, machine: &StateMachine) -> WallMillis {
+    let mut index = raft.last_index();
+    while index > machine.applied_index() {
+        if let Some(Payload::Command(bytes)) = raft.entry(index).map(|entry| &entry.payload)
+            && let Ok(stamp) = decode_stamp(bytes)
+        {
+            return stamp.max(machine.wall());
+        }
+        index = index.previous();
+    }
+    machine.wall()
+}

@@ -1,0 +1,71 @@
+//! Decides how much history to keep: the leader proposes compaction by count, by bytes and by age.
+//!
+//! Compaction is on by default: without it, a few keys that change often can fill gigabytes
+//! (etcd#11352). `state/` decides what a compaction removes.
+
+use crate::base::{Instant, Revision, Span, WallMillis};
+use crate::engine::replica::{Now, Options};
+use crate::engine::state::StateMachine;
+
+/// Schedules the checks of the history. A check is cheap, but a compaction is an entry in the log.
+#[derive(Debug, Default)]
+pub(super) struct Retention {
+    next: Option<Instant>,
+    last_revision: Revision,
+    /// The revision of the last compaction that was proposed. That proposal is retried until it is
+    /// applied, so a second one would only add entries to the log.
+    proposed: Revision,
+}
+
+/// Short enough that compaction keeps up with any rate of writes.
+const INTERVAL: Span = Span::from_millis(200);
+
+impl Retention {
+    /// Returns the revision to compact to, or `None` if there is nothing to compact.
+    pub(super) fn due(
+        &mut self,
+        machine: &StateMachine,
+        options: &Options,
+        now: Now,
+    ) -> Option<Revision> {
+        let revision = machine.revision();
+        if self.next.is_some_and(|next| now.instant < next) {
+            return None;
+        }
+        let is_pending = machine.compact_revision() < self.proposed;
+        let is_idle =
+            !is_pending && revision == self.last_revision && options.history_age_ms.is_none();
+        self.last_revision = revision;
+        self.next = if is_idle { None } else { Some(now.instant + INTERVAL) };
+        if is_pending {
+            return None;
+        }
+        let kept = revision.get() - machine.compact_revision().get();
+        let mut target = machine.compact_revision();
+        // The history may grow a tenth beyond the limit, so that compactions are rare.
+        if kept > options.history_revisions + options.history_revisions / 10 {
+            target = target.max(Revision(revision.get() - options.history_revisions));
+        }
+        if machine.history_bytes() - machine.live_bytes() > options.history_bytes {
+            // The size of a single revision is unknown. Removing the older half reaches the limit
+            // quickly.
+            target = target.max(Revision(machine.compact_revision().get() + kept.div_ceil(2)));
+        }
+        if let Some(age) = options.history_age_ms {
+            let oldest = WallMillis(now.wall.0.saturating_sub(age));
+            target = target.max(machine.revision_at(oldest));
+        }
+        let target = target.min(revision);
+        let due = (target > machine.compact_revision()).then_some(target);
+        if let Some(revision) = due {
+            self.proposed = revision;
+            self.next = Some(now.instant + INTERVAL);
+        }
+        due
+    }
+
+    /// Returns when to check the history next.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.next
+    }
+}

@@ -1,0 +1,156 @@
+//! Decides when the state is saved in the background, and which part of the log is cut after that.
+//!
+//! One save is under way at a time. The log is cut only up to the saved state. Entries before that
+//! are cut when every member has them, or when the log is longer than it may be for members that
+//! lag. Such members receive a snapshot.
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Index, Instant, limits};
+use crate::engine::raft::Retain;
+use crate::engine::replica::{Action, Now, Options, Replica};
+use crate::engine::state::UnsavedRows;
+use crate::engine::storage::Cut;
+
+/// The last save, the save under way, and the entries applied since it began.
+///
+/// Invariants:
+/// - `saved` never decreases and never exceeds the applied index.
+/// - At most one save is under way.
+/// - The state on disk is never ahead of the log on disk. An entry can be committed and applied
+///   before it is durable here, so a save may have to wait for the log.
+#[derive(Debug)]
+pub(crate) struct Checkpoint {
+    saved: Index,
+    saving: Option<Index>,
+    /// A save that waits until the entries that it contains are durable in the log here.
+    held: Option<UnsavedRows>,
+    entries: u64,
+    bytes: u64,
+    due: Option<Instant>,
+    cut: Option<Cut>,
+    save_interval: crate::base::Span,
+}
+
+impl Checkpoint {
+    pub(crate) fn new(saved: Index, options: &Options) -> Self {
+        Self {
+            saved,
+            saving: None,
+            held: None,
+            entries: 0,
+            bytes: 0,
+            due: None,
+            cut: None,
+            save_interval: options.save_interval,
+        }
+    }
+
+    /// Returns the applied index of the last durable save.
+    pub(crate) fn saved_index(&self) -> Index {
+        self.saved
+    }
+
+    /// Counts an applied entry.
+    pub(crate) fn applied(&mut self, size_bytes: usize, now: Instant) {
+        self.entries += 1;
+        self.bytes += size_bytes as u64;
+        if self.due.is_none() {
+            self.due = Some(now + self.save_interval);
+        }
+    }
+
+    /// Notes that the save under way is durable.
+    pub(crate) fn saved(&mut self) {
+        if let Some(index) = self.saving.take() {
+            assert!(index >= self.saved, "the save of {index} is older than {}", self.saved);
+            self.saved = index;
+        }
+    }
+
+    /// Returns true if a save is under way.
+    pub(crate) fn is_saving(&self) -> bool {
+        self.saving.is_some()
+    }
+
+    /// Notes that another member's state at `index` has replaced the saved one.
+    pub(crate) fn installed(&mut self, index: Index) {
+        assert!(self.saving.is_none(), "a save was under way when {index} was installed");
+        assert!(index > self.saved, "the installed state {index} is not newer than {}", self.saved);
+        self.saved = index;
+        (self.entries, self.bytes, self.due, self.cut) = (0, 0, None, None);
+    }
+
+    /// Returns the cut that must be written with the next batch, if any.
+    pub(crate) fn take_cut(&mut self) -> Option<Cut> {
+        self.cut.take()
+    }
+
+    /// Returns when the next save is due even if nothing more is applied.
+    fn next_deadline(&self) -> Option<Instant> {
+        if self.saving.is_some() { None } else { self.due }
+    }
+
+    fn is_due(&self, options: &Options, now: Instant) -> bool {
+        self.saving.is_none()
+            && (self.entries >= options.save_after_entries
+                || self.bytes >= options.save_after_bytes
+                || self.due.is_some_and(|due| due <= now))
+    }
+}
+
+impl Replica {
+    /// Returns when the next save is due. Nothing is saved while a snapshot arrives, because it
+    /// will replace the state.
+    pub(crate) fn save_deadline(&self) -> Option<Instant> {
+        self.checkpoint.next_deadline().filter(|_| !self.receiver.is_active())
+    }
+
+    /// Starts a save if one is due, and cuts the log up to the last durable save.
+    pub(crate) fn save_and_cut(&mut self, now: Now) {
+        if self.checkpoint.is_due(&self.options, now.instant) && !self.receiver.is_active() {
+            let mut view = Self::view_mut(&self.view);
+            let changes = view.machine.take_unsaved();
+            let index = view.machine.applied_index();
+            drop(view);
+            self.checkpoint.saving = Some(index);
+            (self.checkpoint.entries, self.checkpoint.bytes) = (0, 0);
+            self.checkpoint.due = None;
+            self.checkpoint.held = Some(changes);
+        }
+        let early = mutation::active(Mutation::SaveAheadOfLog);
+        // Both indexes are needed. An entry that was durable here may have been replaced by one
+        // that is not durable yet, which only the core knows. And where the log begins anew after
+        // an install, only the finished write shows what is durable.
+        let is_durable = |index| index <= self.durable_last.1.min(self.raft.durable());
+        if self.checkpoint.held.is_some()
+            && self.checkpoint.saving.is_some_and(|index| early || is_durable(index))
+            && let Some(changes) = self.checkpoint.held.take()
+        {
+            self.actions.push(Action::Save(changes));
+        }
+        let retain = Retain {
+            entries: self.options.log_retained_entries,
+            bytes: self.options.log_retained_bytes,
+            catch_up_bytes: if self.disk.refuses_writes() {
+                0
+            } else {
+                limits::LOG_CATCH_UP_BYTES_MAX
+            },
+        };
+        let unsaved = mutation::active(Mutation::LogCutBeyondSave);
+        let saved = if unsaved { self.raft.status().applied } else { self.checkpoint.saved };
+        // An eighth above the limit, so that large entries are not cut one by one.
+        let is_too_long = self.raft.log_bytes() > retain.bytes + retain.bytes / 8;
+        let entries_min = if is_too_long { 1 } else { self.options.cut_entries_min };
+        let worthwhile = self.raft.first_index().previous().plus(entries_min);
+        // Most polls end here, without a look at each of hundreds of members.
+        if saved < worthwhile {
+            return;
+        }
+        let up_to = saved.min(self.raft.compactable(retain));
+        if up_to >= worthwhile {
+            let (term, membership) = self.raft.compact(up_to);
+            self.checkpoint.cut = Some(Cut { index: up_to, term, membership: Some(membership) });
+        }
+    }
+}

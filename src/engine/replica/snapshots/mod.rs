@@ -1,0 +1,342 @@
+//! Sends the whole state as a snapshot to members that lag behind the start of the leader's log,
+//! and installs received snapshots.
+//!
+//! The leader's side is in `snapshot_confirmation.rs` and `snapshot_sender.rs`, the receiver's side
+//! in `snapshot_receiver.rs`, and the work on `state.redb` in `snapshot_job.rs`. This file connects
+//! them with the core, the view and waiting callers.
+//!
+//! While a snapshot arrives, the own state is not saved, because all rows of the snapshot are in
+//! one transaction on `state.redb`. A complete snapshot is installed only if this node's log does
+//! not contain its last entry. From then until it is installed, nothing is appended. So the
+//! installed state is always newer than the state that it replaces.
+
+pub(super) mod checkpoint;
+pub(super) mod confirmation;
+pub(super) mod job;
+pub(super) mod receiver;
+pub(super) mod sender;
+#[cfg(test)]
+mod snapshot_test;
+
+use std::collections::BTreeSet;
+
+use crate::base::{Index, Instant, LeaseId, NodeId, RequestId};
+use crate::engine::raft::LogStart;
+use crate::engine::replica::leases::LeaseRecords;
+use crate::engine::replica::snapshots::receiver::OfferContext;
+use crate::engine::replica::snapshots::sender::Step;
+use crate::engine::replica::{Action, Replica, RequestError, SnapshotDone, SnapshotJob, View};
+use crate::engine::state::{Bind, LeaseChange, Meta, Operation, Outcome, StateMachine};
+use crate::engine::watch::History;
+use crate::engine::wire::{
+    PeerMessage, SnapshotMessage, SnapshotOffer, SnapshotRefusal, decode_command,
+};
+
+/// The status of one snapshot, incoming or outgoing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotStatus {
+    /// The other member.
+    pub member: NodeId,
+    /// True if this node sends the snapshot.
+    pub outgoing: bool,
+    /// The current phase of the transfer.
+    pub phase: SnapshotPhase,
+    /// The applied index of the state. Zero while it is not known.
+    pub index: Index,
+    /// Number of rows in the snapshot.
+    pub rows: u64,
+    /// Number of rows that the receiver has.
+    pub rows_done: u64,
+    /// Why the last snapshot was rejected. `None` after one has succeeded.
+    pub refusal: Option<SnapshotRefusal>,
+}
+
+/// The phase of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SnapshotPhase {
+    /// Rejected or given up. The leader will try again.
+    Failed,
+    /// The receiver replaces its state by the snapshot.
+    Installing,
+    /// Chunks are being sent.
+    Transferring,
+    /// The snapshot has not started, because other members are served first, or because the voters
+    /// have not confirmed the leader's state yet.
+    Waiting,
+}
+
+impl Replica {
+    /// Queues snapshots for the members that the core names: the log no longer has the entries that
+    /// they need.
+    pub(super) fn snapshots_needed(&mut self, members: Vec<NodeId>) {
+        for to in members {
+            self.sender.need(to);
+        }
+    }
+
+    /// Gives up all transfers of the previous term, because the term or the leader changed.
+    pub(super) fn restart_snapshots(&mut self) {
+        let steps = self.sender.abort();
+        self.perform_steps(Instant::ZERO, steps);
+        self.receiver.term_began();
+    }
+
+    /// Performs the due steps of all transfers, and starts the install of a complete snapshot.
+    pub(super) fn advance_snapshots(&mut self, now: Instant) {
+        self.confirm_snapshots(now);
+        let steps = self.sender.advance(self.options.snapshot_bytes_per_second, now);
+        self.perform_steps(now, steps);
+        self.receiver.forget_idle(now);
+        self.discard_outdated_snapshot();
+        let jobs = self.receiver.take_leftover().into_iter().chain(self.receiver.take_complete());
+        self.actions.extend(jobs.map(Action::Snapshot));
+    }
+
+    /// Discards a complete snapshot that is older than this node's log. This node may receive the
+    /// missing entries while the snapshot arrives. If the log has the snapshot's last entry,
+    /// installing it would undo applied entries. The leader is told that the snapshot is done.
+    fn discard_outdated_snapshot(&mut self) {
+        let Some(offer) = self.receiver.complete() else { return };
+        let (id, start) = (offer.id, &offer.start);
+        let is_held = self.raft.term_at(start.index) == Some(start.term);
+        if !is_held && start.index > self.raft.commit() {
+            return;
+        }
+        if let Some(from) = self.receiver.discard_complete() {
+            let done = SnapshotMessage::Progress { id, next: 0, done: true };
+            self.send(from, PeerMessage::Snapshot(done));
+        }
+    }
+
+    /// Returns when to call [`advance_snapshots`](Self::advance_snapshots) next.
+    pub(super) fn snapshot_deadline(&self) -> Option<Instant> {
+        let deadlines = [self.sender.next_deadline(), self.receiver.next_deadline()];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Handles a snapshot message from another member.
+    pub(super) fn snapshot_message(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        message: SnapshotMessage,
+    ) {
+        let bytes_max = self.options.snapshot_bytes_max();
+        match message {
+            SnapshotMessage::Chunk(chunk) => {
+                let disk_full = self.disk.refuses_writes();
+                let step = self.receiver.chunk(from, chunk, bytes_max, disk_full, now);
+                self.perform_steps(now, [step]);
+            }
+            SnapshotMessage::Offer(offer) => {
+                self.disk.snapshot_offered(offer.start.index);
+                let context = OfferContext {
+                    term: self.raft.term(),
+                    leader: self.raft.leader(),
+                    commit: self.raft.commit(),
+                    disk_full: self.disk.refuses_writes(),
+                    is_saving: self.checkpoint.is_saving(),
+                };
+                if let Some(answer) = self.receiver.offer(from, offer, context, now) {
+                    self.send(from, PeerMessage::Snapshot(answer));
+                }
+            }
+            SnapshotMessage::Progress { id, next, done } => {
+                let steps = self.sender.progress(from, (id, next, done), now);
+                self.perform_steps(now, steps);
+            }
+            SnapshotMessage::Refused { id, reason } => {
+                let steps = self.sender.refused(from, id, reason, now);
+                self.perform_steps(now, steps);
+            }
+        }
+        self.published.status = true;
+    }
+
+    /// Handles the result of a snapshot job.
+    pub(super) fn snapshot_done(&mut self, now: Instant, done: SnapshotDone) {
+        match done {
+            SnapshotDone::Installed { id, result } => self.install_finished(now, id, result),
+            SnapshotDone::Opened { id, opened } => {
+                let Some(to) = self.sender.member(id) else { return };
+                if let Some(offer) = opened.and_then(|(meta, rows)| self.offer(id, &meta, rows)) {
+                    self.raft.snapshot_started(to, offer.start.index);
+                    self.hold_offer(now, to, offer);
+                } else {
+                    let steps = self.sender.opened(to, None, now);
+                    self.perform_steps(now, steps);
+                }
+            }
+            SnapshotDone::Read { id, chunk } => {
+                let Some(to) = self.sender.member(id) else { return };
+                let steps = self.sender.read(to, chunk, now);
+                self.perform_steps(now, steps);
+            }
+            SnapshotDone::Received { id, number, result } => {
+                let step = self.receiver.chunk_written(id, number, result);
+                self.perform_steps(now, step);
+            }
+        }
+        self.published.status = true;
+    }
+
+    /// Returns the offer for a saved state. The log is cut only up to the saved state, so the core
+    /// usually knows the term and configuration at that index. Returns `None` if it does not.
+    fn offer(&self, id: u64, meta: &Meta, rows: u64) -> Option<SnapshotOffer> {
+        let start = self.raft.log_start(meta.applied_index)?;
+        assert_eq!(start.term, meta.applied_term, "entry {} has two terms", start.index);
+        let (term, digest, epoch) = (self.raft.term(), meta.digest, meta.epoch);
+        Some(SnapshotOffer { term, id, start, digest, epoch, rows })
+    }
+
+    pub(super) fn perform_steps(&mut self, now: Instant, steps: impl IntoIterator<Item = Step>) {
+        for step in steps {
+            match step {
+                Step::Ended(to) => self.raft.snapshot_ended(now, to),
+                Step::Job(job) => self.actions.push(Action::Snapshot(job)),
+                Step::Send(to, message) => self.send(to, PeerMessage::Snapshot(message)),
+            }
+        }
+    }
+
+    fn install_finished(
+        &mut self,
+        now: Instant,
+        id: u64,
+        result: Result<Box<StateMachine>, SnapshotRefusal>,
+    ) {
+        let Some((from, offer)) = self.receiver.take(id) else { return };
+        let answer = match result {
+            Ok(machine) => {
+                self.install(now, *machine, offer.start);
+                SnapshotMessage::Progress { id, next: 0, done: true }
+            }
+            Err(reason) => self.receiver.refused(from, id, reason),
+        };
+        self.send(from, PeerMessage::Snapshot(answer));
+    }
+
+    /// Replaces the view by the installed state, and everything that was derived from the previous
+    /// one. `start` is where the log now begins.
+    fn install(&mut self, now: Instant, machine: StateMachine, start: LogStart) {
+        let (index, term) = (start.index, start.term);
+        let membership = start.membership.clone();
+        if !self.raft.install(now, start) {
+            // Nothing was appended since the snapshot was complete, so only a faulty leader can
+            // cause this.
+            self.stopped = true;
+            self.actions.push(Action::Fatal(format!(
+                "a state at entry {index} was installed, but the log already has newer entries: \
+                 start this daemon again, which repairs this"
+            )));
+            return;
+        }
+        tracing::info!(%index, "a state from the leader was installed");
+        self.checkpoint.installed(index);
+        self.state_installed((term, index));
+        self.admission.reset();
+        self.expiry = None;
+        self.leases = LeaseRecords::of(&machine, now);
+        self.digests = Default::default();
+        let history = History::of(self.options.watch_history(), &machine);
+        let former = {
+            let mut view = Self::view_mut(&self.view);
+            view.history = history;
+            std::mem::replace(&mut view.machine, machine)
+        };
+        self.leases_replaced(now, &former);
+        self.answer_skipped_requests(former.applied_index());
+        self.members_applied(now, index, &membership);
+        let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let queues = former.queue_names().chain(view.machine.queue_names());
+        self.published.queues.extend(queues.cloned());
+        self.published.installed = Some(view.machine.revision());
+        self.published.status = true;
+        self.actions.push(Action::Snapshot(SnapshotJob::Free(Box::new(former))));
+    }
+
+    /// Handles the leases that began or ended in entries that this node never applied.
+    fn leases_replaced(&mut self, now: Instant, former: &StateMachine) {
+        let shared = self.shared_view();
+        let mut view = Self::view_mut(&shared);
+        let View { machine, promises, .. } = &mut *view;
+        let before: BTreeSet<LeaseId> = former.leases().map(|lease| lease.id).collect();
+        let own = (self.node, self.boot);
+        let (mut host, mut orphans, mut adopted) = (None, Vec::new(), Vec::new());
+        for lease in machine.leases() {
+            let is_own = (lease.node, lease.boot) == own;
+            if lease.bind == Bind::Node && is_own {
+                host = Some(lease.id);
+            }
+            if !before.contains(&lease.id) {
+                self.published.leases.push(LeaseChange::Began(lease.id));
+                // The caller that requested this lease gets `OutcomeUnknown`. Nobody would ever end
+                // the lease, so it is revoked.
+                if is_own && lease.parent.is_some() {
+                    orphans.push(lease.id);
+                }
+            } else if is_own && former.lease(lease.id).is_some_and(|it| it.boot != lease.boot) {
+                // An entry that this node never applied has adopted this lease. Adopt it again, so
+                // that there is a time from which its promise counts.
+                adopted.push(lease.id);
+            }
+        }
+        for lease in before.into_iter().filter(|&lease| machine.lease(lease).is_none()) {
+            self.published.leases.push(LeaseChange::Ended(lease));
+            if promises.end(lease) {
+                self.published.promises.push(lease);
+            }
+        }
+        self.revoke_run_out(&view, view.promises.lost());
+        drop(view);
+        self.keepalives.set_host(host, now);
+        if !orphans.is_empty() {
+            self.requests.submit_own(Operation::RevokeLeases { leases: orphans, by: None }, now);
+        }
+        if !adopted.is_empty() {
+            self.requests.submit_own(Operation::AdoptLeases { leases: adopted }, now);
+        }
+    }
+
+    /// Answers this node's requests that were applied by entries which it never received. Their
+    /// effects are in the state. Their outcomes are known only for requests with an idempotency
+    /// key. This node had applied the log up to `applied` before the snapshot.
+    fn answer_skipped_requests(&mut self, applied: Index) {
+        let (node, boot) = (self.node, self.boot);
+        let answers: Vec<_> = {
+            let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+            // A skipped entry may have removed this node. Then the state no longer knows which of
+            // the requests were applied, and none of them may be sent again.
+            let is_forgotten = view.machine.remembers_requests_since(node) > applied;
+            let is_finished = |sequence| {
+                is_forgotten || view.machine.is_finished(RequestId { node, boot, sequence })
+            };
+            let skipped = self.requests.finish_skipped(is_finished);
+            let outcome = |command: &bytes::Bytes| {
+                let outcome = view.machine.repeated_outcome(&decode_command(command).ok()?)?;
+                // A granted lease is revoked instead, because its promise was never made.
+                let grants = matches!(outcome, Outcome::Acquired { .. } | Outcome::Granted { .. });
+                (!grants).then_some(outcome)
+            };
+            let answer = |command| outcome(command).ok_or(RequestError::OutcomeUnknown);
+            for (_, command) in skipped.iter().filter(|(ticket, _)| ticket.is_none()) {
+                let Ok(command) = decode_command(command) else { continue };
+                // Perhaps only some of several leases were revoked, and nobody else revokes the
+                // others. The node's own operations do no harm if they are repeated.
+                let has_parts = matches!(
+                    &command.operation,
+                    Operation::RevokeLeases { leases, .. } if leases.len() > 1
+                );
+                if has_parts || is_forgotten {
+                    self.requests.submit_own(command.operation, self.now);
+                }
+            }
+            let waiting =
+                skipped.iter().filter_map(|(ticket, command)| Some(((*ticket)?, command)));
+            waiting.map(|(ticket, command)| (ticket, answer(command))).collect()
+        };
+        for (ticket, answer) in answers {
+            self.answer(ticket, answer);
+        }
+    }
+}

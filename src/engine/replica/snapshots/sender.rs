@@ -1,0 +1,373 @@
+//! The leader's side of snapshots: decides which member gets a snapshot, and when to read, send and
+//! give up.
+//!
+//! This file does no I/O: it returns steps, which `snapshots.rs` performs. Chunks are kept until
+//! they are acknowledged. After a broken link, only unacknowledged chunks are sent again. After a
+//! restart of the member, all chunks are.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use crate::base::{Boot, Index, Instant, NodeId, Span, limits};
+use crate::engine::replica::requests::first_number;
+use crate::engine::replica::snapshots::confirmation::HeldOffer;
+use crate::engine::replica::{SnapshotJob, SnapshotPhase, SnapshotStatus};
+use crate::engine::wire::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal};
+
+/// Time without a message after which the offer is repeated. The answer to it tells which chunk the
+/// member needs next.
+const OFFER_INTERVAL: Span = Span::from_secs(1);
+/// Time without progress after which the chunks under way count as lost.
+const RESEND_AFTER: Span = Span::from_secs(2);
+/// Time without a message from the member after which its snapshot is given up.
+const GIVE_UP_AFTER: Span = Span::from_secs(30);
+/// This time is shorter while other members wait: the silent member may have died, and one of the
+/// others may be its replacement.
+const GIVE_UP_FOR_OTHERS_AFTER: Span = Span::from_secs(3);
+/// Pause after a failed snapshot, before the core may request another one for the member.
+const RETRY_PAUSE: Span = Span::from_secs(2);
+
+/// A step that the caller must perform.
+#[derive(Debug)]
+pub(crate) enum Step {
+    /// The snapshot has ended: the core must probe this member again.
+    Ended(NodeId),
+    /// A job for the owner of `state.redb`.
+    Job(SnapshotJob),
+    /// A message to a member.
+    Send(NodeId, SnapshotMessage),
+}
+
+/// The snapshots that this leader sends.
+///
+/// Invariants:
+/// - At most `SNAPSHOTS_AT_ONCE` are open. Each member is in at most one of `waiting`, `resting`
+///   and `active`.
+/// - A member's window holds consecutive chunks, up to the last one read.
+#[derive(Debug, Default)]
+pub(crate) struct Sender {
+    waiting: VecDeque<NodeId>,
+    resting: BTreeMap<NodeId, Instant>,
+    active: BTreeMap<NodeId, Outgoing>,
+    refusals: BTreeMap<NodeId, SnapshotRefusal>,
+    ids_used: u64,
+    /// The next chunk may not be sent before this time. This limits the bytes per second.
+    pace: Instant,
+}
+
+#[derive(Debug)]
+struct Outgoing {
+    id: u64,
+    /// Set while the open snapshot waits for its confirmation.
+    held: Option<HeldOffer>,
+    /// `None` until the snapshot is open and confirmed.
+    offer: Option<SnapshotOffer>,
+    /// True if the member has answered the offer.
+    accepted: bool,
+    after: Option<Bytes>,
+    /// Number of chunks read.
+    read: u32,
+    reading: bool,
+    read_all: bool,
+    window: VecDeque<SnapshotChunk>,
+    /// The next chunk to send.
+    send: u32,
+    /// The chunk that the member needs next.
+    wanted: u32,
+    rows_kept: u64,
+    last_message_at: Instant,
+    last_offer_at: Instant,
+    last_progress_at: Instant,
+}
+
+impl Outgoing {
+    fn new(id: u64, now: Instant) -> Self {
+        Self {
+            id,
+            held: None,
+            offer: None,
+            accepted: false,
+            after: None,
+            read: 0,
+            reading: false,
+            read_all: false,
+            window: VecDeque::new(),
+            send: 0,
+            wanted: 0,
+            rows_kept: 0,
+            last_message_at: now,
+            last_offer_at: now,
+            last_progress_at: now,
+        }
+    }
+
+    /// Returns the number of the first chunk that is still kept.
+    fn first_kept(&self) -> u32 {
+        self.window.front().map_or(self.read, |chunk| chunk.number)
+    }
+
+    fn forget_acknowledged(&mut self) {
+        while self.window.front().is_some_and(|chunk| chunk.number < self.wanted) {
+            self.window.pop_front();
+        }
+        self.send = self.send.max(self.wanted);
+    }
+
+    /// Restarts the reading, because the member needs a chunk that is no longer kept. Chunks that
+    /// the member has are read again, but not sent.
+    fn restart_reading(&mut self) {
+        (self.after, self.read, self.read_all) = (None, 0, false);
+        self.window.clear();
+        self.rows_kept = 0;
+        self.send = self.wanted;
+    }
+}
+
+impl Sender {
+    /// Creates the sender of one boot.
+    pub(crate) fn of_boot(boot: Boot) -> Self {
+        Self { ids_used: first_number(boot), ..Self::default() }
+    }
+
+    /// Queues `to` for a snapshot, because the core requires one.
+    pub(crate) fn need(&mut self, to: NodeId) {
+        let known = self.active.contains_key(&to) || self.resting.contains_key(&to);
+        if !known && !self.waiting.contains(&to) {
+            self.waiting.push_back(to);
+        }
+    }
+
+    /// Gives up all snapshots, because this node no longer leads, or leads in another term.
+    pub(crate) fn abort(&mut self) -> Vec<Step> {
+        self.waiting.clear();
+        self.resting.clear();
+        self.refusals.clear();
+        let active = std::mem::take(&mut self.active);
+        active.into_values().map(|out| Step::Job(SnapshotJob::Close { id: out.id })).collect()
+    }
+
+    /// Returns the member that receives the snapshot with this id.
+    pub(crate) fn member(&self, id: u64) -> Option<NodeId> {
+        self.active.iter().find(|(_, out)| out.id == id).map(|(&to, _)| to)
+    }
+
+    /// Keeps an open snapshot until its confirmation.
+    pub(crate) fn hold(&mut self, to: NodeId, held: HeldOffer) {
+        if let Some(out) = self.active.get_mut(&to) {
+            out.held = Some(held);
+        }
+    }
+
+    /// Removes and returns the snapshots that wait for their confirmation.
+    pub(crate) fn take_held(&mut self) -> Vec<(NodeId, HeldOffer)> {
+        self.active.iter_mut().filter_map(|(&to, out)| Some((to, out.held.take()?))).collect()
+    }
+
+    /// Offers a snapshot that is open and confirmed. Without an offer, the snapshot has failed.
+    pub(crate) fn opened(
+        &mut self,
+        to: NodeId,
+        offer: Option<SnapshotOffer>,
+        now: Instant,
+    ) -> Vec<Step> {
+        let Some(out) = self.active.get_mut(&to) else { return Vec::new() };
+        let Some(offer) = offer else { return self.fail(to, now) };
+        out.offer = Some(offer.clone());
+        (out.last_message_at, out.last_offer_at) = (now, now);
+        vec![Step::Send(to, SnapshotMessage::Offer(offer))]
+    }
+
+    /// Handles a chunk that was read. Without a chunk the snapshot is closed, and has failed.
+    pub(crate) fn read(
+        &mut self,
+        to: NodeId,
+        chunk: Option<SnapshotChunk>,
+        now: Instant,
+    ) -> Vec<Step> {
+        let Some(out) = self.active.get_mut(&to) else { return Vec::new() };
+        let Some(chunk) = chunk else { return self.fail(to, now) };
+        out.reading = false;
+        // This chunk belongs to a reading that was restarted meanwhile.
+        if chunk.number != out.read || out.read_all {
+            return Vec::new();
+        }
+        out.after = chunk.rows.last().map(|row| row.key.clone());
+        out.read += 1;
+        out.read_all = chunk.is_last;
+        out.rows_kept += chunk.rows.len() as u64;
+        out.window.push_back(chunk);
+        out.forget_acknowledged();
+        Vec::new()
+    }
+
+    /// Handles the member's report of the next chunk that it needs.
+    pub(crate) fn progress(
+        &mut self,
+        to: NodeId,
+        (id, next, done): (u64, u32, bool),
+        now: Instant,
+    ) -> Vec<Step> {
+        let Some(out) = self.active.get_mut(&to).filter(|out| out.id == id) else {
+            return Vec::new();
+        };
+        (out.last_message_at, out.accepted) = (now, true);
+        if done {
+            self.refusals.remove(&to);
+            self.active.remove(&to);
+            return vec![Step::Job(SnapshotJob::Close { id }), Step::Ended(to)];
+        }
+        if next != out.wanted {
+            (out.wanted, out.last_progress_at, out.last_offer_at) = (next, now, now);
+        }
+        if next < out.first_kept() {
+            out.restart_reading();
+        }
+        out.forget_acknowledged();
+        Vec::new()
+    }
+
+    /// Handles the member's rejection of a snapshot.
+    pub(crate) fn refused(
+        &mut self,
+        to: NodeId,
+        id: u64,
+        reason: SnapshotRefusal,
+        now: Instant,
+    ) -> Vec<Step> {
+        let Some(out) = self.active.get_mut(&to).filter(|out| out.id == id) else {
+            return Vec::new();
+        };
+        out.last_message_at = now;
+        if reason == SnapshotRefusal::Unknown {
+            (out.wanted, out.accepted, out.last_offer_at) = (0, false, now);
+            if out.first_kept() > 0 {
+                out.restart_reading();
+            }
+            out.send = 0;
+            let offer = out.offer.clone().map(SnapshotMessage::Offer);
+            return offer.into_iter().map(|offer| Step::Send(to, offer)).collect();
+        }
+        tracing::warn!(member = %to, %reason, "a member rejected a snapshot");
+        self.refusals.insert(to, reason);
+        self.fail(to, now)
+    }
+
+    /// Returns all steps that are due at `now`, within the limit of bytes per second.
+    pub(crate) fn advance(&mut self, bytes_per_second: u64, now: Instant) -> Vec<Step> {
+        let mut steps = Vec::new();
+        let rested = self.resting.iter().filter(|(_, until)| **until <= now);
+        for to in rested.map(|(&to, _)| to).collect::<Vec<_>>() {
+            self.resting.remove(&to);
+            steps.push(Step::Ended(to));
+        }
+        for to in self.active.keys().copied().collect::<Vec<_>>() {
+            steps.extend(self.advance_one(to, bytes_per_second, now));
+        }
+        while self.active.len() < limits::SNAPSHOTS_AT_ONCE
+            && let Some(to) = self.waiting.pop_front()
+        {
+            self.ids_used += 1;
+            let id = self.ids_used;
+            self.active.insert(to, Outgoing::new(id, now));
+            steps.push(Step::Job(SnapshotJob::Open { id }));
+        }
+        steps
+    }
+
+    /// Returns the time without a message from a member after which its snapshot is given up.
+    fn patience(&self) -> Span {
+        if self.waiting.is_empty() { GIVE_UP_AFTER } else { GIVE_UP_FOR_OTHERS_AFTER }
+    }
+
+    fn advance_one(&mut self, to: NodeId, bytes_per_second: u64, now: Instant) -> Vec<Step> {
+        let patience = self.patience();
+        let out = self.active.get_mut(&to).expect("callers pass a member with an active snapshot");
+        let Some(offer) = &out.offer else { return Vec::new() };
+        if now.since(out.last_message_at) >= patience {
+            tracing::warn!(member = %to, "a member stopped responding during a snapshot");
+            return self.fail(to, now);
+        }
+        let mut steps = Vec::new();
+        if now.since(out.last_offer_at) >= OFFER_INTERVAL {
+            out.last_offer_at = now;
+            steps.push(Step::Send(to, SnapshotMessage::Offer(offer.clone())));
+        }
+        if !out.accepted {
+            return steps;
+        }
+        if out.send > out.wanted && now.since(out.last_progress_at) >= RESEND_AFTER {
+            (out.send, out.last_progress_at) = (out.wanted, now);
+        }
+        while self.pace <= now
+            && let Some(offset) = out.send.checked_sub(out.first_kept())
+            && let Some(chunk) = out.window.get(offset as usize)
+        {
+            if out.send == out.wanted {
+                out.last_progress_at = now;
+            }
+            let bytes = chunk.size_bytes() as u64;
+            let micros = bytes.saturating_mul(1_000_000) / bytes_per_second.max(1);
+            self.pace = self.pace.max(now) + Span::from_micros(micros);
+            steps.push(Step::Send(to, SnapshotMessage::Chunk(chunk.clone())));
+            out.send += 1;
+        }
+        if !out.reading && !out.read_all && out.window.len() < limits::SNAPSHOT_CHUNKS_IN_FLIGHT {
+            out.reading = true;
+            let (number, after) = (out.read, out.after.clone());
+            steps.push(Step::Job(SnapshotJob::Read { id: out.id, number, after }));
+        }
+        steps
+    }
+
+    /// Returns when to call [`advance`](Self::advance) next.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let patience = self.patience();
+        let of_active = self.active.values().filter(|out| out.offer.is_some()).flat_map(|out| {
+            let sends = out.accepted && (out.send as usize) < out.read as usize;
+            let resends = out.accepted && out.send > out.wanted;
+            [
+                Some(out.last_message_at + patience),
+                Some(out.last_offer_at + OFFER_INTERVAL),
+                sends.then_some(self.pace),
+                resends.then_some(out.last_progress_at + RESEND_AFTER),
+            ]
+        });
+        self.resting.values().copied().map(Some).chain(of_active).flatten().min()
+    }
+
+    /// Returns the status of all outgoing snapshots.
+    pub(crate) fn status(&self) -> Vec<SnapshotStatus> {
+        let blank = |member, phase| SnapshotStatus {
+            member,
+            outgoing: true,
+            phase,
+            index: Index(0),
+            rows: 0,
+            rows_done: 0,
+            refusal: self.refusals.get(&member).copied(),
+        };
+        let waiting = self.waiting.iter().map(|&to| blank(to, SnapshotPhase::Waiting));
+        let resting = self.resting.keys().map(|&to| blank(to, SnapshotPhase::Failed));
+        let active = self.active.iter().map(|(&to, out)| SnapshotStatus {
+            index: out.offer.as_ref().map_or(Index(0), |offer| offer.start.index),
+            rows: out.offer.as_ref().map_or(0, |offer| offer.rows),
+            rows_done: out.rows_kept - out.window.iter().map(|c| c.rows.len() as u64).sum::<u64>(),
+            ..blank(
+                to,
+                if out.held.is_some() {
+                    SnapshotPhase::Waiting
+                } else {
+                    SnapshotPhase::Transferring
+                },
+            )
+        });
+        waiting.chain(resting).chain(active).collect()
+    }
+
+    fn fail(&mut self, to: NodeId, now: Instant) -> Vec<Step> {
+        let Some(out) = self.active.remove(&to) else { return Vec::new() };
+        self.resting.insert(to, now + RETRY_PAUSE);
+        vec![Step::Job(SnapshotJob::Close { id: out.id })]
+    }
+}

@@ -1,0 +1,190 @@
+//! The status of a replica, and the errors of requests that have no outcome.
+
+use crate::base::limits::{LEASES_MAX, QUEUE_LENGTH_MAX};
+use crate::base::{Boot, ClusterId, Index, NodeId, Term};
+use crate::engine::raft::{Membership, Progress, Role};
+use crate::engine::replica::SnapshotStatus;
+use crate::engine::wire::ChangeReport;
+
+/// A copy of the replica's most important values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaStatus {
+    /// This node's incarnation.
+    pub node: NodeId,
+    /// Number of times that this data directory was started.
+    pub boot: Boot,
+    /// The cluster that this node belongs to.
+    pub cluster: ClusterId,
+    /// This node's current role.
+    pub role: Role,
+    /// The current term.
+    pub term: Term,
+    /// The leader, if known.
+    pub leader: Option<NodeId>,
+    /// The highest index that this node knows to be committed.
+    pub commit: Index,
+    /// The last applied index.
+    pub applied: Index,
+    /// The last index in the log.
+    pub last_index: Index,
+    /// The last index that is durable on this node.
+    pub persisted: Index,
+    /// Bytes of log entries held in memory.
+    pub log_bytes: u64,
+    /// The applied index of the last saved state.
+    pub saved: Index,
+    /// All members, as this node sees them.
+    pub members: Vec<MemberStatus>,
+    /// True if the configuration is joint.
+    pub joint: bool,
+    /// The configuration in force. During a change that adds voters it also contains the goal.
+    pub membership: Membership,
+    /// The number by which orders name `membership`: see
+    /// [`Replica::members_index`](crate::engine::replica::Replica::members_index).
+    pub membership_index: Index,
+    /// True if `membership` is known to be committed.
+    pub membership_committed: bool,
+    /// On a leader: the progress of the change of members under way.
+    pub change: ChangeReport,
+    /// True if a leader is known and this node has applied everything that was committed at its
+    /// start, and can keep up.
+    pub ready: bool,
+    /// True if the disk is too full for writes.
+    pub disk_full: bool,
+    /// True if the disk takes no more entries from the leader.
+    pub falls_behind: bool,
+    /// True if a write of the log has not returned for seconds.
+    pub disk_hangs: bool,
+    /// The format in which the members write.
+    pub format: u32,
+    /// Number of requests that wait for their outcome.
+    pub pending: usize,
+    /// Snapshots in transfer, the incoming one first.
+    pub snapshots: Vec<SnapshotStatus>,
+    /// Set when this node was removed from the cluster.
+    pub removed: Option<Removal>,
+    /// The last index at which a quorum of the voters had the same digest as this node.
+    pub digests_agreed: Index,
+}
+
+impl ReplicaStatus {
+    /// Returns why this node receives no changes, if its disk is the cause.
+    pub fn why_behind(&self) -> Option<RequestError> {
+        let reason = match self.disk_hangs && !self.disk_full {
+            true => UnavailableReason::OwnDiskHangs,
+            false => UnavailableReason::OwnDiskFull,
+        };
+        self.falls_behind.then_some(RequestError::Unavailable(reason))
+    }
+}
+
+/// The removal of a node from the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Removal {
+    /// The log index of the first configuration without the node. `None` if the node has not
+    /// received that entry, and only its former peers report the removal.
+    pub at: Option<Index>,
+}
+
+impl std::fmt::Display for Removal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("this node was removed from the cluster")?;
+        match self.at {
+            Some(index) => write!(f, " at index {index}")?,
+            None => f.write_str(", as its members report")?,
+        }
+        f.write_str(": use another host's daemon, or add this one again")
+    }
+}
+
+/// One member as this node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberStatus {
+    /// The member's incarnation.
+    pub node: NodeId,
+    /// The member's name.
+    pub name: String,
+    /// The address of the member's peer port.
+    pub address: String,
+    /// True if the member is a voter.
+    pub voter: bool,
+    /// True if the member is the leader.
+    pub leader: bool,
+    /// The member's replication progress. `None` unless this node leads.
+    pub progress: Option<Progress>,
+}
+
+/// The reason why a request has no outcome. `OutcomeUnknown` is used only if the request was sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[non_exhaustive]
+pub enum RequestError {
+    /// Not applied: the leader does not allow this node to do it.
+    #[error(
+        "this node is not allowed to do this, and nothing was applied: the names are reserved for \
+         other nodes (_access/), or this node is a learner and only voters administer the \
+         cluster; run the command on a voter (`quorumctl members list`)"
+    )]
+    Forbidden,
+    /// Not applied: no leader was found in time.
+    #[error("the cluster has no leader that this node can reach; nothing was applied")]
+    NoLeader,
+    /// Not applied: this node has no state yet.
+    #[error("this node has not received its first state yet; nothing was applied")]
+    NotReady,
+    /// The request was sent, and no outcome arrived in time.
+    #[error(
+        "the request was sent, but no outcome arrived in time; it may or may not be applied: \
+         retry it with the same Idempotency-Key"
+    )]
+    OutcomeUnknown,
+    /// Not applied: the store has reached its quota.
+    #[error("the store has reached its quota; delete keys or raise quota.store_bytes")]
+    QuotaExceeded,
+    /// A read, a keepalive, a member report or a leadership transfer was not confirmed in time.
+    #[error("the request was not confirmed in time: retry it")]
+    Timeout,
+    /// Not applied: too many requests wait on this node.
+    #[error("too many requests wait on this node; nothing was applied: retry later")]
+    TooManyRequests,
+    /// Not applied, for another reason.
+    #[error("{0}; nothing was applied")]
+    Unavailable(UnavailableReason),
+}
+
+/// The reason why a request was rejected before anything was applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum UnavailableReason {
+    /// The leader's disk has less free space than its reserve.
+    #[error("the leader's disk is full: free space on it")]
+    DiskFull,
+    /// The user has reached the limit of remembered idempotency keys.
+    #[error(
+        "this user has sent more writes with an Idempotency-Key in the last 10 minutes than one \
+         user may (10,000 a second): try again later"
+    )]
+    IdempotencyKeys,
+    /// The cluster has reached the limit of leases.
+    #[error("the cluster has reached its limit of {LEASES_MAX} leases: revoke some")]
+    Leases,
+    /// The leader could not decode the request: the two nodes run different versions.
+    #[error("not all members can decode this request: upgrade them")]
+    Malformed,
+    /// The leader is overloaded.
+    #[error("the leader is overloaded: retry later")]
+    Overloaded,
+    /// The disk of this node takes no more entries from the leader.
+    #[error("the disk of this host is full: free space on it, or use another host")]
+    OwnDiskFull,
+    /// A write to the disk of this node has not returned for seconds.
+    #[error("the disk of this host does not respond: check it, or use another host")]
+    OwnDiskHangs,
+    /// The queue of this lock, election or barrier is full.
+    #[error("this name has reached its limit of {QUEUE_LENGTH_MAX} holders and waiters")]
+    Queue,
+    /// This node was removed from the cluster.
+    #[error("{0}")]
+    Removed(Removal),
+    /// The daemon is stopping.
+    #[error("this daemon is stopping")]
+    ShuttingDown,
+}

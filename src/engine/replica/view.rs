@@ -1,0 +1,31 @@
+//! The part of a replica that readers see: the applied state, its history, and this node's
+//! promises.
+
+use crate::base::LeaseId;
+use crate::engine::replica::{Promises, Removal};
+use crate::engine::state::StateMachine;
+use crate::engine::watch::History;
+
+/// The view of a replica: readers see it under a lock. It changes only within
+/// [`Replica::poll`](crate::engine::replica::Replica::poll).
+#[derive(Debug)]
+pub struct View {
+    /// The applied state: keys, leases and queues.
+    pub machine: StateMachine,
+    /// The latest revisions, for watches.
+    pub history: History,
+    /// For each lease: until when its holder on this node may rely on it.
+    pub promises: Promises,
+    /// Set when this node is no longer a member. Its state no longer changes, and must not be
+    /// served.
+    pub removed: Option<Removal>,
+}
+
+impl View {
+    /// Returns the leases of processes that are lost on this node. No later boot may adopt them.
+    pub fn lost_by_processes(&self) -> impl Iterator<Item = LeaseId> {
+        let outlives_boot =
+            |id: &LeaseId| self.machine.lease(*id).is_some_and(|it| it.process.is_some());
+        self.promises.lost().filter(outlives_boot)
+    }
+}

@@ -1,0 +1,185 @@
+//! Begins epochs, so that no two histories give out the same number.
+//!
+//! A history begins when a cluster is founded, when it is recovered from one member, and when a
+//! backup is restored. The files from which it continues may know only a part of what came before,
+//! so all numbers are also derived from the clock:
+//!
+//! - An **epoch** is a second since 1970 and 20 random bits. If the clock is behind, it takes the
+//!   second after that of the epoch before.
+//! - **Leases** are numbered from 512 times the epoch, which leaves 500 million for each second.
+//! - **Revisions**, and tokens with them, jump by [`EPOCH_REVISIONS`](limits::EPOCH_REVISIONS), and
+//!   at least to the microseconds since 2026, which no earlier history can have reached. A
+//!   new cluster continues nothing, and begins with revision 1.
+//!
+//! In format 1, epochs count from 1, and leases from 0.
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Epoch, Revision, WallMillis, limits};
+use crate::engine::state::{Outcome, StateMachine};
+
+use super::machine::Effects;
+
+const RANDOM_BITS: u32 = 20;
+const RANDOM_MASK: u64 = (1 << RANDOM_BITS) - 1;
+const LEASES_PER_EPOCH: u64 = 512;
+const REVISIONS_PER_SECOND: u64 = 1_000_000;
+/// The beginning of 2026, in seconds since 1970.
+const REVISIONS_SINCE: u64 = 1_767_225_600;
+
+/// The least numbers with which a new history begins. The state machine raises them if its own are
+/// greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EpochStart {
+    /// The new epoch.
+    pub epoch: Epoch,
+    /// The revision of the store when the epoch begins.
+    pub revision: Revision,
+}
+
+impl EpochStart {
+    /// Returns the numbers of a history that begins at `wall`.
+    pub fn draw(wall: WallMillis, random: u64) -> Self {
+        let second = (wall.0 / 1_000).clamp(1, limits::EXACT_NUMBER_MAX >> RANDOM_BITS);
+        let revision = second.saturating_sub(REVISIONS_SINCE) * REVISIONS_PER_SECOND;
+        let epoch = Epoch(second << RANDOM_BITS | random & RANDOM_MASK);
+        Self { epoch, revision: Revision(revision) }
+    }
+
+    /// Raises the numbers above those of an earlier history.
+    #[must_use]
+    pub fn after(self, epoch: Epoch, revision: Revision) -> Self {
+        Self {
+            epoch: epoch_after(self.epoch, epoch),
+            revision: revision_after(self.revision, revision),
+        }
+    }
+
+    /// Returns true if programs can read both numbers from JSON exactly.
+    pub fn is_exact(self) -> bool {
+        self.epoch.get().max(self.revision.get()) <= limits::EXACT_NUMBER_MAX
+    }
+}
+
+/// Returns `drawn`, or its random bits in the second after `earlier`.
+fn epoch_after(drawn: Epoch, earlier: Epoch) -> Epoch {
+    let next_second = (earlier.get() | RANDOM_MASK).saturating_add(1);
+    drawn.max(Epoch(next_second | drawn.get() & RANDOM_MASK))
+}
+
+/// Returns `least`, or the first revision of an epoch that follows `earlier`.
+pub(super) fn revision_after(least: Revision, earlier: Revision) -> Revision {
+    least.max(Revision(earlier.get().saturating_add(limits::EPOCH_REVISIONS)))
+}
+
+impl StateMachine {
+    /// Returns the state before the first entry of a cluster. A cluster that was founded in format
+    /// 1 has drawn no epoch.
+    pub fn founded(epoch: Option<Epoch>) -> Self {
+        let mut machine = Self::new(Epoch(1));
+        if epoch.is_some() {
+            machine.format = 2;
+            if !mutation::active(Mutation::FoundingRepeatsNumbers) {
+                machine.enter_epoch(epoch);
+            }
+        }
+        machine
+    }
+
+    /// Lets a state without entries begin in a later format.
+    pub fn at_least_in_format(self, format: u32) -> Self {
+        assert!(self.applied_index.get() == 0, "only an entry raises the format later");
+        Self { format: self.format.max(format), ..self }
+    }
+
+    /// Returns the revision at which the epoch began; zero if it began in format 1. Programs may
+    /// have seen changes at lower revisions that this history does not contain.
+    pub fn epoch_revision(&self) -> Revision {
+        self.epoch_revision
+    }
+
+    /// Returns true if a lease of this epoch has had this number.
+    pub(super) fn has_used_lease_number(&self, number: u64) -> bool {
+        let is_drawn = self.epoch_revision > Revision(0);
+        let before = if is_drawn { self.epoch.get() * LEASES_PER_EPOCH } else { 0 };
+        before < number && number <= self.leases_created
+    }
+
+    /// Applies `Operation::StartEpoch`.
+    pub(super) fn start_epoch(
+        &mut self,
+        start: Option<EpochStart>,
+        effects: &mut Effects,
+    ) -> Outcome {
+        if let Some(start) = start
+            && !mutation::active(Mutation::RecoveryKeepsRevision)
+        {
+            self.discard_staged();
+            // The only member applies this before it serves, so nobody waits for the compaction.
+            while self.compact_revision < self.revision {
+                self.compact(self.revision, &mut Effects::default());
+            }
+            self.jump_to(revision_after(start.revision, self.revision), effects);
+        }
+        self.enter_epoch(start.map(|start| start.epoch));
+        Outcome::Done { revision: self.revision }
+    }
+
+    /// Continues at a much later revision. The caller has removed the history.
+    pub(super) fn jump_to(&mut self, revision: Revision, effects: &mut Effects) {
+        assert!(revision > self.revision, "a jump from {} back to {revision}", self.revision);
+        assert!(self.changed.is_empty(), "the history before {revision} is still there");
+        (self.revision, self.compact_revision) = (revision, revision);
+        self.revision_times.forget_before(revision);
+        self.revision_times.add_sample(self.wall, revision);
+        effects.compacted = Some(revision);
+    }
+
+    /// Begins the next epoch at the present revision. Entries of format 1 have drawn none.
+    pub(super) fn enter_epoch(&mut self, drawn: Option<Epoch>) {
+        let Some(drawn) = drawn else {
+            self.epoch = self.epoch.next();
+            return;
+        };
+        self.epoch = epoch_after(drawn, self.epoch);
+        self.epoch_revision = self.revision;
+        self.leases_created = self.leases_created.max(self.epoch.get() * LEASES_PER_EPOCH);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::EpochStart;
+    use crate::base::{Epoch, Revision, WallMillis};
+
+    const NOW: u64 = 1_800_000_000_000;
+    const DAY: u64 = 86_400_000;
+
+    #[test]
+    fn numbers_grow_although_the_clock_goes_back() {
+        let first = EpochStart::draw(WallMillis(NOW), u64::MAX);
+        for wall in [0, NOW - DAY, NOW] {
+            let after = |random| {
+                EpochStart::draw(WallMillis(wall), random).after(first.epoch, first.revision)
+            };
+            assert!(after(0).epoch > first.epoch && after(0).revision > first.revision);
+            assert_ne!(after(0).epoch, after(1).epoch, "two histories from the same files");
+        }
+    }
+
+    #[test]
+    fn an_old_backup_continues_above_a_history_that_it_does_not_know() {
+        let restore = |wall| EpochStart::draw(WallMillis(wall), 7).after(Epoch(1), Revision(40));
+        let written_in_a_day = 20_000 * 86_400;
+        let (first, second) = (restore(NOW), restore(NOW + DAY));
+        assert!(second.epoch > first.epoch);
+        assert!(second.revision.get() > first.revision.get() + written_in_a_day);
+    }
+
+    #[test]
+    fn only_a_forged_backup_leads_to_inexact_numbers() {
+        let start = EpochStart::draw(WallMillis(u64::MAX), u64::MAX);
+        assert!(start.is_exact());
+        assert!(!start.after(Epoch(u64::MAX), Revision(1)).is_exact());
+        assert!(!start.after(Epoch(1), Revision(u64::MAX)).is_exact());
+    }
+}

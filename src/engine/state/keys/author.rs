@@ -1,0 +1,51 @@
+//! Says who has made a version of a key, when, and why.
+
+use crate::base::{NodeId, WallMillis};
+use crate::engine::state::{Command, Operation};
+
+/// The origin of a version. Versions that were written in format 1 have none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Author {
+    /// The node that sent the request.
+    pub node: NodeId,
+    /// The user on that node. `None` if the daemon acted on its own.
+    pub uid: Option<u32>,
+    /// The leader's wall clock.
+    pub at: WallMillis,
+    /// The reason for the change.
+    pub cause: Cause,
+    /// The number of keys that earlier operations of the same transaction have changed.
+    pub order: u32,
+}
+
+/// The reason why a key has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// Its lease was revoked, or has ended with its process, connection or place.
+    LeaseEnded,
+    /// Nobody has kept its lease alive. The author's node is the leader that noticed it.
+    LeaseExpired,
+    /// A request has set or deleted it.
+    Request,
+    /// It comes from a backup.
+    Restore,
+}
+
+impl Author {
+    /// Returns the author of all versions that a command makes.
+    pub(crate) fn of(command: &Command, at: WallMillis) -> Self {
+        let (cause, uid) = match command.operation {
+            Operation::ExpireLeases { .. } => (Cause::LeaseExpired, None),
+            Operation::Release { by, .. } | Operation::RevokeLeases { by, .. } => {
+                (Cause::LeaseEnded, by)
+            }
+            Operation::AdoptLeases { .. }
+            | Operation::CancelWait { .. }
+            | Operation::NodeBooted
+            | Operation::Withdraw { .. } => (Cause::LeaseEnded, None),
+            Operation::RestoreKeys { .. } => (Cause::Restore, command.uid),
+            _ => (Cause::Request, command.uid),
+        };
+        Self { node: command.request.node, uid, at, cause, order: 0 }
+    }
+}

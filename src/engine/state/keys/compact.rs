@@ -1,0 +1,79 @@
+//! Compacts the history: removes old versions when the oldest readable revision moves up.
+//!
+//! The leader decides in `replica/` when to compact; operators may also ask for it.
+//!
+//! After a compaction at `C`, a reader at `C` or later sees the same as before. Every change of a
+//! revision above `C` is still there with its previous value, including tombstones. So a watch that
+//! resumes at `C + 1` misses nothing (etcd#18089, etcd#19179). A tombstone at `C` or below is
+//! removed, because no watch can ask for it any more. `trail.rs` keeps some of what is removed.
+//!
+//! The size of the store does not matter, because only keys that changed in the revisions that
+//! become unreadable can have versions to remove. One entry compacts whole revisions up to a limit
+//! of changes, and leaves the rest to further entries.
+
+use std::sync::Arc;
+
+use crate::base::{Revision, limits};
+use crate::engine::state::{EventKind, Operation, Outcome, Refusal, RevisionEvents, StateMachine};
+
+use super::trail::leaves_trail;
+use crate::engine::state::machine::Effects;
+
+impl StateMachine {
+    /// Applies `Operation::Compact`.
+    pub(crate) fn compact(&mut self, revision: Revision, effects: &mut Effects) -> Outcome {
+        if revision <= self.compact_revision {
+            return Refusal::Compacted { compact_revision: self.compact_revision }.into();
+        }
+        if revision > self.revision {
+            return Refusal::FutureRevision { revision: self.revision }.into();
+        }
+        let first = self.first_retained();
+        let wanted = (revision.get() + 1).saturating_sub(first.get());
+        let wanted = usize::try_from(wanted).expect("all revisions to compact are in memory");
+        assert!(
+            wanted <= self.changed.len(),
+            "{wanted} revisions to compact, {} are retained",
+            self.changed.len()
+        );
+        // Larger steps if many revisions wait, so that compaction always keeps up with the writes.
+        let limit = (wanted / 16).clamp(limits::COMPACTED_CHANGES_MAX, limits::ENTRY_CHANGES_MAX);
+        let mut changes = 0;
+        let fits = |revision: &&Arc<RevisionEvents>| {
+            changes += revision.events.len();
+            changes <= limit || changes == revision.events.len()
+        };
+        let count = self.changed.iter().take(wanted).take_while(fits).count();
+        let asked = revision;
+        let revision = match count == wanted {
+            true => asked,
+            false => Revision(first.get() + count as u64 - 1),
+        };
+        effects.rest = (revision < asked).then_some(Operation::Compact { revision: asked });
+        for reached in self.changed.drain(..count) {
+            for event in &reached.events {
+                if event.kind == EventKind::Put && event.previous.is_none() {
+                    // An older version can only be a tombstone, which its own event removes.
+                    continue;
+                }
+                let key = &event.record.key;
+                let Some(trimmed) = self.keys.trim(key, revision) else { continue };
+                if leaves_trail(self.format, key) {
+                    self.trails.extend(key, trimmed, &mut self.unsaved);
+                } else {
+                    for version in trimmed.versions {
+                        self.unsaved.drop_version(key, version.revision);
+                    }
+                }
+            }
+        }
+        self.trails.shrink(&mut self.unsaved);
+        if self.changed.capacity() > 4 * self.changed.len() + 1_024 {
+            self.changed.shrink_to_fit();
+        }
+        self.compact_revision = revision;
+        self.revision_times.forget_before(revision);
+        effects.compacted = Some(revision);
+        Outcome::Compacted { compact_revision: revision, revision: self.revision }
+    }
+}

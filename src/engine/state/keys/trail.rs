@@ -1,0 +1,176 @@
+//! Keeps the last versions of a key beyond their compaction, so that people can see who changed the
+//! key, and what it was before.
+//!
+//! A compaction moves versions from the history of a key to its *trail*. They keep their rows and
+//! their share of the digest, so that nothing is written twice and a put does no work for the
+//! trail. No read, transaction or watch sees a trail.
+//!
+//! Trails are outside of the quota, because deleting and compacting must always free a full store.
+//! They have fixed budgets instead, one for each [`Pool`], so that neither short-lived keys nor
+//! large values push out the past of an ordinary setting. A full pool drops the trail that has not
+//! grown for the longest time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::base::{Revision, is_reserved, limits};
+use crate::engine::state::{
+    Author, Operation, Outcome, Record, Selection, StateMachine, UnsavedRows,
+};
+
+use super::{Trimmed, Version};
+use crate::engine::state::digest::Digest;
+use crate::engine::state::machine::Effects;
+
+/// One change in the log of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyChange {
+    /// The revision of the change.
+    pub revision: Revision,
+    /// The key after the change. `None` if it was deleted.
+    pub record: Option<Record>,
+    /// Who made the change. `None` if it was made in format 1.
+    pub author: Option<Author>,
+}
+
+/// The trails of all keys.
+///
+/// - The history of a key continues its trail without a gap.
+/// - Each trail is in exactly one pool, which follows from its versions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Trails {
+    map: BTreeMap<Bytes, Trimmed>,
+    pools: Pools,
+    pub(crate) digest: Digest,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Pools {
+    changed: Pool,
+    deleted: Pool,
+    large: Pool,
+}
+
+/// Trails that share a budget.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Pool {
+    /// The keys, by the revision at which their trail ends.
+    keys: BTreeSet<(Revision, Bytes)>,
+    bytes: u64,
+}
+
+impl Pools {
+    /// Returns the pool and the size of a trail.
+    fn of(&mut self, key: &Bytes, trail: &Trimmed) -> (&mut Pool, u64) {
+        let bytes = trail.versions.iter().map(|version| version.bytes(key)).sum();
+        let pool = match trail.versions.last() {
+            _ if bytes > limits::TRAIL_LARGE_BYTES => &mut self.large,
+            Some(Version { content: None, .. }) => &mut self.deleted,
+            _ => &mut self.changed,
+        };
+        (pool, bytes)
+    }
+
+    fn enter(&mut self, key: &Bytes, trail: &Trimmed) {
+        let (pool, bytes) = self.of(key, trail);
+        pool.keys.insert((trail.until, key.clone()));
+        pool.bytes += bytes;
+    }
+
+    fn leave(&mut self, key: &Bytes, trail: &Trimmed) {
+        let (pool, bytes) = self.of(key, trail);
+        pool.keys.remove(&(trail.until, key.clone()));
+        pool.bytes -= bytes;
+    }
+
+    /// Returns the key with the oldest trail in a pool that exceeds its budget.
+    fn excess(&self) -> Option<Bytes> {
+        let mut pools = [&self.changed, &self.deleted, &self.large].into_iter();
+        let full = pools.find(|pool| pool.bytes > limits::TRAIL_POOL_BYTES_MAX)?;
+        full.keys.first().map(|(_, key)| key.clone())
+    }
+}
+
+impl Trails {
+    /// Returns all versions with their keys.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = (&Bytes, &Version)> {
+        self.map.iter().flat_map(|(key, trail)| trail.versions.iter().map(move |it| (key, it)))
+    }
+
+    /// Continues the trail of a key, and drops its oldest versions if it has too many.
+    pub(crate) fn extend(&mut self, key: &Bytes, next: Trimmed, unsaved: &mut UnsavedRows) {
+        let trail = self.map.entry(key.clone()).and_modify(|trail| self.pools.leave(key, trail));
+        let trail = trail.or_default();
+        trail.until = next.until;
+        for version in next.versions {
+            if trail.versions.len() == limits::TRAIL_VERSIONS_MAX {
+                let oldest = trail.versions.remove(0);
+                self.digest.subtract(oldest.hash);
+                unsaved.drop_version(key, oldest.revision);
+            }
+            self.digest.add(version.hash);
+            trail.versions.reserve_exact(1);
+            trail.versions.push(version);
+        }
+        self.pools.enter(key, trail);
+    }
+
+    fn remove(&mut self, key: &Bytes, unsaved: &mut UnsavedRows) {
+        let trail = self.map.remove(key).expect("the key was found among the trails");
+        self.pools.leave(key, &trail);
+        for version in trail.versions {
+            self.digest.subtract(version.hash);
+            unsaved.drop_version(key, version.revision);
+        }
+    }
+
+    /// Drops trails until all pools are within their budgets.
+    pub(crate) fn shrink(&mut self, unsaved: &mut UnsavedRows) {
+        while let Some(key) = self.pools.excess() {
+            self.remove(&key, unsaved);
+        }
+    }
+
+    /// Drops all trails.
+    pub(crate) fn clear(&mut self, unsaved: &mut UnsavedRows) {
+        for (key, version) in std::mem::take(self).versions() {
+            unsaved.drop_version(key, version.revision);
+        }
+    }
+}
+
+/// Returns true if the compacted versions of a key are kept. Most reserved keys are places, whose
+/// past is in `holds.rs`.
+pub(crate) fn leaves_trail(format: u32, key: &[u8]) -> bool {
+    format >= 2 && !is_reserved(key)
+}
+
+impl StateMachine {
+    /// Returns the changes of a key that are remembered, the newest first, from the revision `last`
+    /// back. None is missing between them.
+    pub fn key_log(&self, key: &Bytes, last: Revision) -> impl Iterator<Item = KeyChange> {
+        let trail = self.trails.map.get(key).into_iter().flat_map(|trail| &trail.versions);
+        let history = self.keys.history(key).into_iter().flat_map(|(_, it)| it.versions());
+        let versions = trail.chain(history).rev().skip_while(move |it| it.revision > last);
+        versions.map(|it| KeyChange {
+            revision: it.revision,
+            record: it.record(key),
+            author: it.author,
+        })
+    }
+
+    /// Applies `Operation::Forget`.
+    pub(crate) fn forget(&mut self, selection: &Selection, effects: &mut Effects) -> Outcome {
+        let keys = self.trails.map.range(selection.start().clone()..).map(|(key, _)| key);
+        let keys = keys.take_while(|key| selection.reaches(key));
+        let keys: Vec<Bytes> = keys.take(limits::ENTRY_CHANGES_MAX).cloned().collect();
+        if keys.len() == limits::ENTRY_CHANGES_MAX {
+            effects.rest = Some(Operation::Forget { selection: selection.clone() });
+        }
+        for key in &keys {
+            self.trails.remove(key, &mut self.unsaved);
+        }
+        Outcome::Done { revision: self.revision }
+    }
+}

@@ -1,0 +1,493 @@
+//! Creates, binds, adopts and ends leases.
+//!
+//! Every lease that is bound to a connection or a process on a host is a child of that host's
+//! lease, and ends with it. A host has one such lease for each boot of its daemon.
+//!
+//! When a daemon starts again, its leases stay under the host lease of the earlier boot, which no
+//! longer gets keepalives. They last until they expire, or until the new boot adopts one that is
+//! bound to a process. So the keepalives of the new boot never extend the lease of a connection, or
+//! of a process that has died in between.
+//!
+//! The leader decides in `replica/` which leases are overdue. This file only ends them, or finds
+//! that the decision is void. `keys.rs` keeps the key sets of the leases up to date.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{Boot, LeaseId, NodeId, RequestId, Revision, Term, limits, mix, unmix};
+use crate::engine::state::{
+    Bind, Lease, LeaseChange, Limit, NewLease, Operation, Outcome, Refusal, RowKey, StateMachine,
+};
+
+use super::digest::lease_hash;
+use super::machine::Effects;
+use super::rows::lease_row;
+
+/// All leases.
+///
+/// - `children` has exactly the pairs (parent, child) of all leases with a parent. The parent
+///   exists.
+/// - `hosts` has exactly the leases with `Bind::Node`: at most one for each boot of a node.
+/// - `restarts` has exactly the leases with `Bind::Restart`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Leases {
+    map: BTreeMap<LeaseId, Lease>,
+    children: BTreeSet<(LeaseId, LeaseId)>,
+    hosts: BTreeMap<(NodeId, Boot), LeaseId>,
+    restarts: BTreeSet<(NodeId, LeaseId)>,
+}
+
+impl Bind {
+    /// Returns true if the lease belongs to the daemon itself, so that no caller may end it.
+    pub fn is_of_daemon(self) -> bool {
+        matches!(self, Self::Node | Self::Restart)
+    }
+}
+
+impl Lease {
+    /// Returns true if an announced restart of its node prolongs this lease.
+    pub fn waits_for_restart(&self) -> bool {
+        matches!(self.bind, Bind::None | Bind::Process) && self.ttl < limits::RESTART_TTL
+    }
+}
+
+impl Leases {
+    /// Returns the lease with this id.
+    pub(super) fn find(&self, lease: LeaseId) -> Option<&Lease> {
+        self.map.get(&lease)
+    }
+
+    /// Returns all leases in order of their ids.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Lease> {
+        self.map.values()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.map.len()
+    }
+
+    /// Returns the host lease of the newest boot that has one.
+    pub(super) fn host(&self, node: NodeId) -> Option<&Lease> {
+        let boots = self.hosts.range((node, Boot(0))..=(node, Boot(u64::MAX)));
+        boots.last().map(|(_, lease)| &self.map[lease])
+    }
+
+    /// Returns true if this boot of a node has a host lease.
+    pub(super) fn has_host(&self, node: NodeId, boot: Boot) -> bool {
+        self.hosts.contains_key(&(node, boot))
+    }
+
+    /// Returns the direct children of a lease, in order of their ids.
+    pub(super) fn children(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
+        let pairs = self.children.range((lease, LeaseId(0))..=(lease, LeaseId(u64::MAX)));
+        pairs.map(|(_, child)| *child)
+    }
+
+    /// Refuses to attach a key to a lease that does not exist, or that has too many keys.
+    pub(super) fn check_attach(
+        &self,
+        key: &[u8],
+        lease: Option<LeaseId>,
+        format: u32,
+    ) -> Result<(), Refusal> {
+        let Some(id) = lease else { return Ok(()) };
+        let lease = self.find(id).ok_or(Refusal::LeaseNotFound { lease: id })?;
+        let max = if format < 2 { limits::LEASE_KEYS_FORMAT_1_MAX } else { limits::LEASE_KEYS_MAX };
+        if lease.keys.len() >= max && !lease.keys.contains(key) {
+            return Err(Refusal::TooLarge(Limit::LeaseKeys));
+        }
+        Ok(())
+    }
+
+    /// Returns the key set of an existing lease.
+    pub(super) fn keys_mut(&mut self, lease: LeaseId) -> &mut BTreeSet<Bytes> {
+        let lease = self.map.get_mut(&lease);
+        &mut lease.expect("callers attach keys to existing leases only").keys
+    }
+
+    /// Adds a lease to all indexes.
+    pub(super) fn insert(&mut self, lease: Lease) {
+        let id = lease.id;
+        assert!(id != LeaseId(0), "the id of a lease is never zero");
+        if let Some(parent) = lease.parent {
+            self.children.insert((parent, id));
+        }
+        if lease.bind == Bind::Node {
+            let other = self.hosts.insert((lease.node, lease.boot), id);
+            assert!(other.is_none(), "{}/{} has two host leases", lease.node, lease.boot);
+        }
+        if lease.bind == Bind::Restart {
+            self.restarts.insert((lease.node, id));
+        }
+        let other = self.map.insert(id, lease);
+        assert!(other.is_none(), "lease {id} was made twice");
+    }
+
+    /// Returns the host leases of the node's boots before the boot of the request.
+    fn hosts_of_earlier_boots(&self, request: RequestId) -> Vec<LeaseId> {
+        let former = (request.node, Boot(0))..(request.node, request.boot);
+        self.hosts.range(former).map(|(_, lease)| *lease).collect()
+    }
+
+    /// Changes an existing lease that is no host lease, and updates the indexes. Returns the lease
+    /// as it was before, without its keys.
+    fn change(&mut self, id: LeaseId, change: impl FnOnce(&mut Lease)) -> Lease {
+        let lease = self.map.get_mut(&id).expect("callers change existing leases only");
+        assert!(lease.bind != Bind::Node, "host lease {id} must not change");
+        let before = Lease { keys: BTreeSet::new(), info: lease.info.clone(), ..lease.clone() };
+        change(lease);
+        assert!(lease.id == id, "lease {id} became {}", lease.id);
+        let after = lease.parent;
+        if before.parent != after {
+            self.children.extend(after.map(|parent| (parent, id)));
+            if let Some(parent) = before.parent {
+                self.children.remove(&(parent, id));
+            }
+        }
+        before
+    }
+
+    fn remove(&mut self, id: LeaseId) -> Lease {
+        let lease = self.map.remove(&id).expect("callers end existing leases only");
+        assert!(lease.keys.is_empty(), "lease {id} ends with {} keys", lease.keys.len());
+        if let Some(parent) = lease.parent {
+            self.children.remove(&(parent, id));
+        }
+        if lease.bind == Bind::Node {
+            self.hosts.remove(&(lease.node, lease.boot));
+        }
+        self.restarts.remove(&(lease.node, id));
+        lease
+    }
+}
+
+/// Returns the id of the lease with this number. Each number has another id, and no id exceeds the
+/// signed integers of etcd's API.
+pub(super) fn numbered_lease(number: u64) -> LeaseId {
+    let mut id = mix(number);
+    while id > i64::MAX as u64 {
+        id = mix(id);
+    }
+    LeaseId(id)
+}
+
+/// Returns the number whose [`numbered_lease`] is this id, if there is one.
+fn number_of(id: LeaseId) -> Option<u64> {
+    let is_signed = |number: &u64| *number <= i64::MAX as u64;
+    let ids = std::iter::successors(Some(id.get()).filter(is_signed), |id| Some(unmix(*id)));
+    ids.skip(1).find(is_signed)
+}
+
+impl StateMachine {
+    /// Returns the announced restarts that must end before this lease may expire.
+    pub fn restarts_before(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
+        let waits = self.leases.find(lease).filter(|lease| {
+            lease.waits_for_restart() && !mutation::active(Mutation::RestartEndsLeases)
+        });
+        waits.into_iter().flat_map(move |lease| {
+            let of_node = (lease.node, LeaseId(0))..=(lease.node, LeaseId(u64::MAX));
+            // Nothing was promised for a lease of a later boot, unless that boot has adopted it.
+            let is_covered = move |restart: &LeaseId| {
+                lease.boot <= self.leases.map[restart].boot || lease.bind == Bind::Process
+            };
+            self.leases.restarts.range(of_node).map(|&(_, id)| id).filter(is_covered)
+        })
+    }
+
+    /// Applies `Operation::GrantLease`.
+    ///
+    /// `Bind::Node` has no refusal of its own, because callers cannot send it. The answer is the
+    /// same as for a lease that does not exist.
+    pub(super) fn grant(
+        &mut self,
+        request: RequestId,
+        new: &NewLease,
+        effects: &mut Effects,
+    ) -> Outcome {
+        if let Err(refusal) = check_bind(new) {
+            return refusal.into();
+        }
+        let lease = self.create_lease(request, new, false, effects);
+        Outcome::Granted { lease, revision: self.revision }
+    }
+
+    /// Applies `Operation::GrantChosenLease`. The id of a numbered lease stays taken after its end,
+    /// because its holder relies on a failing keepalive to learn that its locks are gone.
+    pub(super) fn grant_chosen(
+        &mut self,
+        request: RequestId,
+        id: LeaseId,
+        new: &NewLease,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let was_numbered = number_of(id).is_some_and(|number| self.has_used_lease_number(number));
+        if was_numbered || self.leases.find(id).is_some() {
+            return Refusal::PreconditionFailed { mod_revision: Revision(0) }.into();
+        }
+        self.leases_created += 1;
+        // An expiry that was decided for an earlier lease with this id must be void.
+        let generation = self.applied_index.get();
+        self.begin_lease(Lease { generation, ..lease_of(id, request, new) }, effects);
+        Outcome::Granted { lease: id, revision: self.revision }
+    }
+
+    /// Creates a lease. If it needs the host lease as its parent, creates that first.
+    pub(super) fn create_lease(
+        &mut self,
+        request: RequestId,
+        new: &NewLease,
+        owned_by_place: bool,
+        effects: &mut Effects,
+    ) -> LeaseId {
+        let parent = match new.bind {
+            Bind::Connection | Bind::Process => Some(self.host_lease_of(request, effects)),
+            Bind::Node | Bind::None | Bind::Restart => None,
+        };
+        self.leases_created = self.free_lease_number(0);
+        let id = numbered_lease(self.leases_created);
+        self.begin_lease(Lease { parent, owned_by_place, ..lease_of(id, request, new) }, effects);
+        id
+    }
+
+    /// Returns the number of the lease that follows `others` new ones. A number is passed over if a
+    /// caller has chosen its id.
+    fn free_lease_number(&self, others: usize) -> u64 {
+        let is_free = |number: &u64| self.leases.find(numbered_lease(*number)).is_none();
+        (self.leases_created + 1..).filter(is_free).nth(others).expect("the numbers do not end")
+    }
+
+    fn begin_lease(&mut self, lease: Lease, effects: &mut Effects) {
+        self.digest.add(lease_hash(&lease));
+        self.unsaved.create(RowKey::Lease(lease.id), lease_row(&lease));
+        effects.leases.push(LeaseChange::Began(lease.id));
+        self.leases.insert(lease);
+    }
+
+    /// Returns the id that `create_lease` would give to this lease now.
+    pub(super) fn next_lease_id(&self, request: RequestId, new: &NewLease) -> LeaseId {
+        let is_bound = matches!(new.bind, Bind::Connection | Bind::Process);
+        let makes_host = is_bound && !self.leases.has_host(request.node, request.boot);
+        numbered_lease(self.free_lease_number(usize::from(makes_host)))
+    }
+
+    fn host_lease_of(&mut self, request: RequestId, effects: &mut Effects) -> LeaseId {
+        if let Some(lease) = self.leases.hosts.get(&(request.node, request.boot)) {
+            return *lease;
+        }
+        let host = NewLease {
+            ttl: limits::HOST_LEASE_TTL,
+            bind: Bind::Node,
+            pid: None,
+            uid: 0,
+            info: String::new(),
+            process: None,
+        };
+        self.create_lease(request, &host, false, effects)
+    }
+
+    /// Applies `Operation::RevokeLeases`.
+    pub(super) fn revoke(
+        &mut self,
+        leases: &[LeaseId],
+        by: Option<u32>,
+        effects: &mut Effects,
+    ) -> Outcome {
+        if let [lease] = leases
+            && self.leases.find(*lease).is_none()
+        {
+            return Refusal::LeaseNotFound { lease: *lease }.into();
+        }
+        let found: BTreeSet<LeaseId> =
+            leases.iter().copied().filter(|lease| self.leases.find(*lease).is_some()).collect();
+        let left = self.end_leases(&found, effects);
+        let revoked = (found.len() - left.len()) as u64;
+        if !left.is_empty() {
+            effects.rest = Some(Operation::RevokeLeases { leases: left, by });
+        }
+        Outcome::Revoked { revoked, revision: self.revision_after(effects) }
+    }
+
+    /// Applies `Operation::ExpireLeases`. `named` is the term of the leader that found the leases
+    /// overdue. If that leader was deposed since, the entry has another term, and nothing ends
+    /// (etcd#15247). A lease that was adopted since has another generation, and stays.
+    ///
+    /// A host lease ends only if all its children are named too. A child that was created after the
+    /// leader decided has its full time to live. Then the host lease stays as well, and its time to
+    /// live starts again. The same holds for a lease whose node has announced a restart since.
+    pub(super) fn expire(
+        &mut self,
+        named: Term,
+        leases: &[(LeaseId, u64)],
+        effects: &mut Effects,
+    ) -> Outcome {
+        if named == self.applied_term || mutation::active(Mutation::ExpiryIgnoresTerm) {
+            let due = leases.iter().filter(|(lease, generation)| {
+                self.leases.find(*lease).is_some_and(|lease| lease.generation == *generation)
+            });
+            let due: BTreeMap<LeaseId, u64> = due.copied().collect();
+            let is_over =
+                |lease| self.restarts_before(lease).chain([lease]).all(|it| due.contains_key(&it));
+            let may_end =
+                |&lease: &LeaseId| self.leases.children(lease).chain([lease]).all(is_over);
+            let (ends, stay): (BTreeSet<_>, BTreeSet<_>) = due.keys().copied().partition(may_end);
+            effects.leases.extend(stay.into_iter().map(LeaseChange::Began));
+            let left = self.end_leases(&ends, effects);
+            if !left.is_empty() {
+                let leases = left.into_iter().map(|lease| (lease, due[&lease])).collect();
+                effects.rest = Some(Operation::ExpireLeases { term: named, leases });
+            }
+        }
+        Outcome::Done { revision: self.revision_after(effects) }
+    }
+
+    /// Applies `Operation::NodeBooted`. The earlier boots of this daemon can no longer keep leases
+    /// alive, so the children of their host leases end. Only those stay that are bound to a process
+    /// that can be identified again: the new boot adopts them.
+    pub(super) fn node_booted(&mut self, request: RequestId, effects: &mut Effects) -> Outcome {
+        let mut ends = BTreeSet::new();
+        for host in self.leases.hosts_of_earlier_boots(request) {
+            let go = self.leases.children(host).filter(|&child| !self.survives_boot(child));
+            ends.extend(go.take(limits::ENTRY_CHANGES_MAX));
+        }
+        let left = self.end_leases(&ends, effects);
+        self.end_empty_hosts(request, effects);
+        if !left.is_empty() || !effects.have_room_for_lease(0) {
+            effects.rest = Some(Operation::NodeBooted);
+        }
+        Outcome::Done { revision: self.revision_after(effects) }
+    }
+
+    /// Ends the host leases of the node's earlier boots that have no children.
+    fn end_empty_hosts(&mut self, request: RequestId, effects: &mut Effects) {
+        let is_empty = |host: &LeaseId| self.leases.children(*host).next().is_none();
+        let hosts =
+            self.leases.hosts_of_earlier_boots(request).into_iter().filter(is_empty).collect();
+        self.end_leases(&hosts, effects);
+    }
+
+    /// Returns true if the lease stays when the boot that granted it has ended.
+    fn survives_boot(&self, lease: LeaseId) -> bool {
+        let lease = self.leases.find(lease);
+        lease.is_some_and(|lease| lease.bind == Bind::Process && lease.process.is_some())
+    }
+
+    /// Applies `Operation::AdoptLeases`. The generation of each lease grows, so that an expiry that
+    /// was decided before is void. The time to live starts again: the new boot counts from this
+    /// entry how long the holder may rely on the lease.
+    pub(super) fn adopt(
+        &mut self,
+        request: RequestId,
+        leases: &[LeaseId],
+        effects: &mut Effects,
+    ) -> Outcome {
+        let (node, boot) = (request.node, request.boot);
+        let may = |lease: &Lease| lease.node == node && lease.boot <= boot;
+        let found: BTreeSet<LeaseId> = leases
+            .iter()
+            .copied()
+            .filter(|&id| self.survives_boot(id) && self.leases.find(id).is_some_and(may))
+            .collect();
+        for id in found {
+            let host = self.host_lease_of(request, effects);
+            self.change_lease(id, |lease| {
+                (lease.parent, lease.boot) = (Some(host), boot);
+                lease.generation += 1;
+            });
+            effects.leases.push(LeaseChange::Began(id));
+        }
+        self.end_empty_hosts(request, effects);
+        Outcome::Done { revision: self.revision_after(effects) }
+    }
+
+    /// Applies `Operation::BindLease`.
+    pub(super) fn bind(&mut self, request: RequestId, id: LeaseId, process: &str) -> Outcome {
+        // Only the node that watches the process can identify it.
+        let is_of_node = |lease: &Lease| lease.bind == Bind::Process && lease.node == request.node;
+        if !self.leases.find(id).is_some_and(is_of_node) {
+            return Refusal::LeaseNotFound { lease: id }.into();
+        }
+        self.change_lease(id, |lease| lease.process = Some(process.to_owned()));
+        Outcome::Done { revision: self.revision }
+    }
+
+    /// Removes the process from a lease that this entry created, so that the lease ends with the
+    /// daemon.
+    pub(super) fn unbind(&mut self, id: LeaseId) {
+        self.change_lease(id, |lease| lease.process = None);
+    }
+
+    fn change_lease(&mut self, id: LeaseId, change: impl FnOnce(&mut Lease)) {
+        let before = self.leases.change(id, change);
+        let after = self.leases.find(id).expect("the lease was changed above");
+        assert!(before.parent.is_none() == after.parent.is_none(), "lease {id} left its host");
+        self.digest.subtract(lease_hash(&before));
+        self.digest.add(lease_hash(after));
+        self.unsaved.set(RowKey::Lease(after.id), lease_row(after));
+    }
+
+    /// Ends existing leases with all their children and keys, until the entry has changed as much
+    /// as one entry may. Returns the leases that are left.
+    pub(super) fn end_leases(
+        &mut self,
+        leases: &BTreeSet<LeaseId>,
+        effects: &mut Effects,
+    ) -> Vec<LeaseId> {
+        for &lease in leases {
+            // Children end before their parent, so that the parent of a lease always exists.
+            let children = self.leases.children(lease).take(limits::ENTRY_CHANGES_MAX);
+            for id in children.collect::<Vec<_>>().into_iter().chain([lease]) {
+                // The lease may have ended already, together with its host lease.
+                let Some(found) = self.leases.find(id) else { continue };
+                if !effects.have_room_for_lease(found.keys.len()) {
+                    let exists = |lease: &LeaseId| self.leases.find(*lease).is_some();
+                    return leases.iter().copied().filter(exists).collect();
+                }
+                self.end_lease(id, effects);
+            }
+        }
+        Vec::new()
+    }
+
+    fn end_lease(&mut self, id: LeaseId, effects: &mut Effects) {
+        if mutation::active(Mutation::DeadWaiterStays) {
+            self.leases.keys_mut(id).retain(|key| !key.starts_with(b"_"));
+        }
+        let lease = self.leases.find(id).expect("callers end existing leases only");
+        let keys: Vec<Bytes> = lease.keys.iter().cloned().collect();
+        for key in keys {
+            assert!(self.delete_key(&key, effects), "a key of lease {id} does not exist");
+        }
+        let lease = self.leases.remove(id);
+        self.digest.subtract(lease_hash(&lease));
+        self.unsaved.remove(RowKey::Lease(id));
+        effects.leases.push(LeaseChange::Ended(id));
+    }
+}
+
+fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
+    Lease {
+        id,
+        ttl: new.ttl,
+        bind: new.bind,
+        parent: None,
+        node: request.node,
+        boot: request.boot,
+        pid: new.pid,
+        uid: new.uid,
+        info: new.info.clone(),
+        generation: 1,
+        owned_by_place: false,
+        process: new.process.clone().filter(|_| new.bind == Bind::Process),
+        keys: BTreeSet::new(),
+    }
+}
+
+/// Refuses `Bind::Node`, because a host lease is created only as a parent.
+pub(super) fn check_bind(new: &NewLease) -> Result<(), Refusal> {
+    match new.bind {
+        Bind::Node => Err(Refusal::LeaseNotFound { lease: LeaseId(0) }),
+        Bind::Connection | Bind::None | Bind::Process | Bind::Restart => Ok(()),
+    }
+}

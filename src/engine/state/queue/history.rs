@@ -1,0 +1,241 @@
+//! Remembers who has held each lock and led each election, since when, and why not any more.
+//!
+//! `queue.rs` reports when a place begins to hold and when it leaves. Only exclusive places are
+//! remembered: thousands of shared ones can begin to hold in a single entry. Barriers have no
+//! holders.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::{LeaseId, NodeId, Token, WallMillis, limits};
+use crate::engine::state::{Bind, Command, Lease, Operation, QueueName, Row, RowKey, StateMachine};
+
+use crate::engine::state::digest::hold_hash;
+use crate::engine::state::machine::Effects;
+
+/// The time in which one place held a lock or led an election.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hold {
+    /// The token of the place.
+    pub token: Token,
+    /// The lock or election.
+    pub queue: QueueName,
+    /// The node whose API created the lease of the place.
+    pub node: NodeId,
+    /// The process of the lease.
+    pub pid: Option<u32>,
+    /// The user of the lease.
+    pub uid: u32,
+    /// The free text of the lease.
+    pub info: String,
+    /// The stamp of the entry with which the place began to hold.
+    pub since: WallMillis,
+    /// The end. `None` while the place holds.
+    pub end: Option<HoldEnd>,
+}
+
+/// The end of a hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HoldEnd {
+    /// The stamp of the entry that removed the place.
+    pub at: WallMillis,
+    /// The reason.
+    pub reason: EndReason,
+    /// The clock of the log at that moment, if it differs from `at`. It orders the past holds,
+    /// because a wall clock can be wrong.
+    pub log_time: Option<WallMillis>,
+}
+
+/// The reason why a place holds no longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EndReason {
+    /// Another user, or a user on another node, has ended the lease or released the place.
+    Revoked {
+        /// The node that received the request.
+        node: NodeId,
+        /// The user who sent it.
+        uid: u32,
+    },
+    /// The process of the holder has exited, or its connection was closed.
+    Exited,
+    /// The caller has not sent keepalives for its lease.
+    Expired,
+    /// The node of the holder has not kept its leases alive: it was down or disconnected.
+    NodeLost,
+    /// The daemon was restarted, and the lease was bound to a connection.
+    NodeRestarted,
+    /// The user of the lease has released the place, on the same node.
+    Released,
+}
+
+/// What can end holds in one entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum EndCause {
+    Boot,
+    #[default]
+    Exit,
+    Expiry,
+    Request {
+        node: NodeId,
+        uid: u32,
+    },
+}
+
+impl EndCause {
+    pub(crate) fn of(command: &Command) -> Self {
+        match &command.operation {
+            Operation::ExpireLeases { .. } => Self::Expiry,
+            Operation::NodeBooted => Self::Boot,
+            Operation::Release { by: Some(uid), .. }
+            | Operation::RevokeLeases { by: Some(uid), .. } => {
+                Self::Request { node: command.request.node, uid: *uid }
+            }
+            _ => Self::Exit,
+        }
+    }
+
+    fn reason(self, lease: &Lease) -> EndReason {
+        match self {
+            Self::Boot => EndReason::NodeRestarted,
+            Self::Exit => EndReason::Exited,
+            Self::Expiry if lease.bind == Bind::None => EndReason::Expired,
+            Self::Expiry => EndReason::NodeLost,
+            Self::Request { node, uid } if (node, uid) == (lease.node, lease.uid) => {
+                EndReason::Released
+            }
+            Self::Request { node, uid } => EndReason::Revoked { node, uid },
+        }
+    }
+}
+
+/// The present and the past holds.
+///
+/// - `all` has the exclusive places that hold a lock or lead an election, and the past holds that
+///   are not forgotten.
+/// - `past` has exactly the holds with an end, at most [`PAST_HOLDS_MAX`](limits::PAST_HOLDS_MAX).
+///   The first one ended first.
+/// - `past_of_queue` has the same, at most
+///   [`PAST_HOLDS_OF_QUEUE_MAX`](limits::PAST_HOLDS_OF_QUEUE_MAX) of each queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Holds {
+    pub(crate) all: BTreeMap<Token, Hold>,
+    past: BTreeSet<(WallMillis, Token)>,
+    past_of_queue: BTreeMap<QueueName, BTreeSet<(WallMillis, Token)>>,
+}
+
+impl Holds {
+    pub(crate) fn insert(&mut self, hold: Hold) {
+        if let Some(end) = hold.end {
+            let place = (end.log_time.unwrap_or(end.at), hold.token);
+            self.past.insert(place);
+            self.past_of_queue.entry(hold.queue.clone()).or_default().insert(place);
+        }
+        self.all.insert(hold.token, hold);
+    }
+
+    /// Removes the oldest past hold of this queue if it has too many, or else the oldest one of all
+    /// if there are too many.
+    fn forget_oldest(&mut self, queue: &QueueName) -> Option<Hold> {
+        let of_queue = self.past_of_queue.get(queue)?;
+        let oldest = if of_queue.len() > limits::PAST_HOLDS_OF_QUEUE_MAX {
+            *of_queue.first()?
+        } else if self.past.len() > limits::PAST_HOLDS_MAX {
+            *self.past.first()?
+        } else {
+            return None;
+        };
+        self.past.remove(&oldest);
+        let hold = self.all.remove(&oldest.1)?;
+        let of_queue = self.past_of_queue.get_mut(&hold.queue)?;
+        of_queue.remove(&oldest);
+        if of_queue.is_empty() {
+            self.past_of_queue.remove(&hold.queue);
+        }
+        Some(hold)
+    }
+}
+
+impl StateMachine {
+    /// Returns the present hold of the place with this token. `None` if the place does not hold, or
+    /// is shared.
+    pub fn hold(&self, token: Token) -> Option<&Hold> {
+        self.holds.all.get(&token).filter(|hold| hold.end.is_none())
+    }
+
+    /// Returns the holds of a lock or an election that have ended, the newest first.
+    pub fn past_holds(&self, queue: &QueueName) -> impl Iterator<Item = &Hold> {
+        let past = self.holds.past_of_queue.get(queue).into_iter().flatten();
+        past.rev().filter_map(|(_, token)| self.holds.all.get(token))
+    }
+
+    /// Notes that a place holds from now on, unless that is known already.
+    pub(crate) fn hold_began(
+        &mut self,
+        queue: &QueueName,
+        token: Token,
+        lease: LeaseId,
+        effects: &mut Effects,
+    ) {
+        let Some(lease) = self.leases.find(lease) else { return };
+        if self.holds.all.contains_key(&token) {
+            return;
+        }
+        let hold = Hold {
+            token,
+            queue: queue.clone(),
+            node: lease.node,
+            pid: lease.pid,
+            uid: lease.uid,
+            info: lease.info.clone(),
+            since: effects.wall.unwrap_or(self.wall),
+            end: None,
+        };
+        effects.holds.insert(token);
+        self.store_hold(hold);
+    }
+
+    /// Notes that a place has left its queue, if it held.
+    pub(crate) fn hold_ended(&mut self, token: Token, lease: LeaseId, effects: &Effects) {
+        if self.hold(token).is_none() {
+            return;
+        }
+        let Some(mut hold) = self.holds.all.remove(&token) else { return };
+        self.digest.subtract(hold_hash(&hold));
+        if effects.holds.contains(&token) {
+            // One entry ends several leases of a host. The next place in the queue may be one of
+            // them, and has never held.
+            self.unsaved.remove(RowKey::Hold(token));
+            return;
+        }
+        let lease = self.leases.find(lease);
+        let reason = lease.map_or(EndReason::Exited, |lease| match effects.cause.reason(lease) {
+            EndReason::NodeLost if self.format >= 3 && self.has_restarted_since(lease) => {
+                EndReason::NodeRestarted
+            }
+            reason => reason,
+        });
+        let (at, log_time) = (effects.wall.unwrap_or(self.wall), effects.wall.map(|_| self.wall));
+        hold.end = Some(HoldEnd { at, reason, log_time });
+        let queue = hold.queue.clone();
+        self.store_hold(hold);
+        if let Some(oldest) = self.holds.forget_oldest(&queue) {
+            self.digest.subtract(hold_hash(&oldest));
+            self.unsaved.remove(RowKey::Hold(oldest.token));
+        }
+    }
+
+    /// Returns true if a lease was bound to a connection of a daemon that has started again.
+    fn has_restarted_since(&self, lease: &Lease) -> bool {
+        lease.bind == Bind::Connection
+            && self.requests.get(&lease.node).is_some_and(|requests| requests.boot > lease.boot)
+    }
+
+    fn store_hold(&mut self, hold: Hold) {
+        self.digest.add(hold_hash(&hold));
+        let (key, row) = (RowKey::Hold(hold.token), Row::Hold(hold.clone()));
+        match hold.end {
+            None => self.unsaved.create(key, row),
+            Some(_) => self.unsaved.set(key, row),
+        }
+        self.holds.insert(hold);
+    }
+}

@@ -1,0 +1,536 @@
+//! Maintains the queues of locks, semaphores and elections, and decides which places hold.
+//!
+//! A place is a key `_locks/<name>/<lease>` or `_elections/<name>/<lease>` that is attached to the
+//! lease in its name. Its create revision is its rank and its fencing token. The first `slots`
+//! places hold. In a lock with one slot, all shared places before the first exclusive one hold
+//! together. When a holder leaves, the next place holds without a further write.
+//!
+//! A place ends with its lease, so that a waiter whose lease has ended never gets the lock
+//! (etcd#11456).
+//!
+//! `barrier.rs` decides when the places of a barrier are released, `place_key.rs` how the keys of
+//! places are named, and `replica/leases/promises.rs` until when a holder may rely on its lease.
+
+pub(super) mod barrier;
+pub(super) mod entry_key;
+pub(super) mod history;
+pub(super) mod withdraw;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{LeaseId, RequestId, Revision, Token, is_reserved};
+use crate::engine::state::{
+    Acquire, EventKind, Holder, Mode, Outcome, QueueEntry, QueueKind, QueueName, QueueView, Record,
+    Refusal, Row, RowKey, StateMachine, WaitPolicy, parse_queue_key, queue_key,
+};
+
+use super::digest::queue_hash;
+use super::lease::check_bind;
+use super::machine::Effects;
+use super::queue::barrier::release_revision;
+
+/// A lock, election or barrier that has places.
+///
+/// - There is at least one place, except while the first one is being added.
+/// - Places are in order of token.
+/// - `shared_at_head` is the number of shared places at the head.
+/// - `released` is the number of places that the barrier has released.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Queue {
+    kind: QueueKind,
+    /// How many places may hold, or how many complete a barrier; at least 1.
+    pub(super) slots: u32,
+    places: VecDeque<PlaceRecord>,
+    shared_at_head: usize,
+    released: usize,
+}
+
+/// A place as the queue stores it. The value is stored only in the key.
+///
+/// Places are ordered by token. Lease and key only order places with the same token. `Acquire`
+/// never makes such places; a transaction on reserved keys would, but the API refuses it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PlaceRecord {
+    token: Token,
+    pub(super) lease: LeaseId,
+    pub(super) key: Bytes,
+    mode: Mode,
+    /// The revision in which the barrier released the place. `None` while it waits, and in other
+    /// queues.
+    pub(super) released: Option<Revision>,
+}
+
+impl Queue {
+    /// Returns a queue without places.
+    pub(super) fn new(kind: QueueKind, slots: u32) -> Self {
+        assert!(slots > 0, "a queue has at least one slot");
+        Self { kind, slots, places: VecDeque::new(), shared_at_head: 0, released: 0 }
+    }
+
+    /// Returns the number of places.
+    pub(super) fn len(&self) -> usize {
+        self.places.len()
+    }
+
+    /// Adds a place in order of its token.
+    pub(super) fn enter(&mut self, place: PlaceRecord) {
+        self.released += usize::from(place.released.is_some());
+        match self.places.binary_search(&place) {
+            Ok(_) => panic!("{place:?} is already in the queue"),
+            // Nearly always the end. A restore adds places in order of their leases.
+            Err(rank) => self.places.insert(rank, place),
+        }
+        self.count_shared_at_head();
+    }
+
+    /// Replaces a place by its next version, which has the same rank.
+    fn update(&mut self, before: &PlaceRecord, after: PlaceRecord) {
+        let rank = self.rank_of(before);
+        self.released -= usize::from(before.released.is_some());
+        self.released += usize::from(after.released.is_some());
+        assert!(self.places[rank].key == after.key, "{before:?} became {after:?}");
+        self.places[rank] = after;
+    }
+
+    fn rank_of(&self, place: &PlaceRecord) -> usize {
+        self.places.binary_search(place).expect("callers pass a place of this queue")
+    }
+
+    /// Removes a place. Returns the leases of the places that hold because of that.
+    fn leave(&mut self, place: &PlaceRecord) -> impl Iterator<Item = LeaseId> {
+        let (rank, holders) = (self.rank_of(place), self.holder_count());
+        self.places.remove(rank);
+        self.released -= usize::from(place.released.is_some());
+        self.count_shared_at_head();
+        let stayed = holders - usize::from(rank < holders);
+        self.places.iter().take(self.holder_count()).skip(stayed).map(|place| place.lease)
+    }
+
+    /// Returns the number of places that hold a lock or lead an election.
+    fn holder_count(&self) -> usize {
+        match self.kind {
+            QueueKind::Barrier => 0,
+            _ if self.slots == 1 => self.shared_at_head.max(1),
+            _ => self.slots as usize,
+        }
+    }
+
+    fn count_shared_at_head(&mut self) {
+        let shared = self.places.iter().take_while(|place| place.mode == Mode::Shared);
+        self.shared_at_head = shared.count();
+    }
+
+    /// Returns the number of places before the place with this token, if there is such a place.
+    fn rank(&self, token: Token) -> Option<usize> {
+        let rank = self.places.partition_point(|place| place.token < token);
+        self.places.get(rank).filter(|place| place.token == token).map(|_| rank)
+    }
+
+    /// Returns how many places must leave before the place of this rank holds. For a barrier: how
+    /// many more must enter before it releases the place.
+    fn ahead(&self, rank: usize) -> u64 {
+        let place = &self.places[rank];
+        match self.kind {
+            QueueKind::Barrier if place.released.is_some() => 0,
+            QueueKind::Barrier => self.missing(0),
+            QueueKind::Election | QueueKind::Lock => self.ahead_of(rank, place.mode),
+        }
+    }
+
+    /// Returns the result of `ahead` for a new place at the end.
+    fn ahead_of_next(&self, mode: Mode) -> u64 {
+        match self.kind {
+            QueueKind::Barrier => self.missing(1),
+            QueueKind::Election | QueueKind::Lock => self.ahead_of(self.len(), mode),
+        }
+    }
+
+    fn ahead_of(&self, rank: usize, mode: Mode) -> u64 {
+        if mode == Mode::Shared && self.slots == 1 {
+            let overtakes = self.shared_at_head > 0 && mutation::active(Mutation::SharedOvertakes);
+            if rank <= self.shared_at_head || overtakes {
+                return 0;
+            }
+            // A shared place waits for all places up to the last exclusive one before it, so that
+            // writers do not starve.
+            let mut before = self.places.range(..rank);
+            let last = before.rposition(|place| place.mode == Mode::Exclusive);
+            return last.map_or(0, |last| last as u64 + 1);
+        }
+        let more = u64::from(mutation::active(Mutation::SlotsOffByOne));
+        (rank as u64 + 1).saturating_sub(u64::from(self.slots) + more)
+    }
+
+    /// Returns how many places a barrier still lacks after `more` further ones have entered.
+    pub(super) fn missing(&self, more: usize) -> u64 {
+        u64::from(self.slots).saturating_sub((self.len() - self.released + more) as u64)
+    }
+
+    /// Returns the places that the barrier has not released.
+    pub(super) fn unreleased(&self) -> impl Iterator<Item = &PlaceRecord> {
+        self.places.iter().filter(|place| place.released.is_none())
+    }
+
+    /// Returns the exclusive place that has begun to hold last. After a place has entered or left,
+    /// only this one can be a new holder.
+    fn last_holder(&self) -> Option<&PlaceRecord> {
+        let rank = self.len().min(self.slots as usize).checked_sub(1)?;
+        let is_holder =
+            self.kind != QueueKind::Barrier && self.places[rank].mode == Mode::Exclusive;
+        is_holder.then(|| &self.places[rank])
+    }
+
+    fn holders(&self) -> Vec<&PlaceRecord> {
+        match self.kind {
+            QueueKind::Barrier => {
+                self.places.iter().filter(|place| place.released.is_some()).collect()
+            }
+            QueueKind::Election | QueueKind::Lock => {
+                self.places.iter().take(self.holder_count()).collect()
+            }
+        }
+    }
+
+    fn waiters(&self) -> Vec<&PlaceRecord> {
+        match self.kind {
+            QueueKind::Barrier => self.unreleased().collect(),
+            QueueKind::Election | QueueKind::Lock => {
+                self.places.iter().skip(self.holders().len()).collect()
+            }
+        }
+    }
+}
+
+/// The position of a place in its queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Place {
+    /// How many places must leave before this one holds, or must enter before the barrier releases
+    /// it. Zero if the place holds or was released.
+    pub ahead: u64,
+    /// The lease of the place.
+    pub lease: LeaseId,
+    /// The revision in which the barrier released the place.
+    pub released: Option<Revision>,
+}
+
+impl StateMachine {
+    /// Applies `Operation::Acquire`. A refusal changes nothing and leaves no new lease.
+    pub(super) fn acquire(
+        &mut self,
+        request: RequestId,
+        acquire: &Acquire,
+        effects: &mut Effects,
+    ) -> Outcome {
+        assert!(
+            acquire.mode == Mode::Exclusive || acquire.queue.kind == QueueKind::Lock,
+            "a shared place in {:?}",
+            acquire.queue
+        );
+        match &acquire.holder {
+            Holder::Existing(lease) => {
+                if self.leases.find(*lease).is_none() {
+                    return Refusal::LeaseNotFound { lease: *lease }.into();
+                }
+                match self.existing_place(acquire, *lease) {
+                    Err(refusal) => return refusal.into(),
+                    Ok(Some(token)) => {
+                        return self.acquired(&acquire.queue, *lease, token, effects);
+                    }
+                    Ok(None) => {}
+                }
+                let key = queue_key(&acquire.queue, *lease, acquire.mode);
+                if let Err(refusal) = self.leases.check_attach(&key, Some(*lease), self.format) {
+                    return refusal.into();
+                }
+            }
+            Holder::New(new) => {
+                if let Err(refusal) = check_bind(new) {
+                    return refusal.into();
+                }
+                // The API refuses writes to the keys of places. If such a key exists nevertheless,
+                // its older create revision must not become the token of the new place.
+                let key = queue_key(&acquire.queue, self.next_lease_id(request, new), acquire.mode);
+                if let Some((mod_revision, _)) = self.keys.content(&key) {
+                    return Refusal::PreconditionFailed { mod_revision }.into();
+                }
+            }
+        }
+        // The API refuses zero slots. Here they must only not break the queue.
+        let slots = acquire.slots.max(1);
+        if let Err(refusal) = self.check_enter(acquire, slots) {
+            return refusal.into();
+        }
+        let lease = match &acquire.holder {
+            Holder::Existing(lease) => *lease,
+            Holder::New(new) => self.create_lease(request, new, true, effects),
+        };
+        self.open_queue(&acquire.queue, slots);
+        let value = match acquire.queue.kind {
+            QueueKind::Barrier => self.enter_barrier(&acquire.queue, effects),
+            QueueKind::Election | QueueKind::Lock => acquire.value.clone(),
+        };
+        let key = queue_key(&acquire.queue, lease, acquire.mode);
+        let (created, _) = self.set_key(&key, &value, Some(lease), effects);
+        assert!(created == self.revision.next(), "a new place has the old token {created}");
+        let outcome = self.acquired(&acquire.queue, lease, Token(created.get()), effects);
+        if matches!(&acquire.holder, Holder::New(new) if new.process.is_some())
+            && matches!(outcome, Outcome::Acquired { ahead, .. } if ahead > 0)
+        {
+            // The caller receives no answer before the place holds. If the daemon ends first, the
+            // place must leave the queue.
+            self.unbind(lease);
+        }
+        outcome
+    }
+
+    /// Returns the token of the lease's existing place. Refuses a request for the other mode.
+    fn existing_place(&self, acquire: &Acquire, lease: LeaseId) -> Result<Option<Token>, Refusal> {
+        let modes = match acquire.queue.kind {
+            QueueKind::Barrier | QueueKind::Election => &[Mode::Exclusive][..],
+            QueueKind::Lock => &[Mode::Exclusive, Mode::Shared],
+        };
+        for &mode in modes {
+            let key = queue_key(&acquire.queue, lease, mode);
+            let Some((mod_revision, content)) = self.keys.content(&key) else { continue };
+            let token = Token(content.create_revision.get());
+            let is_place = content.lease == Some(lease);
+            match (is_place, mode == acquire.mode) {
+                (true, true) => return Ok(Some(token)),
+                (true, false) => return Err(Refusal::OtherMode { token }),
+                // The key was not written by an `Acquire`. As a place it would have a token that is
+                // older than the tokens of the present holders.
+                (false, true) => return Err(Refusal::PreconditionFailed { mod_revision }),
+                (false, false) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    fn check_enter(&self, acquire: &Acquire, slots: u32) -> Result<(), Refusal> {
+        let Some(queue) = self.queues.get(&acquire.queue) else {
+            return match (acquire.wait_policy, acquire.queue.kind) {
+                (WaitPolicy::Try, QueueKind::Barrier) if slots > 1 => {
+                    Err(Refusal::LockHeld { holders: Vec::new() })
+                }
+                _ => Ok(()),
+            };
+        };
+        if queue.slots != slots {
+            return Err(Refusal::SlotsDiffer { slots: queue.slots });
+        }
+        match acquire.wait_policy {
+            WaitPolicy::Try if queue.ahead_of_next(acquire.mode) > 0 => {
+                let holders = match queue.kind {
+                    QueueKind::Barrier => queue.waiters(),
+                    QueueKind::Election | QueueKind::Lock => queue.holders(),
+                };
+                Err(Refusal::LockHeld { holders: self.entries(&holders) })
+            }
+            WaitPolicy::Try | WaitPolicy::Wait => Ok(()),
+        }
+    }
+
+    fn acquired(
+        &self,
+        name: &QueueName,
+        lease: LeaseId,
+        token: Token,
+        effects: &Effects,
+    ) -> Outcome {
+        let place = self.place(name, token).expect("callers pass a place that exists");
+        Outcome::Acquired {
+            lease,
+            token,
+            ahead: place.ahead,
+            revision: self.revision_after(effects),
+        }
+    }
+
+    /// Applies `Operation::Release`.
+    pub(super) fn release(
+        &mut self,
+        name: &QueueName,
+        token: Token,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let Some(place) = self.place_record(name, token) else { return Refusal::NotHeld.into() };
+        let (lease, key) = (place.lease, place.key.clone());
+        if self.leases.find(lease).is_some_and(|lease| lease.owned_by_place) {
+            self.end_leases(&BTreeSet::from([lease]), effects);
+        } else {
+            assert!(self.delete_key(&key, effects), "the key of a place does not exist");
+        }
+        Outcome::Released { revision: self.revision_after(effects) }
+    }
+
+    /// Applies `Operation::CancelWait`.
+    pub(super) fn cancel_wait(
+        &mut self,
+        name: &QueueName,
+        token: Token,
+        effects: &mut Effects,
+    ) -> Outcome {
+        match self.place(name, token) {
+            Some(place) if place.ahead == 0 => Outcome::Done { revision: self.revision },
+            _ => self.release(name, token, effects),
+        }
+    }
+
+    /// Applies `Operation::Proclaim`. The key keeps its create revision, which is the token.
+    pub(super) fn proclaim(
+        &mut self,
+        name: &Bytes,
+        token: Token,
+        value: &Bytes,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let name = QueueName { kind: QueueKind::Election, name: name.clone() };
+        let Some(place) = self.place_record(&name, token) else { return Refusal::NotHeld.into() };
+        let (lease, key) = (place.lease, place.key.clone());
+        let (create_revision, version) = self.set_key(&key, value, Some(lease), effects);
+        assert!(create_revision.get() == token.get(), "a proclamation changed token {token}");
+        Outcome::Put { revision: self.revision_after(effects), create_revision, version }
+    }
+
+    /// Updates the queues after a key has changed. No other code adds or removes a place.
+    pub(super) fn update_queues(
+        &mut self,
+        record: &Record,
+        kind: EventKind,
+        previous: Option<&Record>,
+        effects: &mut Effects,
+    ) {
+        let before = previous.and_then(place_of);
+        let after = match kind {
+            EventKind::Put => place_of(record),
+            EventKind::Delete => None,
+        };
+        let Some((name, _)) = before.as_ref().or(after.as_ref()) else { return };
+        let name = name.clone();
+        // `acquire` has opened the queue with its slots before. A place that was written by a plain
+        // put, which the API refuses, opens a queue with one slot.
+        self.open_queue(&name, 1);
+        let queue = self.queues.get_mut(&name).expect("the queue was opened above");
+        let mut left = None;
+        match (before, after) {
+            (Some((_, before)), Some((_, after))) => queue.update(&before, after),
+            (Some((_, place)), None) => {
+                effects.affected.extend(queue.leave(&place).chain([place.lease]));
+                left = Some((place.token, place.lease));
+            }
+            (None, Some((_, place))) => queue.enter(place),
+            (None, None) => {}
+        }
+        let is_empty = queue.len() == 0;
+        let holder = queue.last_holder().map(|place| (place.token, place.lease));
+        if let Some((token, lease)) = left {
+            self.hold_ended(token, lease, effects);
+            self.forget_repeated_acquire(token);
+        }
+        if let Some((token, lease)) = holder {
+            self.hold_began(&name, token, lease, effects);
+        }
+        if is_empty {
+            self.close_queue(&name);
+        }
+        effects.queues.insert(name);
+    }
+
+    fn open_queue(&mut self, name: &QueueName, slots: u32) {
+        if !self.queues.contains_key(name) {
+            // The name is a slice of the whole command, which must not stay in memory.
+            let name = &QueueName { name: Bytes::copy_from_slice(&name.name), ..*name };
+            self.queues.insert(name.clone(), Queue::new(name.kind, slots));
+            self.digest.add(queue_hash(name, slots));
+            self.unsaved.create(RowKey::Queue(name.clone()), Row::Queue { slots });
+        }
+    }
+
+    fn close_queue(&mut self, name: &QueueName) {
+        let queue = self.queues.remove(name).expect("only a queue that was found is closed");
+        assert!(queue.len() == 0, "{name:?} is closed with {} places", queue.len());
+        self.digest.subtract(queue_hash(name, queue.slots));
+        self.unsaved.remove(RowKey::Queue(name.clone()));
+    }
+
+    fn place_record(&self, name: &QueueName, token: Token) -> Option<&PlaceRecord> {
+        let queue = self.queues.get(name)?;
+        queue.rank(token).map(|rank| &queue.places[rank])
+    }
+
+    /// Returns true if there is a place with this token, and it neither holds nor was released.
+    /// Costs only a binary search, while [`place`](Self::place) walks over shared places.
+    pub fn is_waiting(&self, name: &QueueName, token: Token) -> bool {
+        let Some(queue) = self.queues.get(name) else { return false };
+        queue.rank(token).is_some_and(|rank| match queue.places[rank].mode {
+            Mode::Shared if queue.slots == 1 => rank >= queue.shared_at_head,
+            _ => queue.ahead(rank) > 0,
+        })
+    }
+
+    /// Returns the position of the place with this token, if there is one.
+    pub fn place(&self, name: &QueueName, token: Token) -> Option<Place> {
+        let queue = self.queues.get(name)?;
+        let rank = queue.rank(token)?;
+        let PlaceRecord { lease, released, .. } = queue.places[rank];
+        Some(Place { ahead: queue.ahead(rank), lease, released })
+    }
+
+    /// Returns the number of places in a lock, election or barrier: holders and waiters together.
+    pub fn queue_length(&self, name: &QueueName) -> usize {
+        self.queues.get(name).map_or(0, |queue| queue.places.len())
+    }
+
+    /// Returns the holders and waiters of a lock, election or barrier. `None` if it has no places.
+    pub fn queue(&self, name: &QueueName) -> Option<QueueView> {
+        let queue = self.queues.get(name)?;
+        let holders = self.entries(&queue.holders());
+        let waiters = self.entries(&queue.waiters());
+        Some(QueueView { queue: name.clone(), slots: queue.slots, holders, waiters })
+    }
+
+    /// Returns the holders of a lock or an election, or the released places of a barrier. Unlike
+    /// [`queue`](Self::queue), this does not look at all that wait.
+    pub fn holders(&self, name: &QueueName) -> Vec<QueueEntry> {
+        self.queues.get(name).map(|queue| self.entries(&queue.holders())).unwrap_or_default()
+    }
+
+    /// Returns the names of all queues of a kind that have places, in byte order.
+    pub fn queues(&self, kind: QueueKind) -> impl Iterator<Item = QueueName> {
+        let first = QueueName { kind, name: Bytes::new() };
+        let names = self.queues.range(first..).map(|(name, _)| name.clone());
+        names.take_while(move |name| name.kind == kind)
+    }
+
+    fn entries(&self, places: &[&PlaceRecord]) -> Vec<QueueEntry> {
+        let entry = |place: &&PlaceRecord| {
+            let (_, content) = self.keys.content(&place.key).expect("a place is a key that exists");
+            QueueEntry {
+                token: place.token,
+                lease: place.lease,
+                mode: place.mode,
+                value: content.value.clone(),
+            }
+        };
+        places.iter().map(entry).collect()
+    }
+}
+
+/// Returns the place that a record represents, and its queue. `None` if the record is no place.
+pub(super) fn place_of(record: &Record) -> Option<(QueueName, PlaceRecord)> {
+    if !is_reserved(&record.key) {
+        return None;
+    }
+    let (name, lease, mode) = parse_queue_key(&record.key)?;
+    let place = PlaceRecord {
+        token: Token(record.create_revision.get()),
+        lease,
+        key: record.key.clone(),
+        mode,
+        released: release_revision(name.kind, record),
+    };
+    (record.lease == Some(lease)).then_some((name, place))
+}

@@ -1,0 +1,63 @@
+//! Removes the queue entry of a waiter that has disconnected, unless another request relies on it.
+//!
+//! A caller with a lease of its own may ask for the same lock again, through any node, and finds
+//! the same queue entry. The node of its first request may notice the disconnect much later. So the
+//! state remembers the last request that found each entry.
+
+use crate::base::mutation::{self, Mutation};
+use crate::base::{RequestId, Token};
+use crate::engine::state::{
+    Command, Holder, Operation, Outcome, QueueName, Row, RowKey, StateMachine,
+};
+
+use crate::engine::state::digest::repeated_acquire_hash;
+use crate::engine::state::machine::Effects;
+
+impl StateMachine {
+    /// Notes the request if its outcome names a queue entry that existed before. That includes a
+    /// retry under an idempotency key.
+    pub(crate) fn note_repeated_acquire(&mut self, command: &Command, outcome: &Outcome) {
+        if let (Operation::Acquire(acquire), &Outcome::Acquired { token, .. }) =
+            (&command.operation, outcome)
+            && self.format >= 3
+            && matches!(acquire.holder, Holder::Existing(_))
+            && token.get() <= self.revision.get()
+            && self.place(&acquire.queue, token).is_some()
+        {
+            self.forget_repeated_acquire(token);
+            self.repeated_acquires.insert(token, command.request);
+            self.digest.add(repeated_acquire_hash(token, command.request));
+            self.unsaved.set(RowKey::RepeatedAcquire(token), Row::RepeatedAcquire(command.request));
+        }
+    }
+
+    /// Forgets the repeated request for a queue entry, if there is one.
+    pub(crate) fn forget_repeated_acquire(&mut self, token: Token) {
+        if let Some(request) = self.repeated_acquires.remove(&token) {
+            self.digest.subtract(repeated_acquire_hash(token, request));
+            self.unsaved.remove(RowKey::RepeatedAcquire(token));
+        }
+    }
+
+    /// Applies `Operation::Withdraw`.
+    pub(crate) fn withdraw(
+        &mut self,
+        request: RequestId,
+        name: &QueueName,
+        token: Token,
+        effects: &mut Effects,
+    ) -> Outcome {
+        if mutation::active(Mutation::DisconnectReleasesLock) {
+            return self.release(name, token, effects);
+        }
+        match self.repeated_acquires.get(&token) {
+            // Only the request that has ended could have told the caller that it holds.
+            None => self.release(name, token, effects),
+            // Any of the requests may have told it. The last one decides about the wait.
+            Some(last) if last.node == request.node && last.sequence < request.sequence => {
+                self.cancel_wait(name, token, effects)
+            }
+            Some(_) => Outcome::Done { revision: self.revision },
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Wraps the files that redb uses. The wrapper notes the length of the file and the first operation
+//! that failed.
+//!
+//! redb reports a failed sync and a failed write with the same error. The caller must distinguish
+//! them: a failed sync ends the process, and a failed write may mean that the disk is full.
+
+use std::io::{self, Read as _};
+use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use redb::backends::{FileBackend, InMemoryBackend};
+use redb::{BackendError, Builder, Database, StorageBackend};
+use rustix::fs::{Advice, fadvise};
+
+use super::head_copy::{REDB_MAGIC, WithHeadCopy};
+use crate::engine::storage::StorageError;
+
+/// A backend that notes length and first failure of its file.
+#[derive(Debug)]
+struct MonitoredBackend {
+    inner: Box<dyn StorageBackend>,
+    notes: Arc<FileNotes>,
+}
+
+/// The notes about a file.
+#[derive(Debug)]
+struct FileNotes {
+    bytes: AtomicU64,
+    first_failure: Mutex<Option<Operation>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Other,
+    Sync,
+    Write,
+}
+
+/// Gives a store access to the notes about its file, and converts errors of redb.
+#[derive(Clone, Debug)]
+pub(super) struct FileMonitor {
+    file: &'static str,
+    notes: Arc<FileNotes>,
+}
+
+/// The size of the cache that redb keeps for a file, in bytes.
+const CACHE_BYTES: usize = 16 * 1024 * 1024;
+
+impl FileMonitor {
+    /// Opens the database on `backend`, or creates it if `backend` is empty. Verifies all
+    /// checksums, so that a damaged page is found now and not while the node runs. `marker` is a
+    /// text that every complete file contains.
+    pub(super) fn open(
+        file: &'static str,
+        backend: Box<dyn StorageBackend>,
+        marker: &[u8],
+    ) -> Result<(Database, FileMonitor), StorageError> {
+        let io = |source| StorageError::Io { file, source };
+        let notes = Arc::new(FileNotes {
+            bytes: AtomicU64::new(backend.len().map_err(io)?),
+            first_failure: Mutex::new(None),
+        });
+        let monitor = FileMonitor { file, notes: Arc::clone(&notes) };
+        let failed = |error| monitor.error(redb::Error::Io(error));
+        let backend = WithHeadCopy::open(MonitoredBackend { inner: backend, notes });
+        let backend = backend.map_err(failed)?;
+        let length = backend.len().map_err(failed)?;
+        if length > 0 && is_unfinished(&backend, length, marker).map_err(failed)? {
+            backend.set_len(0).map_err(failed)?;
+            backend.sync_data().map_err(failed)?;
+        }
+        let database = Builder::new()
+            .set_cache_size(CACHE_BYTES)
+            .set_check_integrity_on_open(true)
+            .create_with_backend(backend)
+            .map_err(|error| monitor.error(error))?;
+        Ok((database, monitor))
+    }
+
+    /// Returns the name of the file.
+    pub(super) fn file(&self) -> &'static str {
+        self.file
+    }
+
+    /// Returns the length of the file in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.notes.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Converts an error of redb, using the first operation that failed.
+    pub(super) fn error(&self, error: impl Into<redb::Error>) -> StorageError {
+        let file = self.file;
+        match error.into() {
+            redb::Error::DatabaseAlreadyOpen => StorageError::InUse { file },
+            redb::Error::PreviousIo | redb::Error::DatabaseClosed => {
+                StorageError::AlreadyFailed { file }
+            }
+            redb::Error::Io(source) => match *self.notes.failure() {
+                Some(Operation::Sync) => StorageError::Sync { file, source },
+                Some(Operation::Write) if is_full(&source) => StorageError::Full { file },
+                None if source.kind() == io::ErrorKind::InvalidData => {
+                    let what = format!("it is not a redb database ({source})");
+                    StorageError::Format { file, what }
+                }
+                Some(Operation::Other) if source.kind() == io::ErrorKind::UnexpectedEof => {
+                    let what = "it is shorter than when it was written".to_owned();
+                    StorageError::Corrupt { file, what }
+                }
+                _ => StorageError::Io { file, source },
+            },
+            redb::Error::UpgradeRequired(version) => {
+                let what = format!("its redb format {version} is too old");
+                StorageError::Format { file, what }
+            }
+            error => StorageError::Corrupt { file, what: error.to_string() },
+        }
+    }
+}
+
+/// Opens `path` for reading and writing, and locks it. If the file does not exist, creates it,
+/// readable by its owner only. Then syncs the directory, because the entry of a new file may
+/// otherwise be lost in a power failure (compare cockroach#117383).
+pub(super) fn open_file(
+    file: &'static str,
+    path: &std::path::Path,
+) -> Result<Box<dyn StorageBackend>, StorageError> {
+    use std::os::unix::fs::OpenOptionsExt as _;
+
+    let io = |source| StorageError::Io { file, source };
+    let mut options = std::fs::OpenOptions::new();
+    let handle = options
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)
+        .map_err(io)?;
+    handle.try_lock().map_err(|error| not_locked(file, error))?;
+    if let Some(directory) = path.parent() {
+        let directory = if directory.as_os_str().is_empty() { ".".as_ref() } else { directory };
+        let directory = std::fs::OpenOptions::new().read(true).open(directory).map_err(io)?;
+        directory.sync_all().map_err(io)?;
+    }
+    let backend = FileBackend::new(handle)
+        .map_err(|error| StorageError::Corrupt { file, what: error.to_string() })?;
+    Ok(Box::new(backend))
+}
+
+/// Drops the clean pages of the file at `path` from the page cache. After a failed sync, Linux
+/// treats pages as clean although the disk lacks them, and no later sync writes them.
+pub(super) fn drop_cached_pages(
+    file: &'static str,
+    path: &std::path::Path,
+) -> Result<(), StorageError> {
+    let io = |source| StorageError::Io { file, source };
+    let handle = std::fs::OpenOptions::new().read(true).open(path).map_err(io)?;
+    fadvise(&handle, 0, None, Advice::DontNeed).map_err(|error| io(error.into()))
+}
+
+fn not_locked(file: &'static str, error: std::fs::TryLockError) -> StorageError {
+    match error {
+        std::fs::TryLockError::WouldBlock => StorageError::InUse { file },
+        std::fs::TryLockError::Error(source) => StorageError::Io { file, source },
+    }
+}
+
+/// Copies the file at `path` into memory. Errors if another process has the file open for writing.
+pub(super) fn copy_in_memory(
+    file: &'static str,
+    path: &std::path::Path,
+) -> Result<Box<dyn StorageBackend>, StorageError> {
+    let io = |source| StorageError::Io { file, source };
+    let handle = std::fs::OpenOptions::new().read(true).open(path).map_err(io)?;
+    handle.try_lock_shared().map_err(|error| not_locked(file, error))?;
+    let copy = MemoryFile(InMemoryBackend::new());
+    copy.set_len(handle.metadata().map_err(io)?.len()).map_err(io)?;
+    let (mut piece, mut offset) = (vec![0; 1024 * 1024], 0);
+    loop {
+        let count = (&handle).read(&mut piece).map_err(io)?;
+        if count == 0 {
+            return Ok(Box::new(copy));
+        }
+        copy.write(offset, &piece[..count]).map_err(io)?;
+        offset += count as u64;
+    }
+}
+
+/// A copy of a file in memory. Like a file, it grows with a write beyond its end.
+#[derive(Debug)]
+struct MemoryFile(InMemoryBackend);
+
+impl StorageBackend for MemoryFile {
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read(offset, out)
+    }
+
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        self.0.set_len(length)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.set_len(self.len()?.max(offset + data.len() as u64))?;
+        self.0.write(offset, data)
+    }
+}
+
+/// Returns true if a crash interrupted the creation of this file. redb writes its magic number
+/// last, and our first transaction writes `marker`. A file without both has never contained data. A
+/// file of which only the head was wiped still contains the marker, and must not be changed.
+fn is_unfinished(
+    backend: &dyn StorageBackend,
+    length: u64,
+    marker: &[u8],
+) -> Result<bool, io::Error> {
+    let mut head = vec![0; (REDB_MAGIC.len() as u64).min(length) as usize];
+    backend.read(0, &mut head)?;
+    // An interrupted write may have written only a part of the magic number.
+    if head == REDB_MAGIC || !head.iter().zip(REDB_MAGIC).all(|(a, b)| *a == 0 || a == b) {
+        return Ok(false);
+    }
+    const PIECE_BYTES: u64 = 64 * 1024;
+    let mut start = 0;
+    while start < length {
+        let overlap = marker.len() as u64;
+        let mut piece = vec![0; (PIECE_BYTES + overlap).min(length - start) as usize];
+        backend.read(start, &mut piece)?;
+        if piece.windows(marker.len()).any(|window| window == marker) {
+            return Ok(false);
+        }
+        start += PIECE_BYTES;
+    }
+    Ok(true)
+}
+
+pub(super) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+impl FileNotes {
+    fn failure(&self) -> MutexGuard<'_, Option<Operation>> {
+        self.first_failure.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl MonitoredBackend {
+    fn note<T>(&self, operation: Operation, result: Result<T, io::Error>) -> Result<T, io::Error> {
+        if result.is_err() {
+            self.notes.failure().get_or_insert(operation);
+        }
+        result
+    }
+}
+
+impl StorageBackend for MonitoredBackend {
+    fn len(&self) -> Result<u64, io::Error> {
+        self.note(Operation::Other, self.inner.len())
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+        self.note(Operation::Other, self.inner.read(offset, out))
+    }
+
+    fn set_len(&self, len: u64) -> Result<(), io::Error> {
+        self.note(Operation::Write, self.inner.set_len(len))?;
+        self.notes.bytes.store(len, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> Result<(), io::Error> {
+        self.note(Operation::Sync, self.inner.sync_data())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
+        self.note(Operation::Write, self.inner.write(offset, data))
+    }
+
+    fn close(&self) -> Result<(), io::Error> {
+        self.inner.close()
+    }
+
+    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.inner.try_lock_range(start, end)
+    }
+
+    fn try_lock_shared_range(
+        &self,
+        start: Bound<u64>,
+        end: Bound<u64>,
+    ) -> Result<bool, BackendError> {
+        self.inner.try_lock_shared_range(start, end)
+    }
+
+    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.inner.lock_range(start, end)
+    }
+
+    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.inner.lock_shared_range(start, end)
+    }
+
+    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.inner.unlock_range(start, end)
+    }
+
+    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.inner.query_lock_range(start, end)
+    }
+}

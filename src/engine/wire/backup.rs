@@ -1,0 +1,277 @@
+//! The format of backups: a text that names the format, and blocks with the keys.
+//!
+//! ```text
+//! | "quorumd backup format " | version | header | records | records | ... | end |
+//! ```
+//!
+//! Each block is a frame (`frame.rs`). The header contains the number of keys, and the end has a
+//! checksum of all blocks. So a reader notices a block that is missing, damaged, repeated or from
+//! another backup. `state/backup.rs` restores the keys.
+
+use bytes::{Buf, Bytes, BytesMut};
+
+use super::codec::{Value, message, one_of};
+use super::frame::{HEAD_BYTES, read_frame, write_frame};
+use super::values::Fixed;
+use crate::base::{Epoch, Revision, WallMillis, limits};
+use crate::engine::state::BackupRecord;
+use crate::engine::wire::WireError;
+
+const MAGIC: &[u8; 22] = b"quorumd backup format ";
+const VERSION: u32 = 1;
+
+/// A backup that `etcdctl snapshot save` has written is filled with zeros up to a multiple of the
+/// first number of bytes. A checksum with the second number of bytes follows.
+const ETCD_TRAILER: (u64, u64) = (512, 32);
+
+/// Such a file begins with a database for the tools of etcd (`api/etcd/bolt.rs`), which has this
+/// number after its first 16 bytes. The backup follows the last page.
+pub const BOLT_MAGIC: u32 = 0xed0c_daed;
+/// The size of a page in that database.
+pub const BOLT_PAGE_BYTES: usize = 4_096;
+/// The length of its beginning, which ends with the number of pages.
+const BOLT_HEAD_BYTES: usize = 64;
+
+/// The kind of all frames in a backup. Frames between daemons have other kinds.
+const BLOCK: u8 = 0x40;
+
+/// A part of a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupBlock {
+    /// The end. Nothing follows.
+    End {
+        /// The checksum of the heads of all other blocks. Each head has the checksum of its block.
+        checksum: u32,
+    },
+    /// The description of the backup. It comes first.
+    Header(BackupHeader),
+    /// The next keys, in key order.
+    Records {
+        /// The keys, at most [`limits::BACKUP_BLOCK_KEYS_MAX`].
+        records: Vec<BackupRecord>,
+    },
+}
+
+/// The description of a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupHeader {
+    /// The name of the cluster.
+    pub cluster_name: String,
+    /// The revision at which the keys were read.
+    pub revision: Revision,
+    /// The epoch of the revision.
+    pub epoch: Epoch,
+    /// The time of the backup, on the clock of the node that made it.
+    pub wall: WallMillis,
+    /// The number of keys.
+    pub keys: u64,
+}
+
+one_of! {
+    BackupBlock {
+        1 Header(0),
+        2 Records { 1 records: 1..=limits::BACKUP_BLOCK_KEYS_MAX },
+        3 End { 1 checksum: Fixed::<32> },
+    }
+}
+
+message! {
+    BackupHeader {
+        1 cluster_name: 1..=limits::NODE_NAME_BYTES_MAX,
+        2 revision,
+        3 epoch,
+        4 wall,
+        5 keys,
+    }
+}
+
+/// The reason why a file cannot be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The content differs from what was written.
+    #[error("the backup is damaged ({0}): use another copy")]
+    Damaged(WireError),
+    /// The file was not written by quorumd.
+    #[error("this is not a backup of quorumd")]
+    Foreign,
+    /// The end of the file is missing.
+    #[error("the backup is incomplete, because its end is missing: use another copy")]
+    Truncated,
+    /// The file has a format that this program does not know.
+    #[error("the backup has format {0}, but this program knows only format {VERSION}: upgrade it")]
+    UnknownVersion(u32),
+}
+
+impl From<WireError> for BackupError {
+    fn from(error: WireError) -> Self {
+        Self::Damaged(error)
+    }
+}
+
+/// Encodes the blocks of a backup.
+#[derive(Debug, Default)]
+pub struct BackupWriter {
+    heads: crc32fast::Hasher,
+}
+
+impl BackupWriter {
+    /// Returns the beginning of a backup.
+    pub fn header(&mut self, header: BackupHeader) -> Bytes {
+        let mut buffer = BytesMut::from(&MAGIC[..]);
+        buffer.extend_from_slice(&VERSION.to_le_bytes());
+        self.append(&BackupBlock::Header(header), buffer)
+    }
+
+    /// Returns the next keys as a block. The keys of all blocks must be in key order, and not
+    /// reserved.
+    pub fn records(&mut self, records: Vec<BackupRecord>) -> Bytes {
+        self.append(&BackupBlock::Records { records }, BytesMut::new())
+    }
+
+    /// Returns the end of the backup.
+    pub fn end(mut self) -> Bytes {
+        let checksum = self.heads.clone().finalize();
+        self.append(&BackupBlock::End { checksum }, BytesMut::new())
+    }
+
+    fn append(&mut self, block: &BackupBlock, mut buffer: BytesMut) -> Bytes {
+        let start = buffer.len();
+        write_frame(BLOCK, &mut buffer, |out| block.write(out));
+        self.heads.update(&buffer[start..start + HEAD_BYTES]);
+        buffer.freeze()
+    }
+}
+
+/// Reads and checks a backup that arrives in pieces of any size.
+#[derive(Debug, Default)]
+pub struct BackupReader {
+    buffer: BytesMut,
+    /// The number of bytes that have arrived.
+    length: u64,
+    /// The number of bytes of etcd's database that are still to be skipped.
+    database_left: u64,
+    heads: crc32fast::Hasher,
+    position: Position,
+    /// The last key that was read.
+    last_key: Bytes,
+}
+
+/// The part of a backup that a reader expects next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Position {
+    /// The text that names the format.
+    #[default]
+    Start,
+    Header,
+    /// This many keys, and then the end.
+    Records(u64),
+    /// The end was read.
+    Complete,
+}
+
+impl BackupReader {
+    /// Adds the next bytes of the backup.
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.buffer.extend_from_slice(bytes);
+        self.length += bytes.len() as u64;
+    }
+
+    /// Returns the next block. Returns `None` if its bytes have not arrived completely. The keys
+    /// may be used only if [`finish`](Self::finish) succeeds at the end.
+    pub fn next_block(&mut self) -> Result<Option<BackupBlock>, BackupError> {
+        if self.position == Position::Start && !(self.skip_database() && self.read_start()?) {
+            return Ok(None);
+        }
+        if self.position == Position::Complete {
+            return Ok(None);
+        }
+        let head = self.buffer.first_chunk::<HEAD_BYTES>().copied().unwrap_or_default();
+        let Some((kind, content)) = read_frame(&mut self.buffer, limits::FRAME_BYTES_MAX)? else {
+            return Ok(None);
+        };
+        if kind != BLOCK {
+            return Err(WireError::UnknownKind("block").into());
+        }
+        let block = super::codec::Reader::strict(&content).message()?;
+        self.check_order(&block)?;
+        self.heads.update(&head);
+        Ok(Some(block))
+    }
+
+    /// Succeeds if the backup was complete. Call this when no more bytes follow.
+    pub fn finish(&self) -> Result<(), BackupError> {
+        match self.position {
+            Position::Complete if self.buffer.is_empty() || self.has_etcd_trailer() => Ok(()),
+            Position::Complete => Err(WireError::Malformed("bytes after the end").into()),
+            Position::Start if self.database_left > 0 => Err(BackupError::Truncated),
+            Position::Start => Err(BackupError::Foreign),
+            Position::Header | Position::Records(_) => Err(BackupError::Truncated),
+        }
+    }
+
+    fn has_etcd_trailer(&self) -> bool {
+        let (unit, checksum) = ETCD_TRAILER;
+        let padding = (self.buffer.len() as u64).checked_sub(checksum);
+        self.length % unit == checksum && padding.is_some_and(|padding| padding < unit)
+    }
+
+    /// Skips what has arrived of a database before the backup. Returns false if more must arrive.
+    fn skip_database(&mut self) -> bool {
+        if self.length == self.buffer.len() as u64 && self.buffer.first() == Some(&0) {
+            let Some(head) = self.buffer.first_chunk::<BOLT_HEAD_BYTES>() else { return false };
+            if (&head[16..]).get_u32_le() == BOLT_MAGIC {
+                let pages = (&head[BOLT_HEAD_BYTES - 8..]).get_u64_le();
+                self.database_left = pages.saturating_mul(BOLT_PAGE_BYTES as u64);
+            }
+        }
+        let skipped = self.database_left.min(self.buffer.len() as u64);
+        self.buffer.advance(skipped as usize);
+        self.database_left -= skipped;
+        self.database_left == 0
+    }
+
+    /// Returns false if the first bytes have not arrived completely.
+    fn read_start(&mut self) -> Result<bool, BackupError> {
+        let length = self.buffer.len().min(MAGIC.len());
+        if self.buffer[..length] != MAGIC[..length] {
+            return Err(BackupError::Foreign);
+        }
+        if self.buffer.len() < MAGIC.len() + 4 {
+            return Ok(false);
+        }
+        self.buffer.advance(MAGIC.len());
+        let version = self.buffer.get_u32_le();
+        if version != VERSION {
+            return Err(BackupError::UnknownVersion(version));
+        }
+        self.position = Position::Header;
+        Ok(true)
+    }
+
+    /// Errors if a block is missing before this one, or if its keys are not in order.
+    fn check_order(&mut self, block: &BackupBlock) -> Result<(), BackupError> {
+        self.position = match (self.position, block) {
+            (Position::Header, BackupBlock::Header(header)) => Position::Records(header.keys),
+            (Position::Records(left), BackupBlock::Records { records })
+                if records.len() as u64 <= left =>
+            {
+                for record in records {
+                    if record.key <= self.last_key {
+                        return Err(WireError::Malformed("the keys are not in order").into());
+                    }
+                    self.last_key = record.key.clone();
+                }
+                Position::Records(left - records.len() as u64)
+            }
+            (Position::Records(0), BackupBlock::End { checksum }) => {
+                if *checksum != self.heads.clone().finalize() {
+                    return Err(WireError::Checksum.into());
+                }
+                Position::Complete
+            }
+            _ => return Err(WireError::Malformed("a block is missing or repeated").into()),
+        };
+        Ok(())
+    }
+}

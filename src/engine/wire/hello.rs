@@ -1,0 +1,258 @@
+//! The first frame of each connection between daemons, and its answer.
+//!
+//! `replica/members/known_peers.rs` decides which nodes may connect. This file only defines the messages.
+
+use super::codec::{codes, message, one_of};
+use super::values::Fixed;
+use crate::base::{Boot, ClusterId, Epoch, Index, NodeId, Term, limits};
+use crate::engine::raft::Membership;
+use crate::engine::state::StateMachine;
+use crate::engine::wire::WireError;
+
+/// The newest format that this program can read and write. It is the number of all formats in
+/// `docs/formats.md` together. `replica/members/upgrade.rs` explains when members write in it.
+pub const FORMAT: u32 = 3;
+
+/// The purpose of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LinkClass {
+    /// Only the hello and its answer. A blank node asks for the identity of the cluster, or a
+    /// member asks a blank node for its incarnation.
+    Bootstrap,
+    /// The rows of snapshots, which are large and not urgent.
+    Bulk,
+    /// All other messages: consensus, forwarded requests, keepalives.
+    Consensus,
+}
+
+/// The first frame of a connection, in which the dialer identifies itself. The receiver checks
+/// every field against the certificate and the membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hello {
+    /// The purpose of the connection.
+    pub class: LinkClass,
+    /// The name of the cluster in the dialer's configuration.
+    pub cluster_name: String,
+    /// The name of the dialer, which its certificate must contain.
+    pub name: String,
+    /// The name of the node that the dialer wants to reach.
+    pub to_name: String,
+    /// The incarnation that the dialer wants to reach; `None` for any. While a member is replaced,
+    /// two nodes have the same name.
+    pub to_node: Option<NodeId>,
+    /// The dialer's incarnation, boot, format and cluster.
+    pub claim: Claim,
+}
+
+/// A statement of a node about its program and its data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// The incarnation of the node.
+    pub node: NodeId,
+    /// The number of starts of the data directory.
+    pub boot: Boot,
+    /// The newest format that the node can read.
+    pub format: u32,
+    /// The cluster to which the node belongs, if any.
+    pub state: ClaimedState,
+}
+
+/// The part of a [`Claim`] that depends on whether the node belongs to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClaimedState {
+    /// The data directory is new: the node does not belong to a cluster yet.
+    Blank {
+        /// A hash of the members that the configuration file lists, sorted. It must be the same on
+        /// all blank nodes.
+        members_digest: u64,
+    },
+    /// The node is a member. Term and last entry are the newest that it has made durable. After a
+    /// rollback of its disk they are older than its peers remember.
+    Member {
+        /// The identity of the cluster.
+        cluster: ClusterId,
+        /// The newest durable term.
+        term: Term,
+        /// The term of the last durable entry.
+        last_term: Term,
+        /// The index of the last durable entry.
+        last_index: Index,
+        /// The index of the newest configuration that the node knows to be committed. The node with
+        /// the newer configuration knows better who is a member.
+        membership: Index,
+    },
+}
+
+/// The identity of a cluster, made once and the same on all members, and the configuration with
+/// which a blank node begins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Genesis {
+    /// The identity of the cluster.
+    pub cluster: ClusterId,
+    /// The configuration that applies before the first entry of the log.
+    pub membership: Membership,
+    /// The index of that configuration in the log of the sender; zero when the cluster is first
+    /// started. A node that was added later also receives older configurations, which do not
+    /// contain it yet. They do not mean that the node was removed.
+    pub index: Index,
+    /// The epoch before the first entry of the log. `None` if the cluster was founded in format 1.
+    pub epoch: Option<Epoch>,
+    /// The format before the first entry of the log. `None` in formats 1 and 2, which `epoch` tells
+    /// apart.
+    pub format: Option<u32>,
+}
+
+impl Genesis {
+    /// Returns the state before the first entry of the log.
+    pub fn first_state(&self) -> StateMachine {
+        StateMachine::founded(self.epoch).at_least_in_format(self.format.unwrap_or(1))
+    }
+}
+
+/// The answer to a hello.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HelloAnswer {
+    /// The connection is accepted.
+    Accepted {
+        /// The claim of the answering node.
+        claim: Claim,
+    },
+    /// The answering node is blank: it does not belong to a cluster yet. If the dialer is a member,
+    /// it learns from the claim which incarnation to add.
+    Blank {
+        /// The claim of the answering node.
+        claim: Claim,
+    },
+    /// The identity of the cluster. A member sends it to a blank dialer that is in the committed
+    /// configuration.
+    Genesis(Genesis),
+    /// The connection is refused and will be closed.
+    Refused(HelloRefusal),
+}
+
+/// The reason why a connection is refused. The texts are fixed, so that one can search from a log
+/// line to a code line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[non_exhaustive]
+pub enum HelloRefusal {
+    /// The certificate names another cluster.
+    #[error(
+        "the certificate is for another cluster: correct the address, or issue another certificate"
+    )]
+    CertificateCluster,
+    /// The certificate contains another node name than the hello.
+    #[error(
+        "the certificate is for another node name: compare it with `name` in the configuration"
+    )]
+    CertificateName,
+    /// The configured cluster names differ.
+    #[error("the configured cluster names differ: correct `cluster` in one of the configurations")]
+    ClusterName,
+    /// The data directory belongs to another cluster of the same name.
+    #[error(
+        "the refused node's data directory belongs to another cluster: restore the one of this \
+         cluster, or start the node with an empty one and run `quorumctl members replace NAME` on \
+         a voter (after `quorumd recover`: `members add`)"
+    )]
+    ClusterIdentity,
+    /// A member has this name, but another data directory: it was wiped or exchanged.
+    #[error(
+        "a member of this name exists with another data directory: the refused node's directory \
+         was wiped or exchanged, and the votes and acknowledgements in it are lost; restore the \
+         directory, or replace the member with `quorumctl members replace NAME`"
+    )]
+    Incarnation,
+    /// The node was removed from the cluster, as far as the refusing node knows.
+    #[error(
+        "the refused node was removed from the cluster: stop it, or add it again with `quorumctl \
+         members add NAME=HOST:PORT`"
+    )]
+    Removed,
+    /// The dialer is blank, and the two configuration files list different members.
+    #[error("the configuration files of the two nodes list different members: correct one of them")]
+    ListedMembersDiffer,
+    /// The dialer reached another node than it wanted to.
+    #[error("the address belongs to another node: correct the address of this member")]
+    WrongNode,
+    /// No member has this name.
+    #[error(
+        "no member of the cluster has this name: add it with `quorumctl members add \
+         NAME=HOST:PORT`"
+    )]
+    Unknown,
+    /// The node cannot read the format in which the members write.
+    #[error(
+        "the refused node cannot read what the cluster writes: install the version of the other \
+         members there"
+    )]
+    Format,
+    /// The node claims an older boot, term or entry than it has acknowledged before: its disk was
+    /// rolled back.
+    #[error(
+        "the refused node's data directory is older than what the node acknowledged before: it was \
+         restored from a copy; restore the newest directory, or start the node with an empty one \
+         and run `quorumctl members replace NAME` on a voter"
+    )]
+    RolledBack,
+    /// One of the two nodes has no cluster identity yet. The dialer retries.
+    #[error("one of the two nodes is still starting or joining; the connection is retried")]
+    NotReady,
+}
+
+message! {
+    Hello {
+        1 class,
+        2 cluster_name: 1..=limits::NODE_NAME_BYTES_MAX,
+        3 name: 1..=limits::NODE_NAME_BYTES_MAX,
+        4 to_name: 1..=limits::NODE_NAME_BYTES_MAX,
+        5 claim,
+        6 to_node,
+    }
+    Claim, checked by check_claim { 1 node, 2 boot, 3 format, .. state }
+}
+
+one_of! {
+    ClaimedState {
+        4 Blank { 1 members_digest: Fixed::<64> },
+        5 Member {
+            1 cluster,
+            2 term,
+            3 last_term,
+            4 last_index,
+            5 membership,
+        },
+    }
+    HelloAnswer {
+        1 Accepted { 1 claim },
+        2 Blank(claim),
+        3 Genesis(0),
+        4 Refused(0),
+    }
+}
+
+codes! {
+    LinkClass { 1 Bootstrap, 2 Consensus, 3 Bulk }
+    HelloRefusal {
+        1 CertificateCluster,
+        2 CertificateName,
+        3 ClusterName,
+        4 ClusterIdentity,
+        5 Incarnation,
+        6 ListedMembersDiffer,
+        7 WrongNode,
+        8 Unknown,
+        9 Format,
+        10 RolledBack,
+        11 NotReady,
+        12 Removed,
+    }
+}
+
+fn check_claim(claim: Claim) -> Result<Claim, WireError> {
+    match claim.state {
+        ClaimedState::Member { term, last_term, .. } if last_term > term => {
+            Err(WireError::Malformed("a last entry of a later term"))
+        }
+        _ => Ok(claim),
+    }
+}

@@ -1,0 +1,96 @@
+//! Encodes and decodes all data that daemons send to each other or write to disk.
+//!
+//! The lower layers define most of the encoded types. Here, each type has one list of its fields,
+//! with their numbers and limits. `codec.rs` explains the lists, and makes the code for both
+//! directions from them. To add a field, add it to the type and to its list.
+//!
+//! The encoding is that of protobuf. `docs/formats.md` describes each format.
+//!
+//! # Version policy
+//!
+//! - **Unknown data is an error**, whether a version, kind, code or field. A node that skipped a
+//!   part of an entry would diverge from the others permanently. A node that stops can be upgraded.
+//! - **All formats together have one number**, [`FORMAT`]. A program reads every format that an
+//!   earlier release wrote. It writes the one that the replicated state names
+//!   (`StateMachine::format`), which all members can read: see `replica/members/upgrade.rs`. This holds for
+//!   commands, rows, the log and frames. So a new field or operation needs a new `FORMAT`, and a
+//!   condition where it is written.
+//! - **Data on disk** also carries a version byte and a checksum.
+//! - **Frames** carry no version. Only hellos, requests for certificates and the answers to both
+//!   may contain unknown fields. Otherwise nodes of different versions could not connect.
+//! - **Field numbers and codes are never reused** for another meaning. Zero is the code of an
+//!   absent field.
+//! - **Golden bytes** in `vectors.txt` change only with a new version. The old vector stays, under
+//!   the old version, and must still decode.
+//!
+//! # Limits
+//!
+//! The length of a frame is checked before memory is allocated for it. The length of a list is
+//! checked before each item is decoded, because an item may take much more memory than bytes in the
+//! frame. Payloads, keys and values are slices of the received buffer, which makes them cheap to
+//! pass on. But a slice keeps the whole buffer in memory: copy a small one that is kept for long.
+
+mod backup;
+#[cfg(test)]
+mod backup_test;
+mod codec;
+mod command;
+mod entry;
+mod error;
+mod forward;
+mod fragment;
+mod frame;
+mod hello;
+mod join;
+mod members;
+mod outcome;
+mod peer;
+mod report;
+mod rows;
+mod seal;
+mod snapshot;
+mod values;
+
+#[cfg(test)]
+mod bytes_test;
+#[cfg(test)]
+mod hostile_test;
+#[cfg(test)]
+pub(crate) mod samples_test;
+#[cfg(test)]
+mod vectors_test;
+
+pub use backup::{
+    BOLT_MAGIC, BOLT_PAGE_BYTES, BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter,
+};
+pub use command::{decode_command, decode_stamp, decode_stamped, encode_command, stamp_command};
+pub use entry::{
+    decode_entry_batch, decode_genesis, decode_hard_state, decode_membership, encode_entry_batch,
+    encode_genesis, encode_hard_state, encode_membership,
+};
+pub use error::WireError;
+pub use forward::{
+    ForwardRefusal, ForwardedCommand, KeepaliveAnswer, KeepaliveRequest, LeaseAge, PeerMessage,
+    Unfitness,
+};
+pub use fragment::{
+    FRAGMENTS_FORMAT, LinkDecoder, LinkFrame, encode_fragment_into, encode_receipt_into,
+    encode_receipt_request_into,
+};
+pub use frame::{
+    FrameDecoder, decode_hello, decode_hello_answer, encode_frame, encode_frame_into, encode_hello,
+    encode_hello_answer, encode_join_answer, encode_join_request, read_hello, read_hello_answer,
+    read_join_answer, read_join_request,
+};
+pub use hello::{
+    Claim, ClaimedState, FORMAT, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
+};
+pub use join::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
+pub use members::{
+    ChangeReport, MembersAction, MembersAnswer, MembersRefusal, MembersReply, MembersRequest,
+    Newcomer, WantedMembers,
+};
+pub use report::DigestReport;
+pub use rows::{decode_row, decode_row_key, encode_row, encode_row_key};
+pub use seal::{open_bytes, seal_bytes};
+pub use snapshot::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal, StoredRow};

@@ -1,0 +1,327 @@
+//! Compares each format and version with golden bytes: a change of these bytes is a change of a
+//! format.
+//!
+//! Each vector is encoded and decoded. The vectors of an old version stay when a new version is
+//! added.
+
+use bytes::BytesMut;
+
+use super::backup_test::blocks as backup_blocks;
+use super::samples_test as samples;
+use crate::base::{Epoch, Index, LeaseId, NodeId, Revision, Rng, Span, Token, WallMillis, limits};
+use crate::engine::raft::{Body, Campaign, Message};
+use crate::engine::state::{
+    Author, Bind, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, NewLease, Operation,
+    PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
+};
+use crate::engine::wire::{
+    BackupBlock, BackupReader, BackupWriter, FrameDecoder, Genesis, KeepaliveAnswer,
+    KeepaliveRequest, LeaseAge, PeerMessage, Unfitness, decode_command, decode_entry_batch,
+    decode_genesis, decode_hard_state, decode_hello, decode_hello_answer, decode_membership,
+    decode_row, decode_stamped, encode_command, encode_entry_batch, encode_frame, encode_genesis,
+    encode_hard_state, encode_hello, encode_hello_answer, encode_membership, encode_row,
+    encode_row_key, stamp_command,
+};
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn unhex(text: &str) -> Vec<u8> {
+    let digits: Vec<u8> = text.chars().map(|digit| digit.to_digit(16).unwrap() as u8).collect();
+    digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
+}
+
+/// Returns all vectors with their names, generated from fixed seeds.
+fn generated() -> String {
+    let mut lines = String::new();
+    let mut line = |name: &str, bytes: &[u8]| {
+        lines.push_str(&format!("{name} {}\n", hex(bytes)));
+    };
+    for kind in 0..11 {
+        let mut command = samples::command(&mut Rng::new(40 + kind));
+        command.operation = samples::operation(&mut Rng::new(kind), kind);
+        line("command-v1", &encode_command(&command));
+    }
+    let command = encode_command(&samples::command(&mut Rng::new(2)));
+    line("stamped-v1", &stamp_command(WallMillis(1_700_000_000_000), &command));
+    line("batch-v1", &encode_entry_batch(&samples::entries(&mut Rng::new(8), 300, 6, 4)));
+    line("hard-state-v1", &encode_hard_state(&samples::hard_state(&mut Rng::new(1))));
+    line("membership-v1", &encode_membership(&samples::membership(&mut Rng::new(5))));
+    line("membership-v1", &encode_membership(&samples::membership_with_goal(&mut Rng::new(7))));
+    line("genesis-v1", &encode_genesis(&samples::genesis(&mut Rng::new(6))));
+    for kind in 0..7 {
+        let (key, row) = samples::row(&mut Rng::new(kind), kind);
+        let key = encode_row_key(&key);
+        line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
+    }
+    for seed in 0..2 {
+        line("hello", &encode_hello(&samples::hello(&mut Rng::new(seed))));
+    }
+    for seed in 0..6 {
+        line("hello-answer", &encode_hello_answer(&samples::hello_answer(&mut Rng::new(seed))));
+    }
+    for kind in 0..11 {
+        let message = samples::message(&mut Rng::new(kind), kind);
+        line("frame", &encode_frame(&PeerMessage::Raft(message)));
+    }
+    for kind in 0..8 {
+        let message = samples::members_message(&mut Rng::new(kind), kind);
+        line("frame", &encode_frame(&message));
+    }
+    for seed in 0..12 {
+        line("frame", &encode_frame(&samples::peer_message(&mut Rng::new(seed))));
+    }
+    let mut command = samples::command(&mut Rng::new(51));
+    command.operation = samples::operation(&mut Rng::new(11), 11);
+    line("command-v1", &encode_command(&command));
+    for kind in 0..2 {
+        line("frame", &encode_frame(&samples::report(&mut Rng::new(kind), kind)));
+    }
+    for kind in 0..8 {
+        let message = samples::snapshot_message(&mut Rng::new(kind), kind);
+        line("frame", &encode_frame(&message));
+    }
+    for kind in 0..2 {
+        let rng = &mut Rng::new(60 + kind);
+        let mut command = samples::command(rng);
+        command.operation = Operation::Acquire(samples::acquire_shared(rng, kind));
+        line("command-v1", &encode_command(&command));
+    }
+    let row = Row::Queue { slots: 3 };
+    let name = QueueName { kind: QueueKind::Barrier, name: "b".into() };
+    let key = encode_row_key(&RowKey::Queue(name));
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
+    for kind in 12..15 {
+        let mut command = samples::command(&mut Rng::new(40 + kind));
+        command.operation = samples::operation(&mut Rng::new(kind), kind);
+        line("command-v1", &encode_command(&command));
+    }
+    for kind in 7..9 {
+        let (key, row) = samples::row(&mut Rng::new(kind), kind);
+        let key = encode_row_key(&key);
+        line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
+    }
+    for kind in 15..22 {
+        let mut command = samples::command(&mut Rng::new(40 + kind));
+        command.operation = samples::operation(&mut Rng::new(kind), kind);
+        line("command-v1", &encode_command(&command));
+    }
+    let restore = PendingRestore { id: 7, revision: Revision(300), wall: WallMillis(9) };
+    let meta = Row::Meta(Meta { restore: Some(restore), ..samples::meta(&mut Rng::new(3)) });
+    let key = encode_row_key(&RowKey::Meta);
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &meta));
+    line("backup-v1", &backup_blocks().concat());
+    format_2(&mut line);
+    of_leases(&mut line);
+    lines
+}
+
+/// Adds a vector for each field and operation that is new in format 2.
+fn format_2(line: &mut impl FnMut(&str, &[u8])) {
+    let (wall, rng) = (WallMillis(1_800_000_000_000), &mut Rng::new(2));
+    let start = EpochStart::draw(wall, 77);
+    for operation in [
+        Operation::StartEpoch { start: Some(start) },
+        Operation::BeginRestoreAt { id: 7, revision: start.revision },
+        Operation::FinishRestore { id: 7, keys: 3, epoch: Some(start.epoch) },
+    ] {
+        let command = encode_command(&Command { operation, ..samples::command(rng) });
+        line(
+            "stamped-v1",
+            &stamp_command(Stamp { log: WallMillis(9), wall: Some(wall) }, &command),
+        );
+    }
+    line(
+        "genesis-v1",
+        &encode_genesis(&Genesis { epoch: Some(Epoch(5)), ..samples::genesis(rng) }),
+    );
+    let meta =
+        Meta { epoch_revision: start.revision, members_index: Index(8), ..samples::meta(rng) };
+    let end = Some(HoldEnd { at: wall, reason: EndReason::Exited, log_time: Some(WallMillis(9)) });
+    let hold = Hold { token: Token(4), end, ..samples::hold(rng) };
+    let (key, Row::Idempotency(first)) = samples::row(rng, 0) else {
+        panic!("kind 0 is an outcome")
+    };
+    for (key, row) in [
+        (RowKey::Meta, Row::Meta(meta)),
+        (RowKey::Hold(hold.token), Row::Hold(hold)),
+        (key, Row::Idempotency(Remembered { fingerprint: 300, ..first })),
+    ] {
+        let key = encode_row_key(&key);
+        line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
+    }
+    authors(line);
+    for_etcd(line);
+}
+
+/// Adds the vectors of format 2 that say who changed a key.
+fn authors(line: &mut impl FnMut(&str, &[u8])) {
+    let operation = Operation::Forget { selection: Selection::Key("k".into()) };
+    let command = Command { uid: Some(0), operation, ..samples::command(&mut Rng::new(3)) };
+    line("command-v1", &encode_command(&command));
+    let by = |uid, cause| Some(Author { node: NodeId(1), uid, at: WallMillis(9), cause, order: 0 });
+    let put = |author| Row::Version {
+        value: "v".into(),
+        create_revision: Revision(2),
+        version: 1,
+        lease: None,
+        author,
+    };
+    let key = encode_row_key(&RowKey::Version("k".into(), Revision(2)));
+    for row in [
+        put(by(Some(1_000), Cause::Request)),
+        put(by(Some(0), Cause::Restore)),
+        Row::Tombstone { author: by(Some(0), Cause::LeaseEnded) },
+        Row::Tombstone { author: by(None, Cause::LeaseExpired) },
+    ] {
+        line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
+    }
+    let (campaign, leaderless) = (Campaign::Vote, Span::from_millis(700));
+    let body = Body::VoteResponse { campaign, granted: true, leaderless };
+    let vote = Message { body, ..samples::message(&mut Rng::new(8), 8) };
+    line("frame", &encode_frame(&PeerMessage::Raft(vote)));
+}
+
+/// Adds the vectors of format 2 that only the port for etcd needs.
+fn for_etcd(line: &mut impl FnMut(&str, &[u8])) {
+    let (id, ttl, info) = (LeaseId(7), limits::STORED_TTL_MAX, String::new());
+    let lease = NewLease { ttl, bind: Bind::None, pid: None, uid: 0, info, process: None };
+    let operation = Operation::GrantChosenLease { id, lease };
+    line(
+        "command-v1",
+        &encode_command(&Command { operation, ..samples::command(&mut Rng::new(3)) }),
+    );
+    line("frame", &encode_frame(&PeerMessage::LeaseTime { context: 1, lease: id }));
+    line("frame", &encode_frame(&PeerMessage::LeaseTimeAnswer { context: 1, left: Some(ttl) }));
+    let author =
+        Author { node: NodeId(1), uid: None, at: WallMillis(9), cause: Cause::Request, order: 3 };
+    let key = encode_row_key(&RowKey::Version("k".into(), Revision(2)));
+    line(
+        &format!("row-v1 {}", hex(&key)),
+        &encode_row(&key, &Row::Tombstone { author: Some(author) }),
+    );
+}
+
+/// Adds the vectors of the lease protocol in format 3.
+fn of_leases(line: &mut impl FnMut(&str, &[u8])) {
+    let (lease, message) = (LeaseId(7), samples::message(&mut Rng::new(8), 8));
+    let (leases, except, applied) = (vec![lease], vec![LeaseId(8)], Some(Index(5)));
+    let request = KeepaliveRequest { context: 1, leases, applied, except, wants_ages: true };
+    let ages = vec![LeaseAge { lease, generation: 2, age: Span::from_millis(700) }];
+    let unapplied = vec![(lease, Index(6))];
+    let answer = KeepaliveAnswer { context: 1, gone: Vec::new(), unapplied, ages: ages.clone() };
+    for frame in [
+        PeerMessage::Keepalive(request.clone()),
+        PeerMessage::KeepaliveAnswer(answer),
+        PeerMessage::Heartbeat { message: message.clone(), keepalives: vec![request] },
+        PeerMessage::WithAges { message, members: Some(Index(4)), ages },
+        PeerMessage::Unfit { reason: Unfitness::DiskLow },
+    ] {
+        line("frame", &encode_frame(&frame));
+    }
+    let queue = QueueName { kind: QueueKind::Lock, name: "l".into() };
+    let operation = Operation::Withdraw { queue, token: Token(4) };
+    let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+    line("command-v1", &encode_command(&command));
+    let key = encode_row_key(&RowKey::RepeatedAcquire(Token(4)));
+    line(
+        &format!("row-v1 {}", hex(&key)),
+        &encode_row(&key, &Row::RepeatedAcquire(command.request)),
+    );
+    let genesis =
+        Genesis { epoch: Some(Epoch(5)), format: Some(3), ..samples::genesis(&mut Rng::new(1)) };
+    line("genesis-v1", &encode_genesis(&genesis));
+}
+
+/// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then
+/// review its diff line by line.
+#[test]
+fn encodings_match_the_committed_vectors() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/engine/wire/vectors.txt");
+    if std::env::var_os("QUORUMD_REGENERATE").is_some() {
+        let mut options = std::fs::OpenOptions::new();
+        let mut file = options.write(true).create(true).truncate(true).open(path).unwrap();
+        std::io::Write::write_all(&mut file, generated().as_bytes()).unwrap();
+    }
+    let committed = std::fs::read_to_string(path).unwrap();
+    for (number, (committed, generated)) in committed.lines().zip(generated().lines()).enumerate() {
+        assert_eq!(committed, generated, "line {} of vectors.txt", number + 1);
+    }
+    assert_eq!(committed.lines().count(), generated().lines().count(), "lines of vectors.txt");
+}
+
+/// Decodes all committed vectors, including old versions that this program no longer writes, and
+/// encodes them to the same bytes.
+#[test]
+fn committed_vectors_are_decoded() {
+    for line in include_str!("vectors.txt").lines() {
+        let mut words = line.split(' ');
+        let (name, first) = (words.next().unwrap(), unhex(words.next().unwrap()));
+        let again = match name {
+            "command-v1" => encode_command(&decode_command(&first.clone().into()).unwrap()).into(),
+            "stamped-v1" => {
+                let (wall, command) = decode_stamped(&first.clone().into()).unwrap();
+                stamp_command(wall, &encode_command(&command)).into()
+            }
+            "batch-v1" => encode_entry_batch(&decode_entry_batch(&first).unwrap()),
+            "hard-state-v1" => encode_hard_state(&decode_hard_state(&first).unwrap()),
+            "membership-v1" => encode_membership(&decode_membership(&first).unwrap()),
+            "genesis-v1" => encode_genesis(&decode_genesis(&first).unwrap()),
+            "row-v1" => {
+                let value = unhex(words.next().unwrap());
+                let (key, row) = decode_row(&first, &value).unwrap();
+                assert_eq!(encode_row_key(&key), first, "{line}");
+                assert_eq!(hex(&encode_row(&first, &row)), hex(&value), "{line}");
+                continue;
+            }
+            "hello" => encode_hello(&decode_hello(&first).unwrap()).into(),
+            "hello-answer" => encode_hello_answer(&decode_hello_answer(&first).unwrap()).into(),
+            "frame" => {
+                let mut buffer = BytesMut::from(&first[..]);
+                encode_frame(&FrameDecoder::new().next(&mut buffer).unwrap().unwrap()).into()
+            }
+            "backup-v1" => {
+                let (mut reader, mut writer) = (BackupReader::default(), BackupWriter::default());
+                let mut again = Vec::new();
+                reader.add(&first);
+                while let Some(block) = reader.next_block().unwrap() {
+                    again.extend_from_slice(&match block {
+                        BackupBlock::Header(header) => writer.header(header),
+                        BackupBlock::Records { records } => writer.records(records),
+                        BackupBlock::End { .. } => std::mem::take(&mut writer).end(),
+                    });
+                }
+                again
+            }
+            _ => panic!("no decoder for {name}"),
+        };
+        assert_eq!(hex(&again), hex(&first), "{line}");
+    }
+}
+
+/// Compares a frame and two sealed values with bytes that were written by hand after
+/// docs/formats.md. This finds mistakes that encoder and decoder share.
+#[test]
+fn encodings_match_the_documentation() {
+    use crate::base::Term;
+    use crate::engine::raft::{Body, Entry, HardState, Message, Payload};
+
+    let body = Body::AppendAccepted { matched: Index(300) };
+    let message = Message { from: NodeId(1), to: NodeId(2), term: Term(7), body };
+    let content = "090100000000000000110200000000000000180728ac02";
+    let sum = super::seal::checksum(&[&[0x10], &unhex(content)]).to_le_bytes();
+    let generated = format!("1700000010{}{content}", hex(&sum));
+    assert_eq!(hex(&encode_frame(&PeerMessage::Raft(message))), generated);
+
+    let entry = |index, payload| Entry { term: Term(3), index: Index(index), payload };
+    let batch = [entry(9, Payload::Empty), entry(10, Payload::Command(vec![0xab].into()))];
+    let content = "080912040803220012050803".to_owned() + "1201ab";
+    let sum = super::seal::checksum(&[&[1], &unhex(&content)]).to_le_bytes();
+    assert_eq!(hex(&encode_entry_batch(&batch)), format!("01{}{content}", hex(&sum)));
+
+    let state = HardState { term: Term(3), vote: Some(NodeId(5)), commit: Index(10) };
+    let content = "0803110500000000000000180a";
+    let sum = super::seal::checksum(&[&[1], &unhex(content)]).to_le_bytes();
+    assert_eq!(hex(&encode_hard_state(&state)), format!("01{}{content}", hex(&sum)));
+}

@@ -1,0 +1,107 @@
+//! Handles `/v1/access`: shows the access rules, and explains what they allow to a process.
+//!
+//! `shared/permit.rs` applies the same rules to each request.
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+
+use crate::base::KeyRange;
+use crate::client::messages::{
+    AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
+};
+use crate::server::host::{AccessRuleOptions, Facts, RequiredRight, Subject, sees_all_users};
+
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+use super::shared::reservation;
+
+/// `GET /v1/access`
+pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    let rules = context.services.host.access().list().map(rule_view).collect();
+    let answer = AccessAnswer { rules, sees_all_users: sees_all_users() };
+    Ok(json(StatusCode::OK, &answer, StoreVersion::of(&context.node.view())))
+}
+
+fn rule_view(rule: &AccessRuleOptions) -> AccessRuleView {
+    let rule = rule.clone();
+    AccessRuleView {
+        name: rule.name,
+        uids: rule.uids,
+        gids: rule.gids,
+        unit: rule.unit,
+        cgroup: rule.cgroup,
+        read: rule.read,
+        write: rule.write,
+        lock: rule.lock,
+        campaign: rule.campaign,
+        admin: rule.admin,
+    }
+}
+
+/// `POST /v1/access/check`: any caller may check itself. Only administrators may check others.
+pub(super) async fn check(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    let max = context.options.request_bytes_max;
+    let request: AccessCheckRequest = body::json(ask.body, max).await?;
+    let wanted = wanted(&request)?;
+    let described = described(&request)?;
+    if described.is_some() {
+        context.permit(&ask.subject, vec![RequiredRight::Admin])?;
+    }
+    let subject = described.as_ref().unwrap_or(&ask.subject);
+    let decision = context.services.host.access().decide(subject, &wanted);
+    let facts = subject.facts();
+    let answer = AccessCheckAnswer {
+        allowed: decision.allowed_by.is_some() && reservation::is_free(context, &wanted),
+        rule: decision.allowed_by,
+        applies: decision.applies,
+        subject: AccessSubject {
+            uid: subject.uid(),
+            gids: facts.groups.iter().copied().collect(),
+            cgroup: facts.cgroup.clone(),
+            unit: facts.unit.clone(),
+        },
+    };
+    Ok(json(StatusCode::OK, &answer, StoreVersion::of(&context.node.view())))
+}
+
+fn wanted(request: &AccessCheckRequest) -> Result<RequiredRight, ApiError> {
+    let name = request.name.clone().map(Bytes::from);
+    let is_range = matches!(request.right, AccessRight::Read | AccessRight::Write);
+    if request.prefix && !is_range {
+        return Err(ApiError::invalid("\"prefix\" requires the right \"read\" or \"write\""));
+    }
+    let name = match (request.right, name) {
+        (AccessRight::Admin, None) => return Ok(RequiredRight::Admin),
+        (AccessRight::Admin, Some(_)) => {
+            return Err(ApiError::invalid("the right \"admin\" does not accept \"name\""));
+        }
+        (_, None) => return Err(ApiError::invalid("\"name\" is missing")),
+        (_, Some(name)) => name,
+    };
+    let range = |name| if request.prefix { KeyRange::Prefix(name) } else { KeyRange::Key(name) };
+    Ok(match request.right {
+        AccessRight::Admin => RequiredRight::Admin,
+        AccessRight::Campaign => RequiredRight::Campaign(name),
+        AccessRight::Lock => RequiredRight::Lock(name),
+        AccessRight::Read => RequiredRight::Read(range(name)),
+        AccessRight::Write => RequiredRight::Write(range(name)),
+    })
+}
+
+fn described(request: &AccessCheckRequest) -> Result<Option<Subject>, ApiError> {
+    let Some(uid) = request.uid else {
+        if !request.gids.is_empty() || request.cgroup.is_some() || request.unit.is_some() {
+            return Err(ApiError::invalid("\"gids\", \"cgroup\" and \"unit\" require \"uid\""));
+        }
+        return Ok(None);
+    };
+    let facts = Facts::new(request.gids.iter().copied(), request.cgroup.clone());
+    let unit = request.unit.clone().or(facts.unit.clone());
+    Ok(Some(Subject::described(uid, Facts { unit, ..facts })))
+}

@@ -1,0 +1,329 @@
+//! Handles `/v1/backup`: makes backups, and restores them.
+//!
+//! `wire/backup.rs` defines the format, and `state/backup.rs` executes a restore. It consists of
+//! many entries of the log: each block of the backup is one entry, and only the last entry changes
+//! the keys. So the whole backup has been read and checked before that.
+
+mod activity;
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Response, StatusCode};
+use jiff::Timestamp;
+
+use crate::base::{Epoch, Revision, Span, WallMillis, limits};
+use crate::client::messages::RestoreAnswer;
+use crate::engine::replica::RequestError;
+use crate::engine::state::{
+    BackupRecord, EpochStart, IdempotencyKey, Operation, Outcome, RangeContent, RangeQuery, Record,
+    Refusal, Selection,
+};
+use crate::engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
+use crate::server::host::RequiredRight;
+use crate::server::node::{Clock, Consistency};
+use crate::support::os::{millis_since_1970, random_u64};
+
+use super::http::answer::{StoreVersion, json, stamp};
+use super::http::body::RequestBody;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+use super::shared::page::read_page;
+
+/// Number of records in one list while a backup is collected. A single list of a million records
+/// would be moved again and again while it grows, and the replica would wait for that.
+const PAGE_KEYS: usize = 16 * limits::LIST_STEP_KEYS;
+
+/// `GET /v1/backup`
+///
+/// The records are collected before the first byte is sent. They share the memory of the store, so
+/// each key costs about a hundred bytes. Otherwise a slow client would need old revisions that are
+/// compacted meanwhile.
+pub(super) async fn save(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let params = ask.params(&["consistency", "min_revision"])?;
+    let permit = context.permit(&ask.subject, vec![RequiredRight::Admin])?;
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let slot = context.stream_slot(ask.caller.uid)?;
+    let (header, pages, store_version) = collect(context).await?;
+    let context = context.clone();
+    let body = Body::stream(|sender| async move {
+        let _slot = slot;
+        let send_all = async {
+            for block in blocks(header, pages) {
+                sender.send(block).await;
+            }
+        };
+        // If the stream ends early, the client notices that the end of the backup is missing.
+        tokio::select! {
+            () = send_all => {}
+            () = context.must_end(&permit) => {}
+        }
+    });
+    let mut response = Response::new(body);
+    let media_type = HeaderValue::from_static("application/octet-stream");
+    response.headers_mut().insert(CONTENT_TYPE, media_type);
+    stamp(response.headers_mut(), store_version);
+    Ok(response)
+}
+
+/// Returns all records at one revision, and the header for those that belong in a backup.
+pub(super) async fn collect(
+    context: &Context,
+) -> Result<(BackupHeader, Vec<Vec<Record>>, StoreVersion), ApiError> {
+    let mut query = RangeQuery {
+        selection: Selection::Prefix(Bytes::new()),
+        start_after: None,
+        limit: PAGE_KEYS,
+        bytes_max: usize::MAX,
+        at: None,
+        content: RangeContent::Records,
+    };
+    let mut pages = Vec::new();
+    loop {
+        let (page, mut store_version) = read_page(context, &query).await?;
+        query.start_after = page.records.last().map(|last| last.key.clone());
+        query.at = Some(page.revision);
+        pages.push(page.records);
+        if !page.more {
+            store_version.revision = page.revision;
+            let header = BackupHeader {
+                cluster_name: context.node.status().cluster_name.clone(),
+                revision: store_version.revision,
+                epoch: store_version.epoch,
+                wall: WallMillis(millis_since_1970(SystemTime::now())),
+                keys: pages.iter().flatten().filter(|record| is_saved(record)).count() as u64,
+            };
+            return Ok((header, pages, store_version));
+        }
+    }
+}
+
+fn is_saved(record: &Record) -> bool {
+    record.lease.is_none()
+}
+
+/// Returns the blocks of a backup. Each is encoded when it is needed.
+pub(super) fn blocks(
+    header: BackupHeader,
+    pages: Vec<Vec<Record>>,
+) -> impl Iterator<Item = Bytes> + Send {
+    let mut writer = Some(BackupWriter::default());
+    let mut header = Some(header);
+    let mut records = pages.into_iter().flatten().filter(is_saved).peekable();
+    std::iter::from_fn(move || {
+        if let Some(header) = header.take() {
+            return writer.as_mut().map(|writer| writer.header(header));
+        }
+        match records.peek() {
+            Some(_) => writer.as_mut().map(|writer| writer.records(next_block(&mut records))),
+            None => writer.take().map(BackupWriter::end),
+        }
+    })
+}
+
+/// Returns the keys of the next block, at least one.
+fn next_block(
+    records: &mut std::iter::Peekable<impl Iterator<Item = Record>>,
+) -> Vec<BackupRecord> {
+    let (mut block, mut bytes) = (Vec::new(), 0);
+    while block.len() < limits::BACKUP_BLOCK_KEYS_MAX {
+        let fits = |next: &Record| {
+            bytes += next.key.len() + next.value.len();
+            block.is_empty() || bytes <= limits::BACKUP_BLOCK_BYTES
+        };
+        let Some(Record { key, value, .. }) = records.next_if(fits) else { break };
+        block.push(BackupRecord { key, value });
+    }
+    block
+}
+
+/// `PUT /v1/backup`
+pub(super) async fn restore(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let timeout = ask.params(&[])?.timeout()?;
+    let idempotency = ask.idempotency()?;
+    let upload = Upload {
+        context: context.clone(),
+        uid: ask.caller.uid,
+        body: ask.body,
+        reader: Default::default(),
+    };
+    // A task of its own gives up the restore in the log, even if the caller disconnects.
+    let restored = tokio::spawn(upload.restore(idempotency, timeout)).await;
+    let (keys, revision) = restored.map_err(|_| ApiError::shutting_down())??;
+    let store_version = context.stamp(revision);
+    let answer = RestoreAnswer { keys, revision: revision.get(), epoch: store_version.epoch.get() };
+    Ok(json(StatusCode::OK, &answer, store_version))
+}
+
+/// A backup that a client sends.
+struct Upload {
+    context: Arc<Context>,
+    uid: u32,
+    body: RequestBody,
+    reader: BackupReader,
+}
+
+impl Upload {
+    /// Restores the backup. Returns the number of its keys, and the revision of the restored store.
+    async fn restore(
+        mut self,
+        idempotency: Option<IdempotencyKey>,
+        timeout: Span,
+    ) -> Result<(u64, Revision), ApiError> {
+        let id = random_u64();
+        let (keys, epoch) = self.stage(id, timeout).await?;
+        let finish = Operation::FinishRestore { id, keys, epoch };
+        let outcome = self.context.node.submit(finish, idempotency.clone(), timeout).await?;
+        if idempotency.is_some() {
+            // A retry gets the first answer, and leaves its keys behind.
+            let _ = self.submit(Operation::AbortRestore { id }, timeout).await;
+        }
+        match self.context.accepted_outcome(outcome)? {
+            Outcome::Done { revision } => Ok((keys, revision)),
+            _ => Err(RequestError::OutcomeUnknown.into()),
+        }
+    }
+
+    /// Submits all keys, and returns their number and the new epoch. If this fails, nothing was
+    /// restored.
+    async fn stage(&mut self, id: u64, timeout: Span) -> Result<(u64, Option<Epoch>), ApiError> {
+        let BackupBlock::Header(header) = self.next().await? else {
+            unreachable!("the header is the first block");
+        };
+        let start = self.epoch_start(&header, timeout).await?;
+        let begin = match start {
+            Some(EpochStart { revision, .. }) => Operation::BeginRestoreAt { id, revision },
+            None => Operation::BeginRestore { id },
+        };
+        self.submit(begin, timeout).await?;
+        let added = self.add_keys(id, timeout).await;
+        if added.is_err() {
+            // Frees the memory of the keys. If this fails too, the cluster does it some minutes
+            // later.
+            let _ = self.submit(Operation::AbortRestore { id }, timeout).await;
+        }
+        added.map(|()| (header.keys, start.map(|start| start.epoch)))
+    }
+
+    /// Returns the numbers that follow those of the backup. Returns `None` in format 1, which only
+    /// counts on from the numbers of the store.
+    async fn epoch_start(
+        &self,
+        header: &BackupHeader,
+        timeout: Span,
+    ) -> Result<Option<EpochStart>, ApiError> {
+        self.context.node.barrier(Consistency::Linearizable, timeout).await?;
+        let start =
+            EpochStart::draw(Clock.now().wall, random_u64()).after(header.epoch, header.revision);
+        if !start.is_exact() {
+            return Err(ApiError::invalid("the backup has an impossible revision or epoch"));
+        }
+        let machine = &self.context.node.view().machine;
+        if machine.format() >= 2 {
+            return Ok(Some(start));
+        }
+        let next_revision = machine.revision().get() + limits::RESTORE_REVISIONS;
+        if header.epoch > machine.epoch() || header.revision.get() >= next_revision {
+            return Err(ApiError::conflict(
+                "the backup is ahead of this cluster, which can continue from it only when all \
+                 members are upgraded: see `quorumctl status --cluster`",
+            ));
+        }
+        Ok(None)
+    }
+
+    async fn add_keys(&mut self, id: u64, timeout: Span) -> Result<(), ApiError> {
+        let mut newer_jobs = Vec::new();
+        while let BackupBlock::Records { mut records } = self.next().await? {
+            newer_jobs.extend(self.prepare_activity_records(&mut records));
+            self.submit(Operation::RestoreKeys { id, records }, timeout).await?;
+        }
+        // These runs have happened, so their records are right even if the restore fails after all.
+        for put in newer_jobs {
+            self.submit(put, timeout).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the writes for the jobs of which the block knows a later run than the cluster.
+    fn prepare_activity_records(&self, records: &mut [BackupRecord]) -> Vec<Operation> {
+        if self.context.node.view().machine.format() < 3 {
+            return Vec::new();
+        }
+        records.iter_mut().for_each(activity::forget_reboots);
+        let now = Timestamp::now();
+        let newer = |it| activity::newer_job_record(it, &self.context.node.view().machine, now);
+        records.iter().filter_map(newer).collect()
+    }
+
+    async fn submit(&self, operation: Operation, timeout: Span) -> Result<(), ApiError> {
+        let outcome = self.context.node.submit_as(Some(self.uid), operation, None, timeout).await;
+        let outcome = outcome.map_err(|error| match error {
+            // It does not matter if this entry was applied, because the last one is missing.
+            RequestError::OutcomeUnknown | RequestError::Timeout => {
+                ApiError::unavailable("the cluster did not answer in time: nothing was restored")
+            }
+            error => error.into(),
+        })?;
+        match outcome {
+            // A job has just run in this cluster, so its record is now newer than the backup's.
+            Outcome::Refused(Refusal::PreconditionFailed { .. }) => Ok(()),
+            outcome => self.context.accepted_outcome(outcome).map(drop),
+        }
+    }
+
+    /// Returns the next block of the backup. The last block is returned only if nothing follows.
+    async fn next(&mut self) -> Result<BackupBlock, ApiError> {
+        let invalid = |error: BackupError| ApiError::invalid(error.to_string());
+        loop {
+            match self.reader.next_block().map_err(invalid)? {
+                Some(BackupBlock::End { checksum }) => {
+                    while self.receive().await? {}
+                    self.reader.finish().map_err(invalid)?;
+                    return Ok(BackupBlock::End { checksum });
+                }
+                Some(block) => return Ok(block),
+                None if self.receive().await? => {}
+                None => {
+                    self.reader.finish().map_err(invalid)?;
+                    return Err(invalid(BackupError::Truncated));
+                }
+            }
+        }
+    }
+
+    /// Receives the next bytes. Returns false at the end of the body.
+    async fn receive(&mut self) -> Result<bool, ApiError> {
+        let limit = limits::BODY_TIMEOUT.as_duration();
+        let frame = tokio::select! {
+            frame = tokio::time::timeout(limit, self.body.frame()) => frame,
+            () = self.context.stopped() => return Err(ApiError::shutting_down()),
+        };
+        match frame {
+            Ok(None) => Ok(false),
+            Ok(Some(Ok(frame))) => {
+                if let Some(bytes) = frame.data_ref() {
+                    self.reader.add(bytes);
+                }
+                Ok(true)
+            }
+            Ok(Some(Err(error))) => {
+                Err(ApiError::invalid(format!("the body is incomplete: {error}")))
+            }
+            Err(_) => {
+                let seconds = limit.as_secs();
+                Err(ApiError::invalid(format!("nothing arrived for {seconds} s")))
+            }
+        }
+    }
+}

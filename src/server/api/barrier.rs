@@ -1,0 +1,101 @@
+//! `/v1/barriers`: participants wait until their number is complete.
+//!
+//! `state/` decides when a barrier opens. `shared/place.rs` waits for it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+
+use crate::base::limits;
+use crate::client::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, BarriersAnswer};
+use crate::engine::replica::View;
+use crate::engine::state::{Mode, QueueEntry, QueueKind, QueueName};
+use crate::server::node::NodeStatus;
+
+use super::http::answer::json;
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+use super::shared::new_lease::check_info;
+use super::shared::permit::use_queue;
+use super::shared::place::{self, Head, PlaceRequest};
+use super::shared::queue::{self, names, requested_queue};
+use super::shared::views::place_view;
+
+/// `POST /v1/barriers/{name}`
+pub(super) async fn enter(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let (queue, head) = (ask.queue(QueueKind::Barrier)?, Head::of(&ask)?);
+    let permit = context.permit(&ask.subject, vec![use_queue(&queue)])?;
+    let request: BarrierRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    if let Some(info) = &request.info {
+        check_info(info)?;
+    }
+    let request = PlaceRequest {
+        queue,
+        slots: count(request.count)?,
+        mode: Mode::Exclusive,
+        value: Bytes::new(),
+        lease: request.lease,
+        ttl: request.ttl,
+        bind: request.bind,
+        pid: request.pid,
+        info: request.info,
+        wait: request.wait,
+    };
+    place::acquire(context, head, request, permit).await
+}
+
+fn count(wanted: u32) -> Result<u32, ApiError> {
+    match (1..=limits::BARRIER_COUNT_MAX).contains(&wanted) {
+        true => Ok(wanted),
+        false => {
+            Err(ApiError::invalid(format!("\"count\" is not in 1..={}", limits::BARRIER_COUNT_MAX)))
+        }
+    }
+}
+
+/// `GET /v1/barriers/{name}`
+pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let queue = requested_queue(context, ask, QueueKind::Barrier).await?;
+    Ok(context.render(|view, status| barrier_view(view, status, &queue)))
+}
+
+/// `GET /v1/barriers`
+pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let (names, more) = names(context, ask, QueueKind::Barrier).await?;
+    Ok(context.render(|view, status| BarriersAnswer {
+        barriers: names.iter().map(|name| barrier_view(view, status, name)).collect(),
+        more,
+        revision: view.machine.revision().get(),
+    }))
+}
+
+fn barrier_view(view: &View, status: &NodeStatus, name: &QueueName) -> BarrierView {
+    let queue = view.machine.queue(name);
+    let places = |entries: &[QueueEntry]| {
+        entries.iter().map(|entry| place_view(view, status, name.kind, entry)).collect()
+    };
+    BarrierView {
+        name: name.name.clone(),
+        count: queue.as_ref().map(|queue| queue.slots),
+        waiting: queue.as_ref().map_or(Vec::new(), |queue| places(&queue.waiters)),
+        ready: queue.as_ref().map_or(Vec::new(), |queue| places(&queue.holders)),
+        revision: view.machine.revision().get(),
+    }
+}
+
+/// `DELETE /v1/barriers/{name}?place=N`
+pub(super) async fn remove_place(
+    context: &Context,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let (place, revision) = queue::remove_place(context, &ask, QueueKind::Barrier, "place").await?;
+    let answer = BarrierLeaveAnswer { place: place.get(), revision: revision.get() };
+    Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+}

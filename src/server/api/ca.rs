@@ -1,0 +1,67 @@
+//! Handles `/v1/ca`: shows the certificate authority of the cluster, and rotates it.
+//!
+//! `enroll/` performs the rotation.
+
+use http::{Response, StatusCode};
+
+use crate::client::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
+use crate::server::enroll::{CaMember, CaStatus, Phase};
+
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+
+/// `GET /v1/ca`
+pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    Ok(answer(context, context.services.enrolment.ca()))
+}
+
+/// `POST /v1/ca/rotate`
+pub(super) async fn rotate(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    body::json::<EmptyBody>(ask.body, context.options.request_bytes_max).await?;
+    let seen = context.services.enrolment.rotate().await?;
+    Ok(answer(context, seen))
+}
+
+/// `POST /v1/ca/finish`
+pub(super) async fn finish(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    let request: CaFinishRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    if !request.force {
+        return Err(ApiError::invalid(
+            "a rotation completes by itself; with \"force\", its current phase ends although some \
+             members have not completed it",
+        ));
+    }
+    let seen = context.services.enrolment.force_rotation().await?;
+    Ok(answer(context, seen))
+}
+
+/// A request body without fields.
+#[derive(Default, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EmptyBody {}
+
+fn answer(context: &Context, seen: CaStatus) -> Response<Body> {
+    let CaStatus { pin, signers, rotation, members } = seen;
+    let (phase, next_pin) = rotation.unzip();
+    let phase = phase.map(|phase| match phase {
+        Phase::Issue => CaPhase::Issue,
+        Phase::Retire => CaPhase::Retire,
+        Phase::Trust => CaPhase::Trust,
+    });
+    let view = |member: CaMember| CaMemberView {
+        name: member.name,
+        waits: member.waits,
+        issuer: member.issuer,
+        not_after_ms: member.not_after_ms,
+    };
+    let members = members.into_iter().map(view).collect();
+    let answer = CaAnswer { pin, signers, phase, next_pin, members };
+    json(StatusCode::OK, &answer, StoreVersion::of(&context.node.view()))
+}

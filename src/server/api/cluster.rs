@@ -1,0 +1,169 @@
+//! Handles `/v1/cluster`: asks all members for their status. Also prepares the status of this node
+//! for other members.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::base::limits;
+use crate::client::messages::{
+    ClusterAnswer, ClusterMemberView, Incarnation, MemberView, StatusAnswer,
+};
+use crate::server::enroll::Enrolment;
+use crate::support::os::millis_since_1970;
+
+use super::http::answer::{StoreVersion, json};
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+use super::shared::services::Services;
+use super::shared::views::member_views;
+use super::status::status_of;
+
+/// `GET /v1/cluster`. The members are asked at the same time. If the caller disconnects, the
+/// remaining ones are not asked.
+pub(super) async fn cluster(
+    context: &Context,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let time_limit = ask.params(&[])?.timeout()?.as_duration();
+    let enrolment = &context.services.enrolment;
+    let status = context.node.status();
+    let permits = Arc::new(Semaphore::new(limits::MEMBERS_ASKED_AT_ONCE_MAX));
+    let mut asking = JoinSet::new();
+    for member in member_views(&status) {
+        if member.incarnation == Incarnation(status.replica.node.get()) {
+            let own = shorten(status_of(&context.services));
+            asking.spawn(async { view(member, Ok((own, 0))) });
+            continue;
+        }
+        let (enrolment, permits) = (Arc::clone(enrolment), Arc::clone(&permits));
+        asking.spawn(async move {
+            let asked = async {
+                // The semaphore is never closed.
+                let _permit = permits.acquire().await;
+                timeout(
+                    limits::MEMBER_STATUS_TIMEOUT.as_duration(),
+                    ask_member(&enrolment, &member),
+                )
+                .await
+            };
+            let late = || "it did not answer in time".to_owned();
+            let answer = timeout(time_limit, asked).await;
+            let answer = answer.ok().and_then(Result::ok).unwrap_or_else(|| Err(late()));
+            view(member, answer)
+        });
+    }
+    let mut members = asking.join_all().await;
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    let answer = ClusterAnswer { node: status.name.clone(), members };
+    Ok(json(StatusCode::OK, &answer, StoreVersion::of(&context.node.view())))
+}
+
+/// Returns the status of a member, and how far its clock is ahead in milliseconds.
+async fn ask_member(
+    enrolment: &Enrolment,
+    member: &MemberView,
+) -> Result<(StatusAnswer, i64), String> {
+    let before = millis_since_1970(SystemTime::now());
+    let text = enrolment.member_status(&member.name, &member.address).await?;
+    let after = millis_since_1970(SystemTime::now());
+    let status: StatusAnswer = serde_json::from_slice(&text).map_err(|error| {
+        format!("its answer cannot be understood ({error}): compare the versions of both nodes")
+    })?;
+    if status.incarnation != member.incarnation {
+        return Err("the node there has another data directory than the member".to_owned());
+    }
+    let difference = clock_difference(status.time_ms, before, after);
+    Ok((status, difference))
+}
+
+/// Returns how far a clock is ahead of this node's clock. It showed `time` at some moment between
+/// `before` and `after`, so a time between them shows no difference.
+fn clock_difference(time: u64, before: u64, after: u64) -> i64 {
+    let difference = |ahead: u64| i64::try_from(ahead).unwrap_or(i64::MAX);
+    match time {
+        _ if time < before => -difference(before - time),
+        _ if time > after => difference(time - after),
+        _ => 0,
+    }
+}
+
+fn view(member: MemberView, answer: Result<(StatusAnswer, i64), String>) -> ClusterMemberView {
+    let (answer, error) = match answer {
+        Ok(answer) => (Some(answer), None),
+        Err(error) => (None, Some(error)),
+    };
+    let (status, clock_difference_ms) = answer.unzip();
+    ClusterMemberView {
+        name: member.name,
+        role: member.role,
+        address: member.address,
+        status,
+        error,
+        clock_difference_ms: clock_difference_ms.unwrap_or_default(),
+    }
+}
+
+/// Returns the status of this node as JSON, for another member that asks for it.
+pub fn status_for_member(services: &Services) -> Bytes {
+    let status = shorten(status_of(services));
+    Bytes::from(serde_json::to_vec(&status).expect("the types of the API can be serialized"))
+}
+
+/// Removes what is the same on all members, and limits the length of the rest. With 1,000 members,
+/// the full status is too long for an answer.
+fn shorten(mut status: StatusAnswer) -> StatusAnswer {
+    status.members.clear();
+    status.links.retain(|link| !link.connected);
+    status.links.truncate(limits::MEMBER_STATUS_LINKS_MAX);
+    status.health.retain(|note| note.code != "peer_unreachable");
+    for note in status.health.iter_mut().chain(&mut status.notes) {
+        let end = note.detail.floor_char_boundary(limits::MEMBER_STATUS_DETAIL_BYTES_MAX);
+        note.detail.truncate(end);
+    }
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{clock_difference, shorten};
+    use crate::base::limits;
+    use crate::client::messages::{HealthNote, LinkView};
+    use crate::server::api::status::starting_view;
+    use crate::server::node::Starting;
+
+    #[test]
+    fn only_a_time_outside_of_the_request_shows_a_difference() {
+        for (time, difference) in [(99, -1), (100, 0), (150, 0), (200, 0), (260, 60)] {
+            assert_eq!(clock_difference(time, 100, 200), difference, "{time}");
+        }
+    }
+
+    /// The longest possible names and messages must not make an answer too long.
+    #[test]
+    fn status_for_members_fits_in_an_answer() {
+        let mut status = starting_view(&Starting::new("n1", "blue").status());
+        let note = |code: &str| HealthNote { code: code.to_owned(), detail: "ü".repeat(9_000) };
+        status.health = vec![note("reload_failed"); 16];
+        status.health.extend(vec![note("peer_unreachable"); limits::MEMBERS_MAX]);
+        let link = |connected| LinkView {
+            name: "n".repeat(limits::NODE_NAME_BYTES_MAX),
+            connected,
+            last_error: Some("e".repeat(200)),
+        };
+        status.links = vec![link(true), link(false)];
+        status.links.extend(vec![link(false); limits::MEMBERS_MAX]);
+        let short = shorten(status);
+        assert_eq!(short.health.len(), 16);
+        assert!(short.links.iter().all(|link| !link.connected));
+        let length = serde_json::to_vec(&short).expect("JSON").len();
+        assert!(length < limits::JOIN_ANSWER_BYTES_MAX, "{length} bytes");
+    }
+}

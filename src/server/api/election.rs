@@ -1,0 +1,267 @@
+//! Handles `/v1/elections`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use tokio::time::Instant;
+
+use crate::base::{Revision, Token, limits};
+use crate::client::messages::{
+    CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, ReleaseAnswer,
+};
+use crate::engine::replica::View;
+use crate::engine::state::{
+    EventKind, Mode, Operation, Outcome, QueueEntry, QueueKind, QueueName, Record, queue_prefix,
+};
+use crate::engine::watch::{Delivery, Filter, WatchEnd, WatchRequest};
+use crate::server::node::{NodeStatus, Watcher};
+
+use super::http::answer::{StoreVersion, json, stamp};
+use super::http::body;
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
+use super::http::stream::{Body, Framing, MessageSender};
+use super::shared::context::{Context, StreamSlot};
+use super::shared::permit::{AccessPermit, Requester, read_queue, use_queue};
+use super::shared::place::{self, Head, PlaceRequest};
+use super::shared::queue::{names, release_place, token};
+use super::shared::views::{past_holders, place_view};
+
+/// `POST /v1/elections/{name}`
+pub(super) async fn campaign(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let (queue, head) = (ask.queue(QueueKind::Election)?, Head::of(&ask)?);
+    let permit = context.permit(&ask.subject, vec![use_queue(&queue)])?;
+    let request: CampaignRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    context.check_value(&request.value)?;
+    let request = PlaceRequest {
+        queue,
+        slots: 1,
+        mode: Mode::Exclusive,
+        value: request.value,
+        lease: request.lease,
+        ttl: request.ttl,
+        bind: request.bind,
+        pid: request.pid,
+        info: request.info,
+        wait: request.wait,
+    };
+    place::acquire(context, head, request, permit).await
+}
+
+/// `DELETE /v1/elections/{name}?token=N`
+pub(super) async fn resign(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    release_place(context, ask, QueueKind::Election).await
+}
+
+/// `PUT /v1/elections/{name}?token=N`
+pub(super) async fn proclaim(
+    context: &Context,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let queue = ask.queue(QueueKind::Election)?;
+    let params = ask.params(&["token"])?;
+    let (token, timeout) = (token(&params, "token")?, params.timeout()?);
+    let idempotency = ask.idempotency()?;
+    context.permit(&ask.subject, vec![use_queue(&queue)])?;
+    let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
+    context.check_place_owner(&requester, &queue, token).await?;
+    let value = body::read(ask.body, context.options.value_bytes_max, "the value").await?;
+    let operation = Operation::Proclaim { name: queue.name, token, value };
+    let outcome = context.node.submit(operation, idempotency, timeout).await?;
+    match context.accepted_outcome(outcome)? {
+        Outcome::Put { revision, .. } => {
+            let answer = ReleaseAnswer { token: token.get(), revision: revision.get() };
+            Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+        }
+        other => Err(idempotency_conflict(&other)),
+    }
+}
+
+/// `GET /v1/elections/{name}`
+pub(super) async fn get(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let queue = ask.queue(QueueKind::Election)?;
+    let params = ask.params(&["consistency", "min_revision", "watch"])?;
+    let watch = params.flag("watch")?;
+    let framing = Framing::of(&ask.parts.headers);
+    let permit = context.permit(&ask.subject, vec![read_queue(&queue)])?;
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    if watch {
+        let slot = context.stream_slot(ask.caller.uid)?;
+        return stream(context, slot, queue, framing, permit);
+    }
+    Ok(context.render(|view, status| ElectionView {
+        history: Some(past_holders(view, status, &queue)),
+        ..election_view(view, status, &queue)
+    }))
+}
+
+/// `GET /v1/elections`
+pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let (names, more) = names(context, ask, QueueKind::Election).await?;
+    Ok(context.render(|view, status| ElectionsAnswer {
+        elections: names.iter().map(|name| election_view(view, status, name)).collect(),
+        more,
+        revision: view.machine.revision().get(),
+    }))
+}
+
+fn election_view(view: &View, status: &NodeStatus, name: &QueueName) -> ElectionView {
+    let queue = view.machine.queue(name);
+    let (holders, waiters) = queue.map(|queue| (queue.holders, queue.waiters)).unwrap_or_default();
+    let render = |entry: &QueueEntry| place_view(view, status, QueueKind::Election, entry);
+    ElectionView {
+        name: name.name.clone(),
+        leader: holders.first().map(render),
+        candidates: waiters.iter().map(render).collect(),
+        history: None,
+        revision: view.machine.revision().get(),
+    }
+}
+
+/// Streams the leaders of an election. The stream watches the keys of the places, so it skips no
+/// leader, even if one leads only briefly.
+fn stream(
+    context: &Arc<Context>,
+    slot: StreamSlot,
+    queue: QueueName,
+    framing: Framing,
+    permit: AccessPermit,
+) -> Result<Response<Body>, ApiError> {
+    let watcher = watch_places(context, &queue)?;
+    let store_version = StoreVersion::of(&context.node.view());
+    let leaders = LeaderStream {
+        context: context.clone(),
+        queue,
+        watcher,
+        framing,
+        places: BTreeMap::new(),
+        last_leader: None,
+        revision: store_version.revision,
+    };
+    let body = Body::stream(|sender| async move {
+        let _slot = slot;
+        leaders.run(&sender, &permit).await;
+    });
+    let mut response = framing.response(StatusCode::OK, body);
+    stamp(response.headers_mut(), store_version);
+    Ok(response)
+}
+
+/// Opens a watch of all places in an election, which begins with the present ones.
+fn watch_places(context: &Context, queue: &QueueName) -> Result<Watcher, ApiError> {
+    let request = WatchRequest {
+        filter: Filter::Prefix(queue_prefix(queue)),
+        from: None,
+        initial: true,
+        previous: false,
+        resume_after: None,
+        epoch: None,
+    };
+    Ok(context.node.watch(request)?)
+}
+
+struct LeaderStream {
+    context: Arc<Context>,
+    queue: QueueName,
+    watcher: Watcher,
+    framing: Framing,
+    /// The records of all places, by key.
+    places: BTreeMap<Bytes, Record>,
+    /// The leader in the last message: its token, and the revision of its value. The outer `None`
+    /// means that no message was sent yet.
+    last_leader: Option<Option<(Token, Revision)>>,
+    revision: Revision,
+}
+
+impl LeaderStream {
+    async fn run(mut self, sender: &MessageSender, permit: &AccessPermit) {
+        let silence = limits::PROGRESS_INTERVAL.as_duration();
+        let context = self.context.clone();
+        let stopped = context.must_end(permit);
+        tokio::pin!(stopped);
+        loop {
+            let alive = Instant::now() + silence;
+            let message = tokio::select! {
+                biased;
+                () = &mut stopped => Err(context.ending(permit).0),
+                delivery = self.watcher.next(limits::PAGE_BYTES_MAX) => self.on_delivery(delivery),
+                () = tokio::time::sleep_until(alive) => {
+                    let revision = self.watcher.cursor().progress().unwrap_or(self.revision);
+                    Ok(Some(ElectionMessage::Progress { revision: revision.get() }))
+                }
+            };
+            match message {
+                Ok(None) => {}
+                Ok(Some(message)) => sender.send(self.framing.encode(None, &message)).await,
+                Err(failure) => {
+                    let message = ElectionMessage::Error(failure.into_problem());
+                    sender.send(self.framing.encode(None, &message)).await;
+                    return;
+                }
+            }
+        }
+    }
+
+    fn on_delivery(&mut self, delivery: Delivery) -> Result<Option<ElectionMessage>, ApiError> {
+        match delivery {
+            Delivery::Changes { events, selection } => {
+                for event in selection.events(&events) {
+                    let record = &event.record;
+                    match event.kind {
+                        EventKind::Delete => drop(self.places.remove(&record.key)),
+                        EventKind::Put => {
+                            drop(self.places.insert(record.key.clone(), record.clone()));
+                        }
+                    }
+                }
+                Ok(self.leader(events.revision))
+            }
+            // A backup was restored, which changes no place.
+            Delivery::Ended(WatchEnd::Compacted { .. }) => {
+                self.places.clear();
+                self.watcher = watch_places(&self.context, &self.queue)?;
+                Ok(None)
+            }
+            Delivery::Ended(WatchEnd::Lagged { last_sent }) => Err(ApiError::lagged(last_sent)),
+            Delivery::Idle => Ok(None),
+            Delivery::Resync { .. } => {
+                self.places.clear();
+                Ok(None)
+            }
+            Delivery::Snapshot { records, .. } => {
+                let records = records.into_iter().map(|record| (record.key.clone(), record));
+                self.places.extend(records);
+                Ok(None)
+            }
+            Delivery::Synced { revision } => Ok(self.leader(revision)),
+        }
+    }
+
+    /// Returns a message if the leader or its value has changed since the last message.
+    fn leader(&mut self, revision: Revision) -> Option<ElectionMessage> {
+        self.revision = revision;
+        let record = self.places.values().min_by_key(|record| record.create_revision);
+        let now = record.map(|record| (Token(record.create_revision.get()), record.mod_revision));
+        if self.last_leader == Some(now) {
+            return None;
+        }
+        self.last_leader = Some(now);
+        let entry = record.and_then(|record| {
+            let token = Token(record.create_revision.get());
+            let (lease, mode) = (record.lease?, Mode::Exclusive);
+            Some(QueueEntry { token, lease, mode, value: record.value.clone() })
+        });
+        let status = self.context.node.status();
+        let view = self.context.node.view();
+        let leader = entry.map(|entry| place_view(&view, &status, QueueKind::Election, &entry));
+        Some(ElectionMessage::Leader { leader, revision: revision.get() })
+    }
+}

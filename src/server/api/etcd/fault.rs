@@ -1,0 +1,200 @@
+//! Maps errors to a code of gRPC, and to the text that etcd's clients compare.
+//!
+//! A client may repeat a request after `Unavailable`, also a write. So a write whose outcome is
+//! unknown ends with `DeadlineExceeded` instead.
+
+use std::borrow::Cow;
+
+use http::{Response, StatusCode};
+use serde_json::json;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use crate::client::messages::Code as ApiCode;
+use crate::engine::replica::RequestError;
+use crate::engine::state::{Outcome, QueryError, Refusal};
+use crate::server::api::http::problem::ApiError;
+
+use super::json::json_response;
+
+/// The error of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Fault {
+    pub(super) code: Code,
+    pub(super) text: Cow<'static, str>,
+}
+
+const fn fault(code: Code, text: &'static str) -> Fault {
+    Fault { code, text: Cow::Borrowed(text) }
+}
+
+pub(super) const ANSWER_TOO_LARGE: Fault =
+    fault(Code::InvalidArgument, "etcdserver: the answer would have more than 64 MiB: use a limit");
+pub(super) const AUTH_OFF: Fault =
+    fault(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
+pub(super) const COMPACTED: Fault =
+    fault(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
+pub(super) const CORRUPT: Fault = fault(Code::DataLoss, "etcdserver: corrupt cluster");
+pub(super) const DUPLICATE_KEY: Fault =
+    fault(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
+pub(super) const FUTURE_REVISION: Fault =
+    fault(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
+pub(super) const KEY_EMPTY: Fault = fault(Code::InvalidArgument, "etcdserver: key is not provided");
+pub(super) const KEY_NOT_FOUND: Fault = fault(Code::InvalidArgument, "etcdserver: key not found");
+pub(super) const LEADER_MISSING: Fault = fault(Code::Unknown, "\"leader\" field must be provided");
+pub(super) const LEASE_EXISTS: Fault =
+    fault(Code::FailedPrecondition, "etcdserver: lease already exists");
+pub(super) const LEASE_GIVEN: Fault = fault(Code::InvalidArgument, "etcdserver: lease is provided");
+pub(super) const LEASE_NOT_FOUND: Fault =
+    fault(Code::NotFound, "etcdserver: requested lease not found");
+pub(super) const LEASE_TOO_LONG: Fault = fault(Code::OutOfRange, "etcdserver: too large lease TTL");
+pub(super) const MEMBER_NOT_FOUND: Fault = fault(Code::NotFound, "etcdserver: member not found");
+pub(super) const NOT_ELECTED: Fault = fault(Code::Unknown, "election: not leader");
+pub(super) const NOT_LEARNER: Fault =
+    fault(Code::FailedPrecondition, "etcdserver: can only promote a learner member");
+pub(super) const NO_LEADER: Fault = fault(Code::Unavailable, "etcdserver: no leader");
+pub(super) const NOBODY_ELECTED: Fault = fault(Code::Unknown, "election: no leader");
+pub(super) const PERMISSION_DENIED: Fault =
+    fault(Code::PermissionDenied, "etcdserver: permission denied");
+pub(super) const STOPPED: Fault = fault(Code::Unavailable, "etcdserver: server stopped");
+pub(super) const TIMED_OUT: Fault = fault(Code::DeadlineExceeded, "etcdserver: request timed out");
+pub(super) const TOO_LARGE: Fault =
+    fault(Code::InvalidArgument, "etcdserver: request is too large");
+pub(super) const TOO_MANY_OPERATIONS: Fault =
+    fault(Code::InvalidArgument, "etcdserver: too many operations in txn request");
+pub(super) const TOO_MANY_REQUESTS: Fault =
+    fault(Code::ResourceExhausted, "etcdserver: too many requests");
+pub(super) const STORE_FULL: Fault =
+    fault(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+pub(super) const URL_EXISTS: Fault =
+    fault(Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
+pub(super) const URL_INVALID: Fault =
+    fault(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
+pub(super) const VALUE_GIVEN: Fault = fault(Code::InvalidArgument, "etcdserver: value is provided");
+pub(super) const WEB_PAGE: Fault = fault(Code::PermissionDenied, "web pages may not use this port");
+
+impl Fault {
+    /// The request is malformed.
+    pub(super) fn invalid(text: impl Into<Cow<'static, str>>) -> Self {
+        Self { code: Code::InvalidArgument, text: text.into() }
+    }
+
+    /// This daemon does not offer the request. `text` says what to use instead.
+    pub(super) fn unsupported(text: &'static str) -> Self {
+        fault(Code::Unimplemented, text)
+    }
+
+    /// Returns the error of a request that changes nothing. A client may then always repeat it.
+    pub(super) fn of_read(self) -> Self {
+        match self.code {
+            Code::DeadlineExceeded => Self { code: Code::Unavailable, ..self },
+            _ => self,
+        }
+    }
+
+    /// Returns the error of a request that has written already, with a code after which no client
+    /// repeats it.
+    pub(super) fn after_write(self) -> Self {
+        let text = format!("the request has changed keys, but cannot be answered: {}", self.text);
+        Self { code: Code::FailedPrecondition, text: text.into() }
+    }
+
+    /// Returns the answer of the JSON gateway.
+    pub(super) fn into_json(self) -> Response<Body> {
+        let (code, message) = (self.code as i32, json!(self.text));
+        let text = format!(r#"{{"error":{message},"code":{code},"message":{message}}}"#);
+        json_response(http_status(self.code), text.into())
+    }
+
+    /// Returns the last message of a stream of the JSON gateway.
+    pub(super) fn to_message(&self) -> String {
+        let code = self.code as i32;
+        json!({ "error": { "grpc_code": code, "code": code, "message": self.text } }).to_string()
+    }
+}
+
+/// Returns the HTTP status for a code of gRPC, as etcd's gateway does.
+pub(super) fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+impl From<Fault> for Status {
+    fn from(fault: Fault) -> Self {
+        Self::new(fault.code, fault.text)
+    }
+}
+
+impl From<RequestError> for Fault {
+    fn from(error: RequestError) -> Self {
+        ApiError::from(error).into()
+    }
+}
+
+impl From<ApiError> for Fault {
+    fn from(error: ApiError) -> Self {
+        let problem = error.into_problem();
+        let other = |code| Self { code, text: format!("etcdserver: {}", problem.detail).into() };
+        match problem.code {
+            ApiCode::Compacted => COMPACTED,
+            ApiCode::Forbidden => PERMISSION_DENIED,
+            ApiCode::InvalidRequest => other(Code::InvalidArgument),
+            ApiCode::LeaseNotFound => LEASE_NOT_FOUND,
+            ApiCode::NoLeader => NO_LEADER,
+            ApiCode::OutcomeUnknown | ApiCode::Timeout => TIMED_OUT,
+            ApiCode::QuotaExceeded => STORE_FULL,
+            ApiCode::ShuttingDown => STOPPED,
+            ApiCode::TooLarge => TOO_LARGE,
+            ApiCode::TooManyRequests => TOO_MANY_REQUESTS,
+            ApiCode::Lagged | ApiCode::NotReady | ApiCode::Unavailable => other(Code::Unavailable),
+            _ => other(Code::FailedPrecondition),
+        }
+    }
+}
+
+impl From<QueryError> for Fault {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::Compacted { .. } => COMPACTED,
+            QueryError::Future { .. } => FUTURE_REVISION,
+        }
+    }
+}
+
+impl From<Refusal> for Fault {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Compacted { .. } => COMPACTED,
+            Refusal::DuplicateKey => DUPLICATE_KEY,
+            Refusal::FutureRevision { .. } => FUTURE_REVISION,
+            refusal => ApiError::from((refusal, Vec::new())).into(),
+        }
+    }
+}
+
+/// Returns the outcome, or an error if the state machine refused the operation.
+pub(super) fn accepted(outcome: Outcome) -> Result<Outcome, Fault> {
+    match outcome {
+        Outcome::Refused(refusal) => Err(refusal.into()),
+        outcome => Ok(outcome),
+    }
+}
+
+/// Returns the error for an outcome that does not fit the operation. There is none, because etcd's
+/// requests have no idempotency keys.
+pub(super) fn unexpected(outcome: &Outcome) -> Fault {
+    tracing::error!(?outcome, "a request of etcd's API has an outcome of another one");
+    TIMED_OUT
+}

@@ -1,0 +1,85 @@
+//! Answers probes and load balancers: `/health` and its relatives, and `grpc.health.v1`.
+
+use http::{Response, StatusCode};
+use serde_json::json;
+use tonic::Code;
+use tonic::body::Body;
+
+use crate::server::node::Topic;
+
+use super::alarm;
+use super::call::{Answers, Call, Requests, VERSION};
+use super::fault::{Fault, STOPPED};
+use super::json::json_response;
+use super::messages::{HealthCheckRequest, HealthCheckResponse};
+
+const SERVING: i32 = 1;
+const NOT_SERVING: i32 = 2;
+const SERVICE_UNKNOWN: i32 = 3;
+
+/// Answers the paths that clients and probes read with `GET`.
+pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
+    let no_leader = (!call.has_leader()).then(|| "no leader".to_owned());
+    let alarm = || alarm::raised(call).first().map(|it| format!("ALARM {}", alarm::name(it)));
+    let trouble = match path {
+        "/health" => no_leader.or_else(alarm),
+        "/readyz" => no_leader,
+        "/livez" => None,
+        "/version" => {
+            let versions = format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"3.5.0"}}"#);
+            return json_response(StatusCode::OK, versions.into());
+        }
+        _ => {
+            let text = "quorumd does not have this path: see docs/etcd.md\n";
+            return json_response(StatusCode::NOT_FOUND, text.into());
+        }
+    };
+    let (status, health) = match trouble {
+        None => (StatusCode::OK, "true"),
+        Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "false"),
+    };
+    let answer = json!({ "health": health, "reason": trouble.unwrap_or_default() });
+    json_response(status, answer.to_string().into())
+}
+
+/// Only the server as a whole has a state, under the empty name, as in etcd.
+fn state(call: &Call, request: &HealthCheckRequest) -> i32 {
+    match request.service.as_str() {
+        "" if call.has_leader() => SERVING,
+        "" => NOT_SERVING,
+        _ => SERVICE_UNKNOWN,
+    }
+}
+
+pub(super) async fn check(
+    call: Call,
+    request: HealthCheckRequest,
+) -> Result<HealthCheckResponse, Fault> {
+    match state(&call, &request) {
+        SERVICE_UNKNOWN => Err(Fault { code: Code::NotFound, text: "unknown service".into() }),
+        status => Ok(HealthCheckResponse { status }),
+    }
+}
+
+/// Sends the state, and each change of it.
+pub(super) async fn watch(
+    call: Call,
+    mut requests: Requests<HealthCheckRequest>,
+    answers: Answers<HealthCheckResponse>,
+) -> Result<(), Fault> {
+    let Some(request) = requests.next().await? else { return Ok(()) };
+    let _slot = call.context.stream_slot(call.client.caller.uid)?;
+    let mut changes = call.context.node.follow(Topic::Status);
+    let mut sent = None;
+    loop {
+        let status = state(&call, &request);
+        let is_new = sent.replace(status) != Some(status);
+        if is_new && answers.send(HealthCheckResponse { status }).await.is_err() {
+            return Ok(());
+        }
+        tokio::select! {
+            () = changes.changed() => {}
+            () = call.context.stopped() => return Err(STOPPED),
+        }
+    }
+}

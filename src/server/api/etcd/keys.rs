@@ -1,0 +1,70 @@
+//! Converts keys and records between the messages and the store, and checks those that are written.
+
+use bytes::Bytes;
+
+use crate::base::{LeaseId, limits};
+use crate::engine::state::{Record, Selection};
+
+use super::alarm;
+use super::call::{Call, lease_id, signed};
+use super::fault::{Fault, KEY_EMPTY, PERMISSION_DENIED, TOO_LARGE};
+use super::messages::{DeleteRangeRequest, KeyValue, PutRequest};
+
+/// Returns the keys from `key` up to `range_end`. An empty end means only `key`, and a zero byte
+/// means no end.
+pub(super) fn selection(key: &Bytes, range_end: &Bytes) -> Result<Selection, Fault> {
+    if key.is_empty() {
+        return Err(KEY_EMPTY);
+    }
+    if key.len() > limits::KEY_BYTES_MAX || range_end.len() > limits::KEY_BYTES_MAX {
+        return Err(TOO_LARGE);
+    }
+    Ok(match &range_end[..] {
+        b"" => Selection::Key(key.clone()),
+        b"\0" => Selection::Range { start: key.clone(), end: Bytes::new() },
+        _ => Selection::Range { start: key.clone(), end: range_end.clone() },
+    })
+}
+
+/// Returns a record as etcd shows it.
+pub(super) fn key_value(record: &Record) -> KeyValue {
+    KeyValue {
+        key: record.key.clone(),
+        create_revision: signed(record.create_revision.get()),
+        mod_revision: signed(record.mod_revision.get()),
+        version: signed(record.version),
+        value: record.value.clone(),
+        lease: record.lease.map_or(0, |lease| lease.get().cast_signed()),
+    }
+}
+
+/// Returns the key, the value and the lease of a put.
+pub(super) fn read_put(
+    call: &Call,
+    request: &PutRequest,
+) -> Result<(Bytes, Bytes, Option<LeaseId>), Fault> {
+    if request.key.is_empty() {
+        return Err(KEY_EMPTY);
+    }
+    call.context.check_written_key(&request.key)?;
+    // The limit is that of etcd, unless the operator has lowered the one of the local API.
+    let is_default = call.context.options.value_bytes_max == limits::VALUE_BYTES_MAX;
+    if !(is_default && call.is_upgraded()) {
+        call.context.check_value(&request.value)?;
+    } else if request.value.len() > limits::STORED_VALUE_BYTES_MAX {
+        return Err(TOO_LARGE);
+    }
+    alarm::check_growth(call)?;
+    let lease = (request.lease != 0).then(|| lease_id(request.lease));
+    Ok((request.key.clone(), request.value.clone(), lease))
+}
+
+/// Returns the keys to delete. Refuses reserved keys, because locks have their own methods.
+pub(super) fn read_delete(call: &Call, request: &DeleteRangeRequest) -> Result<Selection, Fault> {
+    let selection = selection(&request.key, &request.range_end)?;
+    if selection.key_range().has_reserved() {
+        return Err(PERMISSION_DENIED);
+    }
+    alarm::check_removal(call)?;
+    Ok(selection)
+}

@@ -1,0 +1,218 @@
+//! Leases that clients renew by themselves.
+
+use std::collections::BTreeMap;
+
+use tokio::task::JoinSet;
+
+use crate::base::{LeaseId, Span, limits};
+use crate::engine::replica::PromiseState;
+use crate::engine::state::{Bind, NewLease, Operation, Outcome, Refusal};
+use crate::server::api::shared::new_lease::new_lease;
+use crate::server::host::RequiredRight;
+use crate::server::node::Consistency;
+use crate::support::os::random_u64;
+
+use super::alarm;
+use super::call::{Answers, Call, Requests, lease_id, signed, unsigned};
+use super::fault::{
+    Fault, LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, NO_LEADER, PERMISSION_DENIED, unexpected,
+};
+use super::messages::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+
+/// Maximum number of leases that are renewed at the same time for one stream.
+const RENEWALS_MAX: usize = 1_000;
+/// Shortest time to live in seconds, as in etcd with its default settings.
+const TTL_SECONDS_MIN: i64 = 2;
+
+pub(super) async fn grant(
+    call: Call,
+    request: LeaseGrantRequest,
+) -> Result<LeaseGrantResponse, Fault> {
+    call.permit(vec![RequiredRight::Lease])?;
+    let chosen = (request.ID != 0).then(|| lease_id(request.ID));
+    let seconds = request.TTL.max(TTL_SECONDS_MIN);
+    let lease = grant_lease(&call, chosen, seconds).await?;
+    let header = Some(call.present());
+    let id = lease.get().cast_signed();
+    Ok(LeaseGrantResponse { header, ID: id, TTL: seconds, error: String::new() })
+}
+
+/// Grants a lease, and returns its id.
+pub(super) async fn grant_lease(
+    call: &Call,
+    chosen: Option<LeaseId>,
+    seconds: i64,
+) -> Result<LeaseId, Fault> {
+    let ttl = Span::from_secs(unsigned(seconds));
+    let is_upgraded = call.is_upgraded();
+    if ttl > if is_upgraded { limits::STORED_TTL_MAX } else { limits::TTL_MAX } {
+        return Err(LEASE_TOO_LONG);
+    }
+    alarm::check_growth(call)?;
+    let lease = NewLease { ttl, ..new_lease(&call.client.caller, None, Bind::None, None, None)? };
+    let operation = match (chosen, is_upgraded) {
+        (Some(id), true) => Operation::GrantChosenLease { id, lease },
+        // Clients may ask for the same id again after its end, which a numbered lease forbids.
+        (None, true) => Operation::GrantChosenLease { id: LeaseId(random_u64() >> 1 | 1), lease },
+        (None, false) => Operation::GrantLease(lease),
+        (Some(_), false) => {
+            return Err(Fault::unsupported("send no ID until all members are upgraded"));
+        }
+    };
+    match call.outcome_of(operation).await? {
+        Outcome::Granted { lease, .. } => Ok(lease),
+        Outcome::Refused(Refusal::PreconditionFailed { .. }) => Err(LEASE_EXISTS),
+        Outcome::Refused(refusal) => Err(refusal.into()),
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub(super) async fn revoke(
+    call: Call,
+    request: LeaseRevokeRequest,
+) -> Result<LeaseRevokeResponse, Fault> {
+    call.permit(vec![RequiredRight::Lease])?;
+    let lease = lease_id(request.ID);
+    alarm::check_removal(&call)?;
+    call.context.check_revocation(&call.requester(), lease).await?;
+    let bind = call.context.node.view().machine.lease(lease).map(|lease| lease.bind);
+    if bind.is_some_and(Bind::is_of_daemon) {
+        return Err(PERMISSION_DENIED);
+    }
+    let by = Some(call.client.subject.uid());
+    let operation = Operation::RevokeLeases { leases: vec![lease], by };
+    match call.submit(operation).await? {
+        Outcome::Revoked { revision, .. } => {
+            Ok(LeaseRevokeResponse { header: Some(call.header(revision)) })
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Returns the id of a lease that the caller may use.
+async fn own_lease(call: &Call, id: i64) -> Result<LeaseId, Fault> {
+    call.permit(vec![RequiredRight::Lease])?;
+    let lease = lease_id(id);
+    call.context.check_lease_owners(&call.requester(), [lease]).await?;
+    Ok(lease)
+}
+
+/// Renews a lease for each request. A lease that has ended is answered with a TTL of zero.
+///
+/// Clients with thousands of leases send their requests together, and the leases would end if they
+/// were renewed one after the other.
+pub(super) async fn keep_alive(
+    call: Call,
+    mut requests: Requests<LeaseKeepAliveRequest>,
+    answers: Answers<LeaseKeepAliveResponse>,
+) -> Result<(), Fault> {
+    let permit = call.permit(vec![RequiredRight::Lease])?;
+    let (must_end, leader_lost) = (call.context.must_end(&permit), call.leader_lost());
+    tokio::pin!(must_end, leader_lost);
+    let mut renewals = JoinSet::new();
+    // The number of requests for each lease that is being renewed.
+    let mut asked: BTreeMap<i64, usize> = BTreeMap::new();
+    let mut has_requests = true;
+    while has_requests || !renewals.is_empty() {
+        tokio::select! {
+            request = requests.next(), if has_requests && asked.len() < RENEWALS_MAX => {
+                let Some(LeaseKeepAliveRequest { ID }) = request? else {
+                    has_requests = false;
+                    continue;
+                };
+                let count = asked.entry(ID).or_default();
+                *count += 1;
+                if *count == 1 {
+                    renewals.spawn(renewal(call.clone(), ID));
+                }
+            }
+            Some(Ok(answer)) = renewals.join_next() => {
+                let answer: LeaseKeepAliveResponse = answer?;
+                for _ in 0..asked.remove(&answer.ID).unwrap_or(0) {
+                    if answers.send(answer.clone()).await.is_err() {
+                        return Ok(());
+                    }
+                }
+            }
+            () = &mut leader_lost => return Err(NO_LEADER),
+            () = &mut must_end => return Err(call.context.ending(&permit).0.into()),
+        }
+    }
+    Ok(())
+}
+
+async fn renewal(call: Call, id: i64) -> Result<LeaseKeepAliveResponse, Fault> {
+    // The header must not be newer than the renewal.
+    let header = Some(call.present());
+    let ttl = match own_lease(&call, id).await {
+        Ok(lease) => renew(&call, lease).await?,
+        Err(fault) if fault == LEASE_NOT_FOUND => 0,
+        Err(fault) => return Err(fault.of_read()),
+    };
+    Ok(LeaseKeepAliveResponse { header, ID: id, TTL: ttl })
+}
+
+/// Returns the time to live in seconds, or zero if the lease has ended.
+async fn renew(call: &Call, lease: LeaseId) -> Result<i64, Fault> {
+    let promise = call.context.node.keepalive(lease, call.timeout).await;
+    let promise = promise.map_err(|error| Fault::from(error).of_read())?;
+    let is_alive = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
+    let ttl = call.context.node.view().machine.lease(lease).map(|lease| lease.ttl);
+    Ok(ttl.filter(|_| is_alive).map_or(0, seconds))
+}
+
+fn seconds(span: Span) -> i64 {
+    signed(span.as_millis() / 1_000)
+}
+
+pub(super) async fn time_to_live(
+    call: Call,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Fault> {
+    let node = &call.context.node;
+    call.barrier(Consistency::Linearizable).await?;
+    let mut answer = LeaseTimeToLiveResponse { ID: request.ID, TTL: -1, ..Default::default() };
+    match own_lease(&call, request.ID).await {
+        Ok(id) => {
+            let left = node.lease_time(id, call.timeout).await;
+            let left = left.map_err(|error| Fault::from(error).of_read())?;
+            if let Some((left, lease)) = left.zip(node.view().machine.lease(id)) {
+                (answer.TTL, answer.grantedTTL) =
+                    (seconds(left.min(lease.ttl)), seconds(lease.ttl));
+                if request.keys {
+                    answer.keys = call.context.visible_keys(&call.client.subject, lease);
+                }
+            }
+        }
+        Err(fault) if fault == LEASE_NOT_FOUND => {}
+        Err(fault) => return Err(fault),
+    }
+    answer.header = Some(call.present());
+    Ok(answer)
+}
+
+/// Returns the caller's own leases, and all leases for administrators.
+pub(super) async fn leases(
+    call: Call,
+    _: LeaseLeasesRequest,
+) -> Result<LeaseLeasesResponse, Fault> {
+    call.permit(vec![RequiredRight::Lease])?;
+    let node = &call.context.node;
+    call.barrier(Consistency::Linearizable).await?;
+    let all = call.context.may_use_all_leases(&call.client.subject);
+    let mut leases: Vec<_> = {
+        let view = node.view();
+        let shown =
+            view.machine.leases().filter(|lease| all || lease.uid == call.client.caller.uid);
+        let shown = shown.filter(|lease| lease.bind == Bind::None);
+        shown.map(|lease| (lease.ttl, lease.generation, lease.id)).collect()
+    };
+    // etcd sorts by expiry, which only the leader knows. The order of the grants comes close.
+    leases.sort_unstable();
+    let leases = leases.iter().map(|(.., id)| LeaseStatus { ID: id.get().cast_signed() }).collect();
+    Ok(LeaseLeasesResponse { header: Some(call.present()), leases })
+}

@@ -1,0 +1,42 @@
+//! `GET /problems/<code>`: explains an error code. The text is that of docs/troubleshooting.md.
+
+use http::{HeaderValue, Response};
+
+use super::http::answer;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+
+const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
+
+/// `GET /problems/{code}`
+pub(super) async fn problem(_: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let text = section(&ask.rest).ok_or_else(ApiError::no_such_route)?;
+    Ok(answer::text(text, HeaderValue::from_static("text/markdown; charset=utf-8")))
+}
+
+/// Returns the section about an error code, with its heading.
+fn section(code: &str) -> Option<&'static str> {
+    let start = TROUBLESHOOTING.find(&format!("\n## `{code}`\n"))? + 1;
+    let text = &TROUBLESHOOTING[start..];
+    let end = text[2..].find("\n## ").map_or(text.len(), |end| end + 3);
+    Some(&text[..end])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::section;
+    use crate::server::api::http::problem::CODES;
+
+    #[test]
+    fn every_error_code_is_explained() {
+        for code in CODES {
+            let name = serde_json::to_value(code).expect("a code is a string");
+            let name = name.as_str().expect("a code is a string");
+            let text = section(name).unwrap_or_else(|| panic!("{name} has no section"));
+            assert!(text.lines().count() > 2 && text.matches("\n## ").count() == 0, "{text}");
+        }
+        assert_eq!(section("nonsense"), None);
+    }
+}

@@ -1,0 +1,66 @@
+//! Creates JSON answers, and the headers that name the revision and epoch of an answer.
+
+use http::header::{CONTENT_TYPE, ETAG};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use serde::Serialize;
+
+use crate::base::{Epoch, Revision};
+use crate::client::messages::write_json_line;
+use crate::engine::replica::View;
+
+use super::stream::Body;
+
+/// The header with the store's revision that an answer reflects.
+pub const REVISION: HeaderName = HeaderName::from_static("quorumd-revision");
+/// The header with the epoch that this revision belongs to.
+pub const EPOCH: HeaderName = HeaderName::from_static("quorumd-epoch");
+
+/// The version of the store that an answer reflects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreVersion {
+    pub revision: Revision,
+    /// The epoch that the revision belongs to.
+    pub epoch: Epoch,
+}
+
+impl StoreVersion {
+    /// Returns the version of the present state.
+    pub fn of(view: &View) -> Self {
+        Self { revision: view.machine.revision(), epoch: view.machine.epoch() }
+    }
+}
+
+/// Adds the headers with revision and epoch.
+pub fn stamp(headers: &mut HeaderMap, stamp: StoreVersion) {
+    headers.insert(REVISION, HeaderValue::from(stamp.revision.get()));
+    headers.insert(EPOCH, HeaderValue::from(stamp.epoch.get()));
+}
+
+/// Returns a JSON answer that reflects the version `store_version`.
+pub fn json<T: Serialize>(
+    status: StatusCode,
+    value: &T,
+    store_version: StoreVersion,
+) -> Response<Body> {
+    let mut text = Vec::with_capacity(128);
+    write_json_line(&mut text, value).expect("the types of the API can be serialized");
+    let mut response = Response::new(Body::full(text));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    stamp(headers, store_version);
+    response
+}
+
+/// Adds the entity tag of a key that `revision` last changed.
+pub fn etag(headers: &mut HeaderMap, revision: Revision) {
+    let tag = HeaderValue::from_maybe_shared(bytes::Bytes::from(format!("\"{revision}\"")));
+    headers.insert(ETAG, tag.expect("digits in quotes are a legal header"));
+}
+
+/// Returns an answer with text of this media type.
+pub fn text(text: impl Into<bytes::Bytes>, media_type: HeaderValue) -> Response<Body> {
+    let mut response = Response::new(Body::full(text));
+    response.headers_mut().insert(CONTENT_TYPE, media_type);
+    response
+}

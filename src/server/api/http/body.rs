@@ -1,0 +1,109 @@
+//! Reads request bodies, within limits on their size and on the time.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::body::{Body, Frame, Incoming};
+use serde::de::DeserializeOwned;
+
+use crate::base::limits;
+use crate::support::os::without_byte_order_mark;
+
+use super::problem::ApiError;
+
+/// Longest time for reading the body of a refused request.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The body of a request. If it is dropped before its end, a task reads and discards the rest,
+/// because many clients read no answer before they have sent everything, and would report a broken
+/// pipe instead of the reason for the refusal.
+pub struct RequestBody {
+    /// `None` after the end.
+    rest: Option<Incoming>,
+}
+
+impl RequestBody {
+    pub fn new(body: Incoming) -> Self {
+        Self { rest: Some(body).filter(|body| !body.is_end_stream()) }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rest.is_none()
+    }
+
+    /// Returns the next part, or `None` at the end. Cancel-safe.
+    pub async fn frame(&mut self) -> Option<hyper::Result<Frame<Bytes>>> {
+        let frame = self.rest.as_mut()?.frame().await;
+        if !matches!(frame, Some(Ok(_))) {
+            self.rest = None;
+        }
+        frame
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        if let Some(mut rest) = self.rest.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let discard = async move { while let Some(Ok(_)) = rest.frame().await {} };
+            runtime.spawn(async { tokio::time::timeout(DISCARD_TIMEOUT, discard).await });
+        }
+    }
+}
+
+/// Reads a body of at most `max` bytes. `what` is the name of the body in error messages.
+pub async fn read(body: RequestBody, max: usize, what: &str) -> Result<Bytes, ApiError> {
+    let Some(rest) = &body.rest else { return Ok(Bytes::new()) };
+    if rest.size_hint().lower() > max as u64 {
+        return Err(ApiError::too_large(what, max, "bytes"));
+    }
+    let limit = limits::BODY_TIMEOUT.as_duration();
+    match tokio::time::timeout(limit, collect(body, max, what)).await {
+        Ok(result) => result,
+        Err(_) => {
+            let seconds = limit.as_secs();
+            Err(ApiError::invalid(format!("the body did not arrive within {seconds} s")))
+        }
+    }
+}
+
+async fn collect(mut body: RequestBody, max: usize, what: &str) -> Result<Bytes, ApiError> {
+    let mut first = Bytes::new();
+    let mut whole: Option<BytesMut> = None;
+    while let Some(frame) = body.frame().await {
+        let frame =
+            frame.map_err(|error| ApiError::invalid(format!("the body is incomplete: {error}")))?;
+        let Ok(data) = frame.into_data() else { continue };
+        let so_far = whole.as_ref().map_or(first.len(), BytesMut::len);
+        if so_far + data.len() > max {
+            return Err(ApiError::too_large(what, max, "bytes"));
+        }
+        match &mut whole {
+            Some(whole) => whole.extend_from_slice(&data),
+            None if first.is_empty() => first = data,
+            None => {
+                let mut joined = BytesMut::with_capacity(so_far + data.len());
+                joined.extend_from_slice(&first);
+                joined.extend_from_slice(&data);
+                whole = Some(joined);
+            }
+        }
+    }
+    Ok(whole.map_or(first, BytesMut::freeze))
+}
+
+/// Reads a JSON body. An empty body counts as `{}`. The `Content-Type` is ignored, because curl
+/// sends the media type of forms by default.
+pub async fn json<T: DeserializeOwned>(body: RequestBody, max: usize) -> Result<T, ApiError> {
+    let text = read(body, max, "the request").await?;
+    let text = if text.is_empty() { b"{}".as_slice() } else { without_byte_order_mark(&text) };
+    // serde also accepts a list with the fields in the order of the Rust type. That order may
+    // change, so clients must not depend on it.
+    if text.trim_ascii_start().starts_with(b"[") {
+        return Err(ApiError::invalid("the JSON body: must be an object, not a list"));
+    }
+    serde_json::from_slice(text)
+        .map_err(|error| ApiError::invalid(format!("the JSON body: {error}")))
+}

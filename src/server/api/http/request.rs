@@ -1,0 +1,73 @@
+//! A request as its handler receives it: who sends it, and what its path and headers name.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::request::Parts;
+
+use crate::base::{LeaseId, limits};
+use crate::engine::state::{IdempotencyKey, QueueKind, QueueName};
+use crate::server::host::{Caller, Subject};
+
+use super::body::RequestBody;
+use super::connection::Activity;
+use super::params::{self, Params, lease_id, path_bytes};
+use super::problem::ApiError;
+
+/// A request whose body has not been read yet.
+pub struct ApiRequest {
+    pub caller: Caller,
+    /// The caller as the access rules see it. All requests of a connection share it.
+    pub subject: Arc<Subject>,
+    /// The connection on which the request arrived.
+    pub connection: Arc<Activity>,
+    pub parts: Parts,
+    pub body: RequestBody,
+    /// The part of the path that names a key, a queue, a lease or a token, still percent-encoded.
+    pub rest: String,
+}
+
+impl ApiRequest {
+    /// Reads the query parameters of a request that has no conditional headers.
+    ///
+    /// Refuses other parameters than `allowed` and `timeout`, and refuses `If-Match` and
+    /// `If-None-Match`: a precondition that the handler does not know must not be ignored.
+    pub fn params(&self, allowed: &[&str]) -> Result<Params<'_>, ApiError> {
+        for name in ["if-match", "if-none-match"] {
+            if self.parts.headers.contains_key(name) {
+                return Err(ApiError::invalid(format!("this request does not accept {name:?}")));
+            }
+        }
+        self.conditional_params(allowed)
+    }
+
+    /// Reads the query parameters of a request whose handler reads the conditional headers.
+    pub fn conditional_params(&self, allowed: &[&str]) -> Result<Params<'_>, ApiError> {
+        Params::parse(self.parts.uri.query(), allowed)
+    }
+
+    /// Returns the idempotency key, which allows the caller to repeat a write.
+    pub fn idempotency(&self) -> Result<Option<IdempotencyKey>, ApiError> {
+        params::idempotency(&self.parts.headers, self.caller.uid)
+    }
+
+    /// Returns the key that the path names.
+    pub fn key(&self) -> Result<Bytes, ApiError> {
+        path_bytes(&self.rest, "key")
+    }
+
+    /// Returns the queue of this kind that the path names.
+    pub fn queue(&self, kind: QueueKind) -> Result<QueueName, ApiError> {
+        let name = path_bytes(&self.rest, "name")?;
+        let max = limits::NAME_BYTES_MAX;
+        if name.len() > max {
+            return Err(ApiError::too_large("the name", max, "bytes"));
+        }
+        Ok(QueueName { kind, name })
+    }
+
+    /// Returns the lease that the path names.
+    pub fn lease(&self) -> Result<LeaseId, ApiError> {
+        lease_id(self.rest.as_bytes(), "lease")
+    }
+}

@@ -1,0 +1,251 @@
+//! The table of routes: each method and path with the function that answers it.
+
+use std::pin::Pin;
+use std::sync::{Arc, LazyLock};
+
+use http::{Method, Response};
+use matchit::Router;
+use tokio::time::Instant;
+
+use crate::server::host::RequiredRight;
+
+use super::answer::StoreVersion;
+use super::foreign;
+use super::problem::ApiError;
+use super::request::ApiRequest;
+use super::stream::Body;
+use crate::server::api::shared::context::Context;
+use crate::server::api::{
+    access, backup, barrier, ca, cluster, election, health, help, key_log, kv, lease, lock,
+    members, metrics, status, tokens, txn, watch,
+};
+
+/// Who may send a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Administrators.
+    Administrator,
+    /// Everybody who may connect.
+    Anyone,
+    /// Everybody whom the access rules allow to use the names in the request. The handler asks the
+    /// rules, because only the handler knows these names.
+    Rules,
+}
+
+/// The answer that a handler prepares.
+type Answer<'a> = Pin<Box<dyn Future<Output = Result<Response<Body>, ApiError>> + Send + 'a>>;
+
+/// One method of one path.
+pub struct Route {
+    pub method: Method,
+    /// The path as `matchit` reads it. The part called `rest` is in [`ApiRequest::rest`].
+    pub pattern: &'static str,
+    pub access: Access,
+    handler: for<'a> fn(&'a Arc<Context>, ApiRequest) -> Answer<'a>,
+}
+
+macro_rules! routes {
+    ($($method:ident $pattern:literal $access:ident $handler:path;)*) => {
+        &[$(Route {
+            method: Method::$method,
+            pattern: $pattern,
+            access: Access::$access,
+            handler: |context, ask| Box::pin($handler(context, ask)),
+        }),*]
+    };
+}
+
+/// All routes. Every `GET` route also answers `HEAD`.
+#[rustfmt::skip]
+pub const ROUTES: &[Route] = routes! {
+    GET    "/v1/kv/{*rest}"                Rules         kv::get;
+    PUT    "/v1/kv/{*rest}"                Rules         kv::put;
+    DELETE "/v1/kv/{*rest}"                Rules         kv::delete;
+    GET    "/v1/kv"                        Rules         kv::list;
+    DELETE "/v1/kv"                        Rules         kv::delete_prefix;
+    GET    "/v1/log/{*rest}"               Rules         key_log::get;
+    DELETE "/v1/log/{*rest}"               Administrator key_log::forget_key;
+    DELETE "/v1/log"                       Administrator key_log::forget_prefix;
+    POST   "/v1/txn"                       Rules         txn::txn;
+    GET    "/v1/watch"                     Rules         watch::watch;
+    GET    "/v1/leases"                    Rules         lease::list;
+    POST   "/v1/leases"                    Rules         lease::grant;
+    GET    "/v1/leases/{rest}"             Rules         lease::get;
+    DELETE "/v1/leases/{rest}"             Rules         lease::revoke;
+    GET    "/v1/leases/{rest}/events"      Rules         lease::events;
+    POST   "/v1/leases/{rest}/keepalive"   Rules         lease::keepalive;
+    GET    "/v1/locks"                     Rules         lock::list;
+    GET    "/v1/locks/{*rest}"             Rules         lock::get;
+    POST   "/v1/locks/{*rest}"             Rules         lock::acquire;
+    DELETE "/v1/locks/{*rest}"             Rules         lock::release;
+    GET    "/v1/elections"                 Rules         election::list;
+    GET    "/v1/elections/{*rest}"         Rules         election::get;
+    POST   "/v1/elections/{*rest}"         Rules         election::campaign;
+    PUT    "/v1/elections/{*rest}"         Rules         election::proclaim;
+    DELETE "/v1/elections/{*rest}"         Rules         election::resign;
+    GET    "/v1/barriers"                  Rules         barrier::list;
+    GET    "/v1/barriers/{*rest}"          Rules         barrier::get;
+    POST   "/v1/barriers/{*rest}"          Rules         barrier::enter;
+    DELETE "/v1/barriers/{*rest}"          Rules         barrier::remove_place;
+    GET    "/v1/status"                    Anyone        status::status;
+    GET    "/v1/cluster"                   Administrator cluster::cluster;
+    GET    "/v1/members"                   Anyone        members::list;
+    PUT    "/v1/members"                   Administrator members::put;
+    POST   "/v1/members/cancel"            Administrator members::cancel;
+    POST   "/v1/leader"                    Administrator members::transfer;
+    POST   "/v1/reload"                    Administrator status::reload;
+    POST   "/v1/compact"                   Administrator txn::compact;
+    GET    "/v1/backup"                    Administrator backup::save;
+    PUT    "/v1/backup"                    Administrator backup::restore;
+    GET    "/v1/access"                    Administrator access::list;
+    POST   "/v1/access/check"              Anyone        access::check;
+    GET    "/v1/ca"                        Administrator ca::status;
+    POST   "/v1/ca/finish"                 Administrator ca::finish;
+    POST   "/v1/ca/rotate"                 Administrator ca::rotate;
+    GET    "/v1/tokens"                    Administrator tokens::list;
+    POST   "/v1/tokens"                    Administrator tokens::create;
+    DELETE "/v1/tokens/{rest}"             Administrator tokens::revoke;
+    GET    "/healthz"                      Anyone        health::healthz;
+    GET    "/readyz"                       Anyone        health::readyz;
+    GET    "/metrics"                      Anyone        metrics::metrics;
+    GET    "/problems/{rest}"              Anyone        help::problem;
+};
+
+/// The routes of each path.
+static ROUTER: LazyLock<Router<Vec<&'static Route>>> = LazyLock::new(|| {
+    let mut router = Router::new();
+    for (index, route) in ROUTES.iter().enumerate() {
+        let same_path = |other: &&Route| other.pattern == route.pattern;
+        if !ROUTES[..index].iter().any(|other| same_path(&other)) {
+            let routes = ROUTES.iter().filter(same_path).collect();
+            router.insert(route.pattern, routes).expect("the patterns above do not overlap");
+        }
+    }
+    router
+});
+
+/// Finds the route of a request, and the part of the path that the pattern calls `rest`.
+fn find<'p>(method: &Method, path: &'p str) -> Result<(&'static Route, &'p str), ApiError> {
+    let found = ROUTER
+        .at(path)
+        .map_err(|_| ApiError::no_such_route().with_advice(foreign::for_path(path).as_deref()))?;
+    let method = if method == Method::HEAD { &Method::GET } else { method };
+    match found.value.iter().find(|route| route.method == method) {
+        Some(route) => Ok((route, found.params.get("rest").unwrap_or_default())),
+        None => Err(ApiError::method_not_allowed(&allow(found.value))),
+    }
+}
+
+/// Returns the `Allow` header for the routes of one path.
+fn allow(routes: &[&Route]) -> String {
+    let mut methods = Vec::new();
+    for route in routes {
+        methods.push(route.method.as_str());
+        if route.method == Method::GET {
+            methods.push("HEAD");
+        }
+    }
+    methods.join(", ")
+}
+
+/// Answers a request.
+pub async fn answer(context: &Arc<Context>, mut ask: ApiRequest) -> Response<Body> {
+    let start = Instant::now();
+    let route = match find(&ask.parts.method, ask.parts.uri.path()) {
+        Ok((route, rest)) => {
+            ask.rest = rest.to_owned();
+            route
+        }
+        Err(failure) => {
+            let response = failure.into_response();
+            context.metrics.answered("other", "other", response.status(), start.elapsed());
+            return response;
+        }
+    };
+    let response = answer_route(context, ask, route).await;
+    context.metrics.answered(
+        route.method.as_str(),
+        route.pattern,
+        response.status(),
+        start.elapsed(),
+    );
+    response
+}
+
+async fn answer_route(context: &Arc<Context>, ask: ApiRequest, route: &Route) -> Response<Body> {
+    match call(context, ask, route).await {
+        Ok(response) => response,
+        Err(failure) => {
+            let failure =
+                if route.method == Method::GET { failure } else { failure.with_applied() };
+            failure.with_store_version(|| StoreVersion::of(&context.node.view())).into_response()
+        }
+    }
+}
+
+async fn call(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+    route: &Route,
+) -> Result<Response<Body>, ApiError> {
+    let takes_body = matches!(route.method, Method::POST | Method::PUT);
+    if !takes_body && !ask.body.is_empty() {
+        return Err(ApiError::invalid(format!("a {} request has no body", ask.parts.method)));
+    }
+    if route.access == Access::Administrator {
+        context.permit(&ask.subject, vec![RequiredRight::Admin])?;
+    }
+    (route.handler)(context, ask).await
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Method;
+
+    use crate::client::messages::Code;
+
+    use super::find;
+
+    #[test]
+    fn each_path_leads_to_its_route() {
+        for (method, path, pattern, rest) in [
+            ("GET", "/v1/kv/a/b%2Fc", "/v1/kv/{*rest}", "a/b%2Fc"),
+            ("GET", "/v1/kv//a/", "/v1/kv/{*rest}", "/a/"),
+            ("PUT", "/v1/kv/keepalive", "/v1/kv/{*rest}", "keepalive"),
+            ("DELETE", "/v1/kv", "/v1/kv", ""),
+            ("POST", "/v1/leases/1f/keepalive", "/v1/leases/{rest}/keepalive", "1f"),
+            ("GET", "/v1/leases/1f", "/v1/leases/{rest}", "1f"),
+            ("POST", "/v1/locks/a/b", "/v1/locks/{*rest}", "a/b"),
+        ] {
+            let method = method.parse().expect("a method");
+            let (route, found) = find(&method, path).expect("the route exists");
+            assert_eq!((&route.method, route.pattern, found), (&method, pattern, rest), "{path}");
+        }
+        let (route, _) = find(&Method::HEAD, "/v1/kv/a").expect("HEAD is answered as GET is");
+        assert_eq!(route.method, Method::GET);
+    }
+
+    #[test]
+    fn unknown_paths_and_methods_are_refused() {
+        for path in [
+            "/",
+            "/v1",
+            "/v1/",
+            "/v1/kv/",
+            "/v2/kv/a",
+            "/v1/leases/a/b",
+            "/v1/backups",
+            "/v1/leader/",
+            "/v1/txn/",
+            "/v1/locks/",
+        ] {
+            let failure = find(&Method::GET, path).map(drop).unwrap_err();
+            assert_eq!(failure.code(), Code::NoSuchRoute, "{path}");
+        }
+        for (path, allow) in [("/v1/status", "GET, HEAD"), ("/v1/kv", "GET, HEAD, DELETE")] {
+            let response = find(&Method::PATCH, path).map(drop).unwrap_err().into_response();
+            assert_eq!(response.status(), 405);
+            assert_eq!(response.headers()["allow"], allow);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Answers requests on the local socket while the node is still starting.
+//!
+//! A start can take as long as people need: the first boot of a cluster waits until all members are
+//! up, and a new node waits until an operator adds it. Callers and systemd must be able to
+//! distinguish this from a daemon that hangs. After the start, `server.rs` uses the same listener.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Method, Request, Response, StatusCode};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use crate::base::{Epoch, Revision, limits};
+use crate::server::node::{StartPhase, StartStatus, Starting};
+
+use super::answer::{StoreVersion, json};
+use super::body::RequestBody;
+use super::problem::ApiError;
+use super::stream::Body;
+use crate::server::api::health;
+use crate::server::api::status::starting_view;
+
+/// Largest number of connections that are answered at the same time. Further ones wait in the
+/// backlog of the listener.
+const CONNECTIONS_MAX: usize = 256;
+/// Pause after a connection could not be accepted. If no file descriptors are free, an immediate
+/// retry would fail too.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long callers stay in the backlog while the node loads its files, so that an ordinary restart
+/// only delays them.
+const LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Answers callers of `listener` until this future is dropped, which may happen at any await.
+/// Accepted connections still get their answers. The others stay in the backlog for the next user
+/// of the listener.
+pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> Infallible {
+    let mut changes = starting.subscribe();
+    let waits_for_others = changes.wait_for(|status| !matches!(status.phase, StartPhase::Loading));
+    let _ = timeout(LOADING_WAIT_MAX, waits_for_others).await;
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
+            // The semaphore is never closed.
+            return std::future::pending().await;
+        };
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                let starting = starting.clone();
+                tokio::spawn(async move {
+                    // A caller that sends its request too slowly gets no answer, and can try again.
+                    let _ =
+                        timeout(limits::HEAD_TIMEOUT.as_duration(), serve(stream, starting)).await;
+                    drop(permit);
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection to the local API");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn serve(stream: UnixStream, starting: Starting) {
+    let answered = |request: Request<_>| answer(&request.map(RequestBody::new), &starting.status());
+    let service = service_fn(|request| std::future::ready(Ok::<_, Infallible>(answered(request))));
+    // An error concerns only the connection of this caller.
+    let _ = http1::Builder::new()
+        .keep_alive(false)
+        .max_headers(limits::HEADERS_MAX)
+        .max_buf_size(limits::HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
+}
+
+fn answer(request: &Request<RequestBody>, starting: &StartStatus) -> Response<Body> {
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    match request.uri().path() {
+        "/healthz" => return health::alive(),
+        "/v1/status" if reads => {
+            let nothing = StoreVersion { revision: Revision(0), epoch: Epoch(0) };
+            return json(StatusCode::OK, &starting_view(starting), nothing);
+        }
+        _ => {}
+    }
+    let failure = ApiError::from(&starting.phase);
+    if reads { failure.into_response() } else { failure.with_applied().into_response() }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{UnixListener, UnixStream};
+
+    use super::answer_not_ready;
+    use crate::server::node::Starting;
+
+    async fn ask(socket: &std::path::Path, request: &str) -> String {
+        let mut stream = UnixStream::connect(socket).await.expect("cannot connect to the socket");
+        stream.write_all(request.as_bytes()).await.expect("cannot send the request");
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.expect("cannot read the answer");
+        answer
+    }
+
+    #[tokio::test]
+    async fn a_starting_node_answers_not_ready() {
+        let directory = tempfile::tempdir().expect("cannot create a temporary directory");
+        let socket = directory.path().join("s");
+        let listener = UnixListener::bind(&socket).expect("cannot bind the socket");
+        let starting = Starting::new("n1", "blue");
+        let asks = async {
+            let alive = ask(&socket, "GET /healthz HTTP/1.1\r\nHost: q\r\n\r\n").await;
+            assert!(alive.starts_with("HTTP/1.1 200 "), "{alive}");
+            let ready = ask(&socket, "GET /readyz HTTP/1.1\r\nHost: q\r\n\r\n").await;
+            assert!(ready.starts_with("HTTP/1.1 503 "), "{ready}");
+            assert!(ready.contains("not_ready") && !ready.contains("applied\":"), "{ready}");
+            let status = ask(&socket, "GET /v1/status HTTP/1.1\r\nHost: q\r\n\r\n").await;
+            assert!(status.contains(r#""state":"starting""#), "{status}");
+            let put = "PUT /v1/kv/a HTTP/1.1\r\nHost: q\r\nContent-Length: 2\r\n\r\nhi";
+            let refused = ask(&socket, put).await;
+            assert!(refused.contains(r#""applied":"no""#), "{refused}");
+        };
+        tokio::select! {
+            _ = answer_not_ready(&listener, &starting) => {}
+            () = asks => {}
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Handles `/v1/log`: shows who changed a key, and forgets former values.
+
+use http::Response;
+
+use crate::base::{Revision, Span, limits};
+use crate::client::messages::{
+    CompactAnswer, HexId, KeyChange as ChangeView, KeyChangeKind, LogAnswer,
+};
+use crate::engine::state::{Cause, KeyChange, Operation, Outcome, Refusal, Selection};
+use crate::server::node::{Consistency, NodeStatus};
+
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+use super::shared::page::limit;
+use super::shared::permit::read_key;
+use super::shared::views::node_name;
+
+/// `GET /v1/log/{key}`
+pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let key = ask.key()?;
+    let params = ask.params(&["consistency", "min_revision", "limit", "revision"])?;
+    context.check_key(&key)?;
+    let (limit, last) = (limit(&params)?, params.revision("revision")?);
+    context.permit(&ask.subject, vec![read_key(&key)])?;
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    Ok(context.render(|view, status| {
+        let revision = view.machine.revision();
+        let mut log = view.machine.key_log(&key, last.unwrap_or(revision));
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        while changes.len() < limit
+            && bytes < limits::PAGE_BYTES_MAX
+            && let Some(change) = log.next()
+        {
+            bytes += change.record.as_ref().map_or(0, |record| record.value.len());
+            changes.push(change_view(status, change));
+        }
+        LogAnswer { changes, more: log.next().is_some(), revision: revision.get() }
+    }))
+}
+
+fn change_view(status: &NodeStatus, change: KeyChange) -> ChangeView {
+    let KeyChange { revision, record, author } = change;
+    let kind = match (&record, author.map(|author| author.cause)) {
+        (None, Some(Cause::LeaseEnded)) => KeyChangeKind::LeaseEnded,
+        (None, Some(Cause::LeaseExpired)) => KeyChangeKind::LeaseExpired,
+        (None, _) => KeyChangeKind::Delete,
+        (Some(_), Some(Cause::Restore)) => KeyChangeKind::Restore,
+        // Without an author, a first version may also come from a backup.
+        (Some(record), Some(_)) if record.version == 1 => KeyChangeKind::Create,
+        (Some(_), _) => KeyChangeKind::Put,
+    };
+    let sender = author.filter(|author| author.cause != Cause::LeaseExpired);
+    ChangeView {
+        revision: revision.get(),
+        kind,
+        lease: record.as_ref().and_then(|record| record.lease).map(|lease| HexId(lease.get())),
+        value: record.map(|record| record.value),
+        time_ms: author.map(|author| author.at.0),
+        node: sender.and_then(|sender| node_name(status, sender.node)),
+        uid: sender.and_then(|sender| sender.uid),
+    }
+}
+
+/// `DELETE /v1/log/{key}`
+pub(super) async fn forget_key(
+    context: &Context,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let (key, timeout) = (ask.key()?, ask.params(&[])?.timeout()?);
+    context.check_key(&key)?;
+    forget(context, Selection::Key(key), timeout).await
+}
+
+/// `DELETE /v1/log?prefix=`
+pub(super) async fn forget_prefix(
+    context: &Context,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let params = ask.params(&["prefix", "all"])?;
+    let prefix =
+        params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
+    match (prefix.is_empty(), params.flag("all")?) {
+        (false, _) => context.check_key(&prefix)?,
+        (true, true) => {}
+        (true, false) => {
+            let detail = "an empty prefix forgets the past of all keys: confirm this with all=true";
+            return Err(ApiError::invalid(detail));
+        }
+    }
+    forget(context, Selection::Prefix(prefix), params.timeout()?).await
+}
+
+/// Compacts first, because the history must have no holes for those who read or watch it.
+async fn forget(
+    context: &Context,
+    selection: Selection,
+    timeout: Span,
+) -> Result<Response<Body>, ApiError> {
+    let node = &context.node;
+    node.barrier(Consistency::Linearizable, timeout).await?;
+    let revision = last_change(context, &selection);
+    match node.submit(Operation::Compact { revision }, None, timeout).await? {
+        Outcome::Refused(Refusal::Compacted { .. }) => {}
+        outcome => drop(context.accepted_outcome(outcome)?),
+    }
+    if node.view().machine.format() >= 2 {
+        let outcome = node.submit(Operation::Forget { selection }, None, timeout).await?;
+        context.accepted_outcome(outcome)?;
+    }
+    Ok(context.render(|view, _| CompactAnswer {
+        compact_revision: view.machine.compact_revision().get(),
+        revision: view.machine.revision().get(),
+    }))
+}
+
+/// Returns a revision after which none of the selected keys has changed.
+fn last_change(context: &Context, selection: &Selection) -> Revision {
+    let machine = &context.node.view().machine;
+    let Selection::Key(key) = selection else { return machine.revision() };
+    machine.key_log(key, machine.revision()).next().map_or(Revision(0), |change| change.revision)
+}

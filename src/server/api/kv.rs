@@ -1,0 +1,305 @@
+//! Handles `/v1/kv`: reads, writes, deletes and lists keys.
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderName, HeaderValue, Response, StatusCode};
+use tokio::time::Instant;
+
+use crate::base::{Revision, Span, is_reserved_prefix, limits};
+use crate::client::messages::{DeleteAnswer, ListAnswer, PutAnswer, Record as RecordView};
+use crate::engine::state::{
+    Condition, Operation, Outcome, RangeContent, RangeQuery, Record, Selection,
+};
+use crate::engine::watch::{Delivery, Filter, WatchRequest};
+
+use super::http::answer::{StoreVersion, etag, json, stamp};
+use super::http::body;
+use super::http::params::{self, IfNoneMatch, accepts};
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+use super::shared::page::{limit, read_page};
+use super::shared::permit::{
+    AccessPermit, Requester, read_key, read_prefix, write_key, write_prefix,
+};
+use super::shared::reservation;
+use super::shared::views::record_view;
+
+const CREATE_REVISION: HeaderName = HeaderName::from_static("quorumd-create-revision");
+const MOD_REVISION: HeaderName = HeaderName::from_static("quorumd-mod-revision");
+const VERSION: HeaderName = HeaderName::from_static("quorumd-version");
+const LEASE: HeaderName = HeaderName::from_static("quorumd-lease");
+
+/// `GET /v1/kv/{key}`
+pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let key = ask.key()?;
+    let params =
+        ask.conditional_params(&["consistency", "min_revision", "revision", "wait_after"])?;
+    context.check_key(&key)?;
+    let none_match = IfNoneMatch::parse(&ask.parts.headers)?;
+    let (at, wait_after) = (params.revision("revision")?, params.revision("wait_after")?);
+    if at.is_some() && wait_after.is_some() {
+        return Err(ApiError::invalid("\"revision\" and \"wait_after\" exclude each other"));
+    }
+    let timeout = params.timeout()?;
+    let permit = context.permit(&ask.subject, vec![read_key(&key)])?;
+    let deadline = Instant::now() + timeout.as_duration();
+    let freshness = params.consistency()?;
+    context.wait_until_fresh(freshness, timeout).await?;
+    let as_json = accepts(&ask.parts.headers, "application/json");
+    let (mut record, mut store_version) = read(context, &key, at)?;
+    if let Some(after) = wait_after {
+        // The cluster has not reached this revision, so the caller has it from an earlier cluster.
+        let is_foreign = after > store_version.revision && !freshness.local;
+        let present = record.as_ref();
+        let changed = is_foreign
+            || changed_after(context, &permit, &key, present, after, store_version, deadline).await;
+        context.check(&permit)?;
+        (record, store_version) = read(context, &key, None)?;
+        if !changed {
+            return Ok(not_modified(record.as_ref(), store_version));
+        }
+    }
+    let Some(record) = record else { return Err(ApiError::key_not_found(store_version)) };
+    if none_match.holds(record.mod_revision) {
+        return Ok(not_modified(Some(&record), store_version));
+    }
+    let mut response = if as_json {
+        json(StatusCode::OK, &record_view(&record), store_version)
+    } else {
+        let mut response = Response::new(Body::full(record.value.clone()));
+        let media_type = HeaderValue::from_static("application/octet-stream");
+        response.headers_mut().insert(CONTENT_TYPE, media_type);
+        response
+    };
+    add_record_headers(&mut response, &record, store_version);
+    Ok(response)
+}
+
+fn read(
+    context: &Context,
+    key: &Bytes,
+    at: Option<Revision>,
+) -> Result<(Option<Record>, StoreVersion), ApiError> {
+    let view = context.node.view();
+    let mut store_version = StoreVersion::of(&view);
+    store_version.revision = at.unwrap_or(store_version.revision);
+    Ok((view.machine.get(key, at)?, store_version))
+}
+
+/// Waits until the key is changed or deleted after the revision `after`. Returns false at the
+/// deadline.
+async fn changed_after(
+    context: &Context,
+    permit: &AccessPermit,
+    key: &Bytes,
+    record: Option<&Record>,
+    after: Revision,
+    store_version: StoreVersion,
+    deadline: Instant,
+) -> bool {
+    // If the key exists and is unchanged, no event up to `store_version` matters.
+    // If it does not exist, it may have been deleted at any revision after `after`.
+    let is_of_earlier_epoch = after < context.node.view().machine.epoch_revision();
+    let from = match record {
+        Some(record) if record.mod_revision > after => return true,
+        // The caller may have seen a later value, which a recovery has lost.
+        Some(record) if record.mod_revision < after && is_of_earlier_epoch => return true,
+        Some(_) => after.max(store_version.revision),
+        None => after,
+    };
+    let request = WatchRequest {
+        filter: Filter::Key(key.clone()),
+        from: Some(Revision(from.get().saturating_add(1))),
+        initial: false,
+        previous: false,
+        resume_after: None,
+        epoch: Some(store_version.epoch),
+    };
+    // The history no longer reaches back so far. The caller gets the present value instead.
+    let Ok(mut watcher) = context.node.watch(request) else { return true };
+    let change = async {
+        loop {
+            match watcher.next(limits::PAGE_BYTES_MAX).await {
+                Delivery::Changes { .. } | Delivery::Ended(_) => return true,
+                _ => {}
+            }
+        }
+    };
+    tokio::select! {
+        changed = change => changed,
+        () = tokio::time::sleep_until(deadline) => false,
+        () = context.must_end(permit) => false,
+    }
+}
+
+fn not_modified(record: Option<&Record>, store_version: StoreVersion) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::NOT_MODIFIED;
+    match record {
+        Some(record) => add_record_headers(&mut response, record, store_version),
+        None => stamp(response.headers_mut(), store_version),
+    }
+    response
+}
+
+fn add_record_headers(response: &mut Response<Body>, record: &Record, store_version: StoreVersion) {
+    let headers = response.headers_mut();
+    stamp(headers, store_version);
+    etag(headers, record.mod_revision);
+    headers.insert(CREATE_REVISION, HeaderValue::from(record.create_revision.get()));
+    headers.insert(MOD_REVISION, HeaderValue::from(record.mod_revision.get()));
+    headers.insert(VERSION, HeaderValue::from(record.version));
+    if let Some(lease) = record.lease {
+        let text = HeaderValue::from_maybe_shared(Bytes::from(lease.to_string()));
+        headers.insert(LEASE, text.expect("hexadecimal digits are a legal header"));
+    }
+}
+
+/// `PUT /v1/kv/{key}`
+pub(super) async fn put(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let key = ask.key()?;
+    let params = ask.conditional_params(&["lease"])?;
+    reservation::check_key(context, &key)?;
+    let (lease, timeout) = (params.lease("lease")?, params.timeout()?);
+    let is_reservation = reservation::name(&key).is_some();
+    if is_reservation && lease.is_some() {
+        return Err(ApiError::invalid("\"lease\": a reservation cannot be attached to a lease"));
+    }
+    let condition = params::condition(&ask.parts.headers)?;
+    let idempotency = ask.idempotency()?;
+    context.permit(&ask.subject, vec![write_key(&key)])?;
+    let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
+    context.check_lease_owners(&requester, lease).await?;
+    let value = body::read(ask.body, context.options.value_bytes_max, "the value").await?;
+    let value = if is_reservation { reservation::canonical(context, &value)? } else { value };
+    let operation = Operation::Put { key: key.clone(), value, lease, condition };
+    let outcome =
+        context.node.submit_as(Some(ask.caller.uid), operation, idempotency, timeout).await?;
+    match context.accepted_outcome(outcome)? {
+        Outcome::Put { revision, create_revision, version } => {
+            let created = version == 1;
+            let answer = PutAnswer {
+                key,
+                revision: revision.get(),
+                create_revision: create_revision.get(),
+                mod_revision: revision.get(),
+                version,
+            };
+            let status = if created { StatusCode::CREATED } else { StatusCode::OK };
+            let mut response = json(status, &answer, context.stamp(revision));
+            etag(response.headers_mut(), revision);
+            Ok(response)
+        }
+        other => Err(idempotency_conflict(&other)),
+    }
+}
+
+/// `DELETE /v1/kv/{key}`
+pub(super) async fn delete(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let key = ask.key()?;
+    let timeout = ask.conditional_params(&[])?.timeout()?;
+    reservation::check_key(context, &key)?;
+    if ask.parts.headers.contains_key(http::header::IF_NONE_MATCH) {
+        return Err(ApiError::invalid("a deletion does not accept \"If-None-Match\""));
+    }
+    let condition = params::condition(&ask.parts.headers)?;
+    context.permit(&ask.subject, vec![write_key(&key)])?;
+    remove(context, &ask, Selection::Key(key), condition, timeout).await
+}
+
+/// `DELETE /v1/kv?prefix=`
+pub(super) async fn delete_prefix(
+    context: &Context,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let params = ask.params(&["prefix", "all"])?;
+    let (timeout, all) = (params.timeout()?, params.flag("all")?);
+    let prefix =
+        params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
+    if prefix.is_empty() && !all {
+        let detail = "an empty prefix deletes all keys: confirm this with all=true";
+        return Err(ApiError::invalid(detail));
+    }
+    check_prefix(context, &prefix)?;
+    if is_reserved_prefix(&prefix) {
+        return Err(ApiError::reserved());
+    }
+    context.permit(&ask.subject, vec![write_prefix(&prefix)])?;
+    remove(context, &ask, Selection::Prefix(prefix), Condition::None, timeout).await
+}
+
+async fn remove(
+    context: &Context,
+    ask: &ApiRequest,
+    selection: Selection,
+    condition: Condition,
+    timeout: Span,
+) -> Result<Response<Body>, ApiError> {
+    let idempotency = ask.idempotency()?;
+    let operation = Operation::Delete { selection, condition };
+    let outcome =
+        context.node.submit_as(Some(ask.caller.uid), operation, idempotency, timeout).await?;
+    match context.accepted_outcome(outcome)? {
+        Outcome::Deleted { deleted, revision } => {
+            let answer = DeleteAnswer { deleted, revision: revision.get() };
+            Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+        }
+        other => Err(idempotency_conflict(&other)),
+    }
+}
+
+/// `GET /v1/kv?prefix=`
+pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let params = ask.params(&[
+        "prefix",
+        "limit",
+        "start_after",
+        "keys_only",
+        "count_only",
+        "revision",
+        "consistency",
+        "min_revision",
+    ])?;
+    let prefix =
+        params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
+    check_prefix(context, &prefix)?;
+    context.permit(&ask.subject, vec![read_prefix(&prefix)])?;
+    let content = match (params.flag("keys_only")?, params.flag("count_only")?) {
+        (_, true) => RangeContent::Count,
+        (true, false) => RangeContent::Keys,
+        (false, false) => RangeContent::Records,
+    };
+    let query = RangeQuery {
+        selection: Selection::Prefix(prefix),
+        start_after: params.bytes("start_after"),
+        limit: limit(&params)?,
+        bytes_max: limits::PAGE_BYTES_MAX,
+        at: params.revision("revision")?,
+        content,
+    };
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let (page, mut store_version) = read_page(context, &query).await?;
+    store_version.revision = page.revision;
+    let with_value = content == RangeContent::Records;
+    let view = |record: &Record| match with_value {
+        true => record_view(record),
+        false => RecordView { value: None, ..record_view(record) },
+    };
+    let answer = ListAnswer {
+        revision: page.revision.get(),
+        count: page.count,
+        keys: page.records.iter().map(view).collect(),
+        more: page.more,
+    };
+    Ok(json(StatusCode::OK, &answer, store_version))
+}
+
+fn check_prefix(context: &Context, prefix: &[u8]) -> Result<(), ApiError> {
+    let max = context.options.key_bytes_max;
+    match prefix.len() > max {
+        true => Err(ApiError::too_large("the prefix", max, "bytes")),
+        false => Ok(()),
+    }
+}

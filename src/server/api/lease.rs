@@ -1,0 +1,373 @@
+//! Handles `/v1/leases`: grants, renews, shows and revokes leases, and streams their states.
+//!
+//! `replica/` decides what this node may promise to the holder of a lease. A promise says until
+//! when the holder may rely on the lease.
+
+use std::sync::Arc;
+
+use http::{Response, StatusCode};
+use tokio::time::Instant;
+
+use crate::base::{LeaseId, Revision, Span, limits};
+use crate::client::messages::{
+    Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, KeyName, LeaseAnswer,
+    LeaseMessage, LeaseState, LeaseView, LeasesAnswer, RevokeAnswer,
+};
+use crate::engine::replica::{Promise, PromiseState, RequestEnd};
+use crate::engine::state::{Bind, Lease, Operation, Outcome};
+use crate::server::host::RequiredRight;
+use crate::server::node::NodeStatus;
+
+use super::http::answer::{StoreVersion, json, stamp};
+use super::http::body;
+use super::http::params;
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
+use super::http::stream::{Body, Framing, MessageSender};
+use super::shared::changes::Changes;
+use super::shared::context::Context;
+use super::shared::new_lease::{bind, follow_process, new_lease, target};
+use super::shared::page::limit;
+use super::shared::permit::{AccessPermit, Requester};
+use super::shared::promise::{ENDED, LeaseReport, valid_for, wait_for_promise_end, when};
+use super::shared::views::node_name;
+
+/// `POST /v1/leases`
+pub(super) async fn grant(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let timeout = ask.params(&[])?.timeout()?;
+    let idempotency = ask.idempotency()?;
+    let framing = Framing::of(&ask.parts.headers);
+    let permit = context.permit(&ask.subject, vec![RequiredRight::Lease])?;
+    let request: GrantLeaseRequest =
+        body::json(ask.body, context.options.request_bytes_max).await?;
+    let bind = bind(request.bind.unwrap_or(BindView::None), request.pid)?;
+    let target = target(&ask.caller, bind, request.pid)?;
+    let ttl = request.ttl.map(params::span);
+    let lease = new_lease(&ask.caller, ttl, bind, request.info, target.as_deref())?;
+    let (ttl, operation) = (lease.ttl, Operation::GrantLease(lease));
+    if bind == Bind::None {
+        let outcome = context.node.submit(operation, idempotency, timeout).await?;
+        let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
+        let answer = LeaseAnswer {
+            lease: HexId(lease.get()),
+            ttl_ms: ttl.as_millis(),
+            valid_for_ms: valid_for(context.node.promise(lease)),
+            bind: BindView::None,
+            revision: revision.get(),
+        };
+        return Ok(json(StatusCode::CREATED, &answer, context.stamp(revision)));
+    }
+    if let Some(process) = target {
+        let (outcome, guard) = context.bound.submit(operation, idempotency, timeout).await?;
+        let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
+        follow_process(context, lease, &process, guard)?;
+        let answer = LeaseAnswer {
+            lease: HexId(lease.get()),
+            ttl_ms: ttl.as_millis(),
+            valid_for_ms: valid_for(context.node.promise(lease)),
+            bind: BindView::Process,
+            revision: revision.get(),
+        };
+        return Ok(json(StatusCode::CREATED, &answer, context.stamp(revision)));
+    }
+    let slot = context.stream_slot(ask.caller.uid)?;
+    let (outcome, mut guard) = context.bound.submit(operation, idempotency, timeout).await?;
+    let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
+    guard.report_to(&ask.connection);
+    let first = LeaseMessage {
+        ttl_ms: Some(ttl.as_millis()),
+        bind: Some(BindView::Connection),
+        revision: Some(revision.get()),
+        ..message(lease, LeaseState::Active, context.node.promise(lease), None)
+    };
+    let stream =
+        LeaseStates::new(context, lease, framing, Some(first), RenewedBy::ThisNode, permit);
+    let body = Body::stream(|sender| async move {
+        let _slot = slot;
+        stream.run(&sender).await;
+        guard.end(RequestEnd::ByDaemon);
+    });
+    let mut response = framing.response(StatusCode::CREATED, body);
+    stamp(response.headers_mut(), context.stamp(revision));
+    Ok(response)
+}
+
+fn granted(outcome: Outcome) -> Result<(LeaseId, Revision), ApiError> {
+    match outcome {
+        Outcome::Granted { lease, revision } => Ok((lease, revision)),
+        other => Err(idempotency_conflict(&other)),
+    }
+}
+
+/// `POST /v1/leases/{id}/keepalive`
+pub(super) async fn keepalive(
+    context: &Context,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let lease = ask.lease()?;
+    let timeout = ask.params(&[])?.timeout()?;
+    context.permit(&ask.subject, vec![RequiredRight::Lease])?;
+    let requester = Requester { subject: &ask.subject, idempotency: None, timeout };
+    context.check_lease_owners(&requester, [lease]).await?;
+    let text = body::read(ask.body, context.options.request_bytes_max, "the request").await?;
+    if !text.is_empty() && text.as_ref() != b"{}" {
+        return Err(ApiError::invalid("a keepalive has no body"));
+    }
+    let promise = context.node.keepalive(lease, timeout).await?;
+    let promise = promise.ok_or_else(ApiError::lease_not_found)?;
+    if promise.state == PromiseState::Lost {
+        return Err(ApiError::lease_not_found());
+    }
+    let ttl = context.node.view().machine.lease(lease).map(|lease| lease.ttl);
+    let answer = KeepaliveAnswer {
+        lease: HexId(lease.get()),
+        ttl_ms: ttl.ok_or_else(ApiError::lease_not_found)?.as_millis(),
+        valid_for_ms: valid_for(context.node.promise(lease).or(Some(promise))),
+    };
+    let store_version = StoreVersion::of(&context.node.view());
+    Ok(json(StatusCode::OK, &answer, store_version))
+}
+
+/// `DELETE /v1/leases/{id}`
+pub(super) async fn revoke(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let lease = ask.lease()?;
+    let timeout = ask.params(&[])?.timeout()?;
+    let idempotency = ask.idempotency()?;
+    context.permit(&ask.subject, vec![RequiredRight::Lease])?;
+    let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
+    context.check_revocation(&requester, lease).await?;
+    let bind = context.node.view().machine.lease(lease).map(|lease| lease.bind);
+    if bind.is_some_and(Bind::is_of_daemon) {
+        let detail = "this is the lease of a whole host, and ends with its daemon";
+        return Err(ApiError::forbidden(detail));
+    }
+    let operation = Operation::RevokeLeases { leases: vec![lease], by: Some(ask.subject.uid()) };
+    let outcome = context.node.submit(operation, idempotency, timeout).await?;
+    match context.accepted_outcome(outcome)? {
+        Outcome::Revoked { revoked: 0, .. } => Err(ApiError::lease_not_found()),
+        Outcome::Revoked { revision, .. } => {
+            let answer = RevokeAnswer { lease: HexId(lease.get()), revision: revision.get() };
+            Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+        }
+        other => Err(idempotency_conflict(&other)),
+    }
+}
+
+/// `GET /v1/leases/{id}`
+pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let lease = ask.lease()?;
+    let params = ask.params(&["consistency", "min_revision"])?;
+    context.permit(&ask.subject, vec![RequiredRight::Lease])?;
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let (status, promise) = (context.node.status(), context.node.promise(lease));
+    let (answer, store_version) = {
+        let view = context.node.view();
+        let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
+        context.permit_lease(&ask.subject, lease.uid)?;
+        let keys = context.visible_keys(&ask.subject, lease).into_iter().map(KeyName).collect();
+        (LeaseView { keys, ..lease_view(lease, promise, &status) }, StoreVersion::of(&view))
+    };
+    Ok(json(StatusCode::OK, &answer, store_version))
+}
+
+/// `GET /v1/leases`: returns the caller's own leases, and all leases for administrators.
+pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let params = ask.params(&["consistency", "min_revision", "limit", "start_after"])?;
+    let (limit, after) = (limit(&params)?, params.lease("start_after")?);
+    context.permit(&ask.subject, vec![RequiredRight::Lease])?;
+    let all = context.may_use_all_leases(&ask.subject);
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let status = context.node.status();
+    let (mut leases, store_version) = {
+        let view = context.node.view();
+        let shown = |lease: &&Lease| all || lease.uid == ask.caller.uid;
+        let later = view.machine.leases().filter(|lease| Some(lease.id) > after).filter(shown);
+        let leases = later.take(limit + 1).map(|lease| lease_view(lease, None, &status));
+        (leases.collect::<Vec<_>>(), StoreVersion::of(&view))
+    };
+    let more = leases.len() > limit;
+    leases.truncate(limit);
+    for lease in &mut leases {
+        let promise = context.node.promise(LeaseId(lease.lease.0));
+        (lease.remaining_ms, lease.valid_for_ms) = times(promise, lease.ttl_ms);
+    }
+    let answer = LeasesAnswer { leases, more, revision: store_version.revision.get() };
+    Ok(json(StatusCode::OK, &answer, store_version))
+}
+
+fn lease_view(lease: &Lease, promise: Option<Promise>, status: &NodeStatus) -> LeaseView {
+    let (remaining_ms, valid_for_ms) = times(promise, lease.ttl.as_millis());
+    LeaseView {
+        lease: HexId(lease.id.get()),
+        ttl_ms: lease.ttl.as_millis(),
+        remaining_ms,
+        valid_for_ms,
+        bind: match lease.bind {
+            Bind::Connection => BindView::Connection,
+            Bind::Node | Bind::Restart => BindView::Node,
+            Bind::None => BindView::None,
+            Bind::Process => BindView::Process,
+        },
+        node: node_name(status, lease.node),
+        pid: lease.pid,
+        uid: lease.uid,
+        info: lease.info.clone(),
+        keys: Vec::new(),
+    }
+}
+
+/// Returns the remaining time of a lease and the promised part of it, in milliseconds. Both count
+/// from the last confirmed keepalive. The promise is shorter than the time to live by a margin.
+fn times(promise: Option<Promise>, ttl_ms: u64) -> (Option<u64>, Option<u64>) {
+    let margin = limits::promise_margin(Span::from_millis(ttl_ms));
+    match promise {
+        Some(Promise { state: PromiseState::Lost, .. }) => (None, Some(0)),
+        Some(Promise { valid_for, .. }) => {
+            (Some((valid_for + margin).as_millis()), Some(valid_for.as_millis()))
+        }
+        None => (None, None),
+    }
+}
+
+/// `GET /v1/leases/{id}/events`
+pub(super) async fn events(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let lease = ask.lease()?;
+    let params = ask.params(&["consistency", "min_revision"])?;
+    let framing = Framing::of(&ask.parts.headers);
+    context.permit(&ask.subject, vec![RequiredRight::Lease])?;
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let slot = context.stream_slot(ask.caller.uid)?;
+    let (owner, store_version) = {
+        let view = context.node.view();
+        let found = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
+        (found.uid, StoreVersion::of(&view))
+    };
+    let permit = context.permit_lease(&ask.subject, owner)?;
+    let renewed_by = match context.node.promise(lease) {
+        Some(_) => RenewedBy::ThisNode,
+        None => RenewedBy::OtherNode,
+    };
+    let stream = LeaseStates::new(context, lease, framing, None, renewed_by, permit);
+    let body = Body::stream(|sender| async move {
+        let _slot = slot;
+        stream.run(&sender).await;
+    });
+    let mut response = framing.response(StatusCode::OK, body);
+    stamp(response.headers_mut(), store_version);
+    Ok(response)
+}
+
+/// The node through which a lease is renewed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RenewedBy {
+    /// Another node. This node has promised nothing, and only knows that the lease exists.
+    OtherNode,
+    /// This node, which has promised something. If the promise is missing, the lease has ended.
+    ThisNode,
+}
+
+/// A stream with the states of one lease.
+struct LeaseStates {
+    context: Arc<Context>,
+    lease: LeaseId,
+    framing: Framing,
+    first: Option<LeaseMessage>,
+    renewed_by: RenewedBy,
+    changes: Changes,
+    /// True if the lease ends with this stream.
+    ends_with_stream: bool,
+}
+
+impl LeaseStates {
+    fn new(
+        context: &Arc<Context>,
+        lease: LeaseId,
+        framing: Framing,
+        first: Option<LeaseMessage>,
+        renewed_by: RenewedBy,
+        permit: AccessPermit,
+    ) -> Self {
+        let changes = Changes::of_lease(context, lease, &permit);
+        let ends_with_stream = first.is_some();
+        Self {
+            context: context.clone(),
+            lease,
+            framing,
+            first,
+            renewed_by,
+            changes,
+            ends_with_stream,
+        }
+    }
+
+    async fn run(mut self, sender: &MessageSender) {
+        let mut reported = None;
+        loop {
+            let (lease_report, now) = (self.current_report(), Instant::now());
+            if lease_report.state == LeaseState::Lost {
+                self.context.node.abandon_lease(self.lease);
+            }
+            let (due, next) = when(reported, lease_report.state, lease_report.valid_for, now);
+            if due {
+                let mut message = lease_report.message(self.lease);
+                if lease_report.state == LeaseState::Active
+                    && let Some(first) = self.first.take()
+                {
+                    message = LeaseMessage { ttl_ms: first.ttl_ms, bind: first.bind, ..message };
+                    message.revision = first.revision;
+                }
+                let valid_for = Span::from_millis(message.valid_for_ms).as_duration();
+                reported = Some((lease_report.state, now, valid_for));
+                sender.send(self.framing.encode(None, &message)).await;
+            }
+            if lease_report.state == LeaseState::Lost {
+                return;
+            }
+            if let Err(ending) = self.changes.next(next).await {
+                let message = message(self.lease, LeaseState::Error, None, Some(ending.reason));
+                sender.send(self.framing.encode(None, &message)).await;
+                if self.ends_with_stream {
+                    wait_for_promise_end(&self.context.node, self.lease).await;
+                }
+                return;
+            }
+        }
+    }
+
+    fn current_report(&self) -> LeaseReport {
+        let exists = self.context.node.view().machine.lease(self.lease).is_some();
+        match (exists, self.context.node.promise(self.lease), self.renewed_by) {
+            (false, ..) => LeaseReport::lost(ENDED),
+            (true, None, RenewedBy::OtherNode) => LeaseReport {
+                state: LeaseState::Active,
+                valid_for: None,
+                reason: Some("the lease is renewed through another node"),
+            },
+            (true, None, RenewedBy::ThisNode) => LeaseReport::lost(ENDED),
+            (true, Some(promise), _) => LeaseReport::of(promise),
+        }
+    }
+}
+
+fn message(
+    lease: LeaseId,
+    state: LeaseState,
+    promise: Option<Promise>,
+    reason: Option<&str>,
+) -> LeaseMessage {
+    LeaseMessage {
+        state,
+        lease: HexId(lease.get()),
+        valid_for_ms: valid_for(promise),
+        ttl_ms: None,
+        bind: None,
+        revision: None,
+        reason: reason.map(str::to_owned),
+    }
+}

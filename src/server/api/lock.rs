@@ -1,0 +1,107 @@
+//! Handles `/v1/locks`, for locks and semaphores.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::Response;
+
+use crate::client::messages::{AcquireRequest, LockView, LocksAnswer, Mode as ModeView};
+use crate::engine::replica::View;
+use crate::engine::state::{Mode, QueueKind, QueueName, QueueView};
+use crate::server::node::NodeStatus;
+
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+use super::shared::new_lease::check_info;
+use super::shared::permit::use_queue;
+use super::shared::place::{self, Head, PlaceRequest};
+use super::shared::queue::{names, release_place, requested_queue};
+use super::shared::views::{past_holders, place_view};
+
+/// `POST /v1/locks/{name}`
+pub(super) async fn acquire(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let (queue, head) = (ask.queue(QueueKind::Lock)?, Head::of(&ask)?);
+    let permit = context.permit(&ask.subject, vec![use_queue(&queue)])?;
+    let request: AcquireRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    let info = request.info.clone().unwrap_or_default();
+    check_info(&info)?;
+    let (slots, mode) = (place::slots(request.slots)?, mode(request.mode));
+    if mode == Mode::Shared && slots != 1 {
+        return Err(ApiError::invalid(
+            "\"slots\" above 1 and \"mode\": \"shared\" exclude each other",
+        ));
+    }
+    let request = PlaceRequest {
+        queue,
+        slots,
+        mode,
+        value: Bytes::from(info),
+        lease: request.lease,
+        ttl: request.ttl,
+        bind: request.bind,
+        pid: request.pid,
+        info: request.info,
+        wait: request.wait,
+    };
+    place::acquire(context, head, request, permit).await
+}
+
+fn mode(wanted: Option<ModeView>) -> Mode {
+    match wanted.unwrap_or_default() {
+        ModeView::Exclusive => Mode::Exclusive,
+        ModeView::Shared => Mode::Shared,
+    }
+}
+
+/// `GET /v1/locks/{name}`
+pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let queue = requested_queue(context, ask, QueueKind::Lock).await?;
+    Ok(context.render(|view, status| LockView {
+        history: Some(past_holders(view, status, &queue)),
+        ..lock_view(view, status, &queue)
+    }))
+}
+
+fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> LockView {
+    let queue = view.machine.queue(name).unwrap_or_else(|| QueueView {
+        queue: name.clone(),
+        slots: 1,
+        holders: Vec::new(),
+        waiters: Vec::new(),
+    });
+    let places = |entries: &[crate::engine::state::QueueEntry]| {
+        entries.iter().map(|entry| place_view(view, status, name.kind, entry)).collect()
+    };
+    LockView {
+        name: name.name.clone(),
+        slots: queue.slots,
+        holders: places(&queue.holders),
+        waiters: places(&queue.waiters),
+        history: None,
+        revision: view.machine.revision().get(),
+    }
+}
+
+/// `GET /v1/locks`
+pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let (names, more) = names(context, ask, QueueKind::Lock).await?;
+    Ok(context.render(|view, status| LocksAnswer {
+        locks: names.iter().map(|name| lock_view(view, status, name)).collect(),
+        more,
+        revision: view.machine.revision().get(),
+    }))
+}
+
+/// `DELETE /v1/locks/{name}?token=N`
+pub(super) async fn release(
+    context: &Context,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    release_place(context, ask, QueueKind::Lock).await
+}

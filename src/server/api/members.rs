@@ -1,0 +1,538 @@
+//! Handles `/v1/members` and `/v1/leader`: shows the members, changes them, and transfers
+//! leadership.
+//!
+//! `replica/members/mod.rs` on the leader decides about each change. This file finds the incarnation
+//! for each name, connects to new nodes to identify them, and follows an accepted change until it
+//! is complete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use http::{Response, StatusCode};
+use tokio::time::{Instant, timeout_at};
+
+use crate::base::{Index, NodeId, Span, limits};
+use crate::client::messages::{
+    ChangeDone, ChangePhase, Incarnation, LeaderAnswer, LeaderRequest, MemberAddress,
+    MembersAnswer, MembersMessage, MembersRequest, NewcomerView, WantedMember,
+};
+use crate::engine::replica::RequestError;
+use crate::server::node::{
+    ChangeReport, Goal, Member, MembersAction, MembersRefusal, MembersReply, Membership, Newcomer,
+    NodeStatus, Topic, WantedMembers,
+};
+
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::params::accepts;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::{Body, Framing, MessageSender};
+use super::shared::context::Context;
+use super::shared::views::{member_views, node_name};
+
+/// Interval between two checks of a change. Some of its progress is visible only on the leader.
+const POLL_INTERVAL: Span = Span::from_millis(500);
+
+/// `GET /v1/members`: returns the members in this node's log.
+pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    let status = context.node.status();
+    let replica = &status.replica;
+    let phase = if replica.membership.goal().is_some() {
+        Some(ChangePhase::CatchingUp)
+    } else {
+        let is_complete = replica.membership_committed && !replica.joint;
+        (!is_complete).then_some(ChangePhase::Joint)
+    };
+    let answer = MembersAnswer {
+        members: member_views(&status),
+        joint: replica.joint,
+        phase,
+        newcomers: newcomer_views(&status, &replica.change),
+        index: replica.membership_index.get(),
+        revision: status.revision.get(),
+    };
+    Ok(json(StatusCode::OK, &answer, stamp_of(&status)))
+}
+
+/// `PUT /v1/members`
+pub(super) async fn put(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let timeout = ask.params(&[])?.timeout()?;
+    let deadline = Instant::now() + timeout.as_duration();
+    let framing = Framing::of(&ask.parts.headers);
+    let wants_json = accepts(&ask.parts.headers, "application/json");
+    let request: MembersRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    let (status, base) = leader_members(context, timeout).await?;
+    // An index that this node has shown for the present members stands for the leader's.
+    let outdated =
+        request.index.map(Index).filter(|index| *index != status.replica.membership_index);
+    let wanted = resolve(context, &status, outdated.unwrap_or(base), &request).await?;
+    let goal = wanted.goal();
+    let warnings = warnings(&wanted);
+    let reply = context.node.order(MembersAction::Change(wanted), timeout).await?;
+    let report = accepted_report(context, reply)?;
+    let change = Change { context: context.clone(), goal, index: report.index, warnings };
+    if wants_json {
+        let done = timeout_at(deadline, change.until_done(None)).await;
+        let done = done.map_err(|_| change.outcome_unknown())??;
+        return Ok(json(StatusCode::OK, &done, stamp_of(&context.node.status())));
+    }
+    let slot = context.stream_slot(ask.caller.uid)?;
+    let body = Body::stream(|sender| async move {
+        let _slot = slot;
+        change.run(framing, &sender).await;
+    });
+    Ok(framing.response(StatusCode::OK, body))
+}
+
+/// Changes the present members with `edit`, and waits until the change is complete. Returns false,
+/// and changes nothing, if `edit` does.
+pub(super) async fn edit_members(
+    context: &Arc<Context>,
+    timeout: Span,
+    edit: impl FnOnce(&mut WantedMembers) -> bool,
+) -> Result<bool, ApiError> {
+    let (status, base) = leader_members(context, timeout).await?;
+    let membership = &status.replica.membership;
+    let present = |nodes: &BTreeSet<NodeId>| {
+        nodes.iter().map(|node| (*node, membership.members()[node].clone())).collect()
+    };
+    let mut wanted = WantedMembers {
+        base,
+        voters: present(membership.voters()),
+        learners: present(membership.learners()),
+        ..WantedMembers::default()
+    };
+    if !edit(&mut wanted) {
+        return Ok(false);
+    }
+    let goal = wanted.goal();
+    let reply = context.node.order(MembersAction::Change(wanted), timeout).await?;
+    let index = accepted_report(context, reply)?.index;
+    let change = Change { context: context.clone(), goal, index, warnings: Vec::new() };
+    let done = tokio::time::timeout(timeout.as_duration(), change.until_done(None)).await;
+    done.map_err(|_| change.outcome_unknown())??;
+    Ok(true)
+}
+
+/// `POST /v1/members/cancel`
+pub(super) async fn cancel(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let timeout = ask.params(&[])?.timeout()?;
+    body::json::<EmptyBody>(ask.body, context.options.request_bytes_max).await?;
+    let (status, base) = leader_members(context, timeout).await?;
+    let reply = context.node.order(MembersAction::Cancel { base }, timeout).await?;
+    let report = accepted_report(context, reply)?;
+    let membership = &status.replica.membership;
+    let learners = membership.learners().clone();
+    let goal = Goal { voters: membership.voters().clone(), learners };
+    let change =
+        Change { context: context.clone(), goal, index: report.index, warnings: Vec::new() };
+    let done = tokio::time::timeout(timeout.as_duration(), change.until_done(None)).await;
+    let done = done.map_err(|_| change.outcome_unknown())??;
+    Ok(json(StatusCode::OK, &done, stamp_of(&context.node.status())))
+}
+
+/// `POST /v1/leader`
+pub(super) async fn transfer(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let timeout = ask.params(&[])?.timeout()?;
+    let request: LeaderRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    let status = context.node.status();
+    let to = match &request.to {
+        None => None,
+        Some(name) => Some(voter_named(&status.replica.membership, name).ok_or_else(|| {
+            ApiError::precondition_unmet(format!("there is no voter named {name}"))
+        })?),
+    };
+    let (answer, status) = lead(context, to, timeout).await?;
+    Ok(json(StatusCode::OK, &answer, stamp_of(&status)))
+}
+
+/// Transfers leadership to a voter, or to the most suitable one, and waits until it leads.
+pub(super) async fn lead(
+    context: &Context,
+    to: Option<NodeId>,
+    timeout: Span,
+) -> Result<(LeaderAnswer, Arc<NodeStatus>), ApiError> {
+    let deadline = Instant::now() + timeout.as_duration();
+    let mut follower = context.node.follow(Topic::Status);
+    let reply = context.node.order(MembersAction::Transfer { to }, timeout).await?;
+    accepted_report(context, reply)?;
+    loop {
+        let status = context.node.status();
+        let leader = status.replica.leader.filter(|&leader| to.is_none_or(|to| to == leader));
+        if let Some(name) = leader.and_then(|leader| node_name(&status, leader)) {
+            let answer = LeaderAnswer { leader: name, term: status.replica.term.get() };
+            return Ok((answer, status));
+        }
+        if timeout_at(deadline, follower.changed()).await.is_err() {
+            return Err(RequestError::Timeout.into());
+        }
+    }
+}
+
+/// A request body without fields.
+#[derive(Default, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EmptyBody {}
+
+/// Waits until this node knows the leader's present members, so that the change is based on them.
+/// Also returns the leader's index for them, which in format 1 can differ from this node's.
+async fn leader_members(
+    context: &Context,
+    timeout: Span,
+) -> Result<(Arc<NodeStatus>, Index), ApiError> {
+    let deadline = Instant::now() + timeout.as_duration();
+    let mut follower = context.node.follow(Topic::Status);
+    let reply = context.node.order(MembersAction::Report, timeout).await?;
+    let report = accepted_report(context, reply)?;
+    loop {
+        let status = context.node.status();
+        if knows_members_at(&status, report.index) {
+            return Ok((status, report.index));
+        }
+        if timeout_at(deadline, follower.changed()).await.is_err() {
+            return Err(RequestError::NotReady.into());
+        }
+    }
+}
+
+/// Returns true if this node has the members that were in force at `index`, or later ones.
+fn knows_members_at(status: &NodeStatus, index: Index) -> bool {
+    status.replica.membership_index.max(status.replica.commit) >= index
+}
+
+fn accepted_report(context: &Context, reply: MembersReply) -> Result<ChangeReport, ApiError> {
+    let refusal = match reply {
+        MembersReply::Report(report) => return Ok(report),
+        MembersReply::Refused(refusal) => refusal,
+    };
+    let sentence = refusal.to_string();
+    Err(match refusal {
+        MembersRefusal::ChangedMeanwhile | MembersRefusal::UnderWay => ApiError::conflict(sentence),
+        MembersRefusal::Busy | MembersRefusal::Malformed | MembersRefusal::NotLeader => {
+            ApiError::unavailable(sentence)
+        }
+        MembersRefusal::Forbidden => ApiError::forbidden(sentence),
+        MembersRefusal::NameTwice => ApiError::invalid(sentence),
+        MembersRefusal::QuorumLost { silent, .. } => {
+            let names = names(&context.node.status(), &silent);
+            ApiError::precondition_unmet(format!("{sentence} (no answer from: {names})"))
+        }
+        _ => ApiError::precondition_unmet(sentence),
+    })
+}
+
+fn names(status: &NodeStatus, nodes: &[NodeId]) -> String {
+    let name = |&node: &NodeId| {
+        node_name(status, node).unwrap_or_else(|| Incarnation(node.get()).to_string())
+    };
+    nodes.iter().map(name).collect::<Vec<_>>().join(", ")
+}
+
+/// Finds the incarnation and the address of each wanted member.
+async fn resolve(
+    context: &Context,
+    status: &NodeStatus,
+    base: Index,
+    request: &MembersRequest,
+) -> Result<WantedMembers, ApiError> {
+    let membership = &status.replica.membership;
+    let mut seen = BTreeSet::new();
+    let mut wanted = WantedMembers {
+        base,
+        force: request.force,
+        supersede: request.supersede,
+        ..WantedMembers::default()
+    };
+    if request.voters.len() + request.learners.len() > limits::MEMBERS_MAX {
+        return Err(ApiError::precondition_unmet(MembersRefusal::TooManyMembers.to_string()));
+    }
+    for (voter, member) in request
+        .voters
+        .iter()
+        .map(|member| (true, member))
+        .chain(request.learners.iter().map(|member| (false, member)))
+    {
+        let name = match member {
+            WantedMember::Known(name) | WantedMember::At(MemberAddress { name, .. }) => name,
+        };
+        if !seen.insert(name.as_str()) {
+            return Err(ApiError::invalid(format!("{name} is named twice")));
+        }
+        let (node, record) = match member {
+            WantedMember::Known(name) => find_member(membership, name)?,
+            WantedMember::At(at) => identify_node(context, status, at).await?,
+        };
+        let half = if voter { &mut wanted.voters } else { &mut wanted.learners };
+        half.insert(node, record);
+    }
+    Ok(wanted)
+}
+
+/// Returns the member with this name. While a member is being replaced, returns the new one.
+fn find_member(membership: &Membership, name: &str) -> Result<(NodeId, Member), ApiError> {
+    let named = |(_, member): &(&NodeId, &Member)| member.name == name;
+    let stays = |(node, _): &(&NodeId, &Member)| match membership.goal() {
+        Some(goal) => goal.voters.contains(node) || goal.learners.contains(node),
+        None => membership.voters().contains(node) || membership.learners().contains(node),
+    };
+    let mut members = membership.members().iter();
+    let found = members.clone().find(|member| named(member) && stays(member));
+    let found = found.or_else(|| members.find(named));
+    let (node, member) = found.ok_or_else(|| {
+        ApiError::precondition_unmet(format!(
+            "there is no member named {name}: to add one, give its address too, as {{\"name\": \
+             \"{name}\", \"address\": \"HOST:PORT\"}}"
+        ))
+    })?;
+    Ok((*node, member.clone()))
+}
+
+/// Connects to an address, and returns the node that answers.
+pub(super) async fn identify_node(
+    context: &Context,
+    status: &NodeStatus,
+    at: &MemberAddress,
+) -> Result<(NodeId, Member), ApiError> {
+    check_at(at)?;
+    let member = Member { name: at.name.clone(), address: at.address.clone() };
+    if at.name == status.name {
+        // A node cannot connect to itself, and knows its own incarnation.
+        return Ok((status.replica.node, member));
+    }
+    let introduced = context.node.introduce(&at.name, &at.address).await;
+    let introduced = introduced.map_err(|error| {
+        ApiError::precondition_unmet(format!(
+            "{} at {} cannot be added: {error}; nothing was changed",
+            at.name, at.address
+        ))
+    })?;
+    Ok((introduced.node, member))
+}
+
+fn check_at(at: &MemberAddress) -> Result<(), ApiError> {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if at.name.is_empty()
+        || at.name.len() > limits::NODE_NAME_BYTES_MAX
+        || !at.name.bytes().all(plain)
+    {
+        return Err(ApiError::invalid(format!(
+            "\"name\": {:?} is not 1 to 253 letters, digits, dots, hyphens and underscores",
+            at.name
+        )));
+    }
+    let port = at.address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
+    let port = port.and_then(|(_, port)| port.parse::<u16>().ok());
+    if at.address.len() > limits::ADDRESS_BYTES_MAX || port.is_none_or(|port| port == 0) {
+        return Err(ApiError::invalid(format!("\"address\": {:?} is not HOST:PORT", at.address)));
+    }
+    Ok(())
+}
+
+fn voter_named(membership: &Membership, name: &str) -> Option<NodeId> {
+    let mut voters = membership.voters().iter();
+    voters.find(|node| membership.members()[*node].name == name).copied()
+}
+
+fn warnings(wanted: &WantedMembers) -> Vec<String> {
+    let voters = wanted.voters.len();
+    if let Some(fewer) = voters.checked_sub(1).filter(|fewer| !fewer.is_multiple_of(2)) {
+        return vec![format!(
+            "{voters} voters tolerate no more failures than {fewer}: use an odd number of voters"
+        )];
+    }
+    Vec::new()
+}
+
+/// An accepted change that is not complete yet.
+struct Change {
+    context: Arc<Context>,
+    goal: Goal,
+    /// The log index of the members when the leader accepted the change.
+    index: Index,
+    warnings: Vec<String>,
+}
+
+/// The progress of a change.
+enum ChangeProgress {
+    CatchingUp,
+    Done(ChangeDone),
+    Joint,
+    /// This node has not received the change yet.
+    NotReceived,
+}
+
+impl Change {
+    async fn run(self, framing: Framing, sender: &MessageSender) {
+        let last = match self.until_done(Some((framing, sender))).await {
+            Ok(done) => MembersMessage::Done(done),
+            Err(failure) => MembersMessage::Error(failure.into_problem()),
+        };
+        sender.send(framing.encode(None, &last)).await;
+    }
+
+    /// Follows the change until it is complete, and sends its progress to `output`.
+    async fn until_done(
+        &self,
+        output: Option<(Framing, &MessageSender)>,
+    ) -> Result<ChangeDone, ApiError> {
+        let mut follower = self.context.node.follow(Topic::Status);
+        let stopped = self.context.stopped();
+        tokio::pin!(stopped);
+        let (mut last_message, mut last_sent_at) = (None, Instant::now());
+        loop {
+            let status = self.context.node.status();
+            let message = match self.step(&status)? {
+                ChangeProgress::CatchingUp => Some(self.catching_up().await),
+                ChangeProgress::Done(done) => return Ok(done),
+                ChangeProgress::Joint => Some(MembersMessage::Joint {
+                    index: status.replica.membership_index.get(),
+                    waits: status.replica.leader.is_none().then(|| {
+                        "this node has no leader: a majority of the voters must run".to_owned()
+                    }),
+                }),
+                ChangeProgress::NotReceived => None,
+            };
+            let is_due = last_sent_at.elapsed() >= limits::PROGRESS_INTERVAL.as_duration();
+            if let (Some(message), Some((framing, sender))) = (message, output)
+                && (is_due || last_message.as_ref() != Some(&message))
+            {
+                sender.send(framing.encode(None, &message)).await;
+                (last_message, last_sent_at) = (Some(message), Instant::now());
+            }
+            tokio::select! {
+                () = &mut stopped => return Err(self.outcome_unknown()),
+                () = follower.changed() => {}
+                () = tokio::time::sleep(POLL_INTERVAL.as_duration()) => {}
+            }
+        }
+    }
+
+    fn step(&self, status: &NodeStatus) -> Result<ChangeProgress, ApiError> {
+        let replica = &status.replica;
+        let stays = |node| self.goal.voters.contains(node) || self.goal.learners.contains(node);
+        if replica.removed.is_some() && !stays(&replica.node) {
+            return Ok(ChangeProgress::Done(self.done(status)));
+        }
+        if !knows_members_at(status, self.index) {
+            return Ok(ChangeProgress::NotReceived);
+        }
+        let members = &replica.membership;
+        if members.goal() == Some(&self.goal) {
+            return Ok(ChangeProgress::CatchingUp);
+        }
+        let is_wanted = members.goal().is_none()
+            && *members.voters() == self.goal.voters
+            && *members.learners() == self.goal.learners;
+        if !is_wanted {
+            let sentence = "another change of members has replaced this one";
+            return Err(ApiError::conflict(sentence));
+        }
+        let is_complete = replica.membership_committed && !members.is_joint();
+        Ok(if is_complete {
+            ChangeProgress::Done(self.done(status))
+        } else {
+            ChangeProgress::Joint
+        })
+    }
+
+    /// Returns the progress of the new voters, as the leader reports it.
+    async fn catching_up(&self) -> MembersMessage {
+        let reply = self.context.node.order(MembersAction::Report, POLL_INTERVAL.times(4)).await;
+        let status = self.context.node.status();
+        let index = status.replica.membership_index.get();
+        match reply {
+            Ok(MembersReply::Report(report)) => MembersMessage::CatchingUp {
+                index,
+                members: newcomer_views(&status, &report),
+                waits: waits_for(&status, &report),
+            },
+            Ok(MembersReply::Refused(refusal)) => MembersMessage::CatchingUp {
+                index,
+                members: Vec::new(),
+                waits: Some(refusal.to_string()),
+            },
+            Err(error) => MembersMessage::CatchingUp {
+                index,
+                members: Vec::new(),
+                waits: Some(error.to_string()),
+            },
+        }
+    }
+
+    fn done(&self, status: &NodeStatus) -> ChangeDone {
+        let named = |nodes: &BTreeSet<NodeId>| -> BTreeMap<String, Incarnation> {
+            let name = |&node: &NodeId| {
+                let name = node_name(status, node).unwrap_or_default();
+                (name, Incarnation(node.get()))
+            };
+            nodes.iter().map(name).collect()
+        };
+        ChangeDone {
+            index: status.replica.membership_index.get(),
+            voters: named(&self.goal.voters),
+            learners: named(&self.goal.learners),
+            warnings: self.warnings.clone(),
+        }
+    }
+
+    /// Returns the error for a caller whose request timed out while the change continues.
+    fn outcome_unknown(&self) -> ApiError {
+        ApiError::outcome_unknown(
+            "the change was accepted and continues; GET /v1/members shows its progress, and POST \
+             /v1/members/cancel cancels it while its new voters catch up",
+        )
+    }
+}
+
+fn stamp_of(status: &NodeStatus) -> StoreVersion {
+    StoreVersion { revision: status.revision, epoch: status.epoch }
+}
+
+fn newcomer_views(status: &NodeStatus, report: &ChangeReport) -> Vec<NewcomerView> {
+    let view = |newcomer: &Newcomer| NewcomerView {
+        name: node_name(status, newcomer.node).unwrap_or_default(),
+        incarnation: Incarnation(newcomer.node.get()),
+        connected: newcomer.active,
+        matched_index: newcomer.matched.get(),
+        last_index: report.last_index.get(),
+        snapshot: newcomer.snapshot,
+        caught_up: newcomer.caught_up,
+    };
+    report.newcomers.iter().map(view).collect()
+}
+
+/// Returns what the current change waits for, if an operator has to act. Only the leader knows
+/// this.
+pub(super) fn change_waits(status: &NodeStatus) -> Option<String> {
+    waits_for(status, &status.replica.change)
+}
+
+fn waits_for(status: &NodeStatus, report: &ChangeReport) -> Option<String> {
+    let not_answering = report.newcomers.iter().filter(|newcomer| !newcomer.active);
+    let not_answering: Vec<NodeId> = not_answering.map(|newcomer| newcomer.node).collect();
+    if !not_answering.is_empty() {
+        return Some(format!(
+            "the leader gets no answer from these new voters: {}; start them, or cancel the change \
+             with `quorumctl members cancel`",
+            names(status, &not_answering)
+        ));
+    }
+    (!report.silent.is_empty()).then(|| {
+        format!(
+            "the new voters would have no majority, because these do not answer: {}; start them, \
+             or repeat the request with `force`",
+            names(status, &report.silent)
+        )
+    })
+}

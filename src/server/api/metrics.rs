@@ -1,0 +1,47 @@
+//! Handles `GET /metrics`. `telemetry/` renders the metrics of the node.
+
+use http::{HeaderValue, Response};
+use prometheus_client::metrics::gauge::ConstGauge;
+
+use crate::server::telemetry::{METRICS_CONTENT_TYPE, render};
+
+use super::http::answer::text;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+use super::shared::reboots::RebootReport;
+
+/// `GET /metrics`: returns the metrics as text for Prometheus.
+pub(super) async fn metrics(
+    context: &Context,
+    _ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let media_type = HeaderValue::from_static(METRICS_CONTENT_TYPE);
+    let node = &context.node;
+    let body = render(&node.status(), node.timings(), |registry| {
+        context.metrics.register(registry);
+        RebootReport::of(node).register(registry);
+        for (name, help, value) in [
+            (
+                "bound_processes",
+                "Processes on this host that have a lease bound to them",
+                context.services.host.bindings().processes(),
+            ),
+            (
+                "connections_max",
+                "Limit of connections: further ones are refused",
+                context.options.connections_max,
+            ),
+            ("streams", "Watches, and callers that wait or hold", context.open_streams()),
+            (
+                "streams_max",
+                "Limit of streams: further ones are refused",
+                context.options.streams_max(),
+            ),
+        ] {
+            registry.register(name, help, ConstGauge::new(value as u64));
+        }
+    });
+    Ok(text(body, media_type))
+}

@@ -1,0 +1,63 @@
+//! Serves the local API: HTTP/1.1 on a unix socket, and on a loopback TCP port if one is
+//! configured.
+//!
+//! `docs/api.md` describes all requests and answers. This folder turns requests into operations and
+//! reads of `node/`, and their outcomes into answers and streams. It contains no rules about keys,
+//! leases or queues.
+//!
+//! Each file here has the handlers of one resource. A request passes through:
+//!
+//! - `http/server.rs`, which accepts the connection, and `http/route.rs`, which finds the handler;
+//! - the handler, such as `kv::put`, which parses the request with `http/`, and asks the access
+//!   rules and the node with `shared/`;
+//! - `http/problem.rs` if it fails. Only that file chooses between 503 (not applied) and 504
+//!   (unknown).
+//!
+//! A stream is a future in the body of its response, which hyper drops when the peer disconnects.
+//! The guards of `shared/bound.rs` are dropped with it, and end the leases and places that were
+//! bound to the connection.
+//!
+//! `etcd/` answers the same requests in the protocol of etcd, on a port of its own.
+
+mod access;
+mod backup;
+mod barrier;
+mod ca;
+mod cluster;
+mod election;
+mod etcd;
+mod health;
+mod help;
+#[cfg(test)]
+mod hostile_test;
+mod http;
+mod key_log;
+mod kv;
+mod lease;
+#[cfg(test)]
+mod load_test;
+mod lock;
+mod members;
+mod metrics;
+#[cfg(test)]
+mod openapi_test;
+#[cfg(test)]
+mod permit_test;
+#[cfg(test)]
+mod place_test;
+mod shared;
+#[cfg(test)]
+mod socket_test;
+mod status;
+mod tokens;
+mod txn;
+mod watch;
+
+pub use cluster::status_for_member;
+pub use http::server::{Listeners, serve};
+pub use http::starting::answer_not_ready;
+pub use shared::context::Options;
+pub use shared::services::{ReloadRequest, Services};
+
+/// Another path to [`crate::client::messages`], which released programs import.
+pub use crate::client::messages as types;

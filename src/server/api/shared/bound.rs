@@ -1,0 +1,132 @@
+//! Ends leases and removes places from queues when the connection that they are bound to closes.
+//!
+//! Each such lease or place has a [`ReleaseGuard`], which tells `replica/leases/guards.rs` when it is
+//! dropped.
+//!
+//! If the caller disconnects during the request that creates a lease or a place, a task waits for
+//! the answer, and then drops the guard. So nothing is left behind.
+//!
+//! `replica/` retries the end of a lease when the leader changes. It also ends a lease whose grant
+//! was reported as unknown and applied later, because no guard exists for it.
+//!
+//! A lease that is bound to a process has a guard only until its caller gets the answer. After
+//! that, `host/` ends the lease when the process exits.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use tokio::runtime::Handle;
+
+use crate::base::Span;
+use crate::engine::replica::{Creates, Guarded, Guards, RequestEnd, RequestError};
+use crate::engine::state::{IdempotencyKey, Operation, Outcome};
+use crate::server::api::http::connection::Activity;
+use crate::server::host::Host;
+
+/// Creates the guards for leases and places that are bound to connections.
+pub struct ReleaseGuards {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    host: Host,
+    guards: Mutex<Guards>,
+}
+
+/// The guard of a lease or a place, which ends it when dropped.
+pub struct ReleaseGuard {
+    shared: Arc<Shared>,
+    guarded: Option<Guarded>,
+    /// The connection of the caller, once it has learned for how long its lease is valid.
+    connection: Option<Arc<Activity>>,
+}
+
+impl ReleaseGuards {
+    pub fn new(host: Host) -> Self {
+        Self { shared: Arc::new(Shared { host, guards: Mutex::default() }) }
+    }
+
+    /// Submits an operation that creates a lease or a place. Returns the outcome and the guard. If
+    /// this future is dropped, the guard is dropped as soon as the outcome is known.
+    pub fn submit(
+        &self,
+        operation: Operation,
+        idempotency: Option<IdempotencyKey>,
+        timeout: Span,
+    ) -> impl Future<Output = Submitted> + Send {
+        let shared = self.shared.clone();
+        Submission(Some(Box::pin(async move {
+            let (node, creates) = (shared.host.node(), Creates::of(&operation));
+            let outcome = node.submit(operation, idempotency, timeout).await?;
+            let guarded = creates.guarded(&outcome, &node.view());
+            if let Some(guarded) = &guarded {
+                shared.guards().begin(guarded.clone());
+            }
+            Ok((outcome, ReleaseGuard { shared, guarded, connection: None }))
+        })))
+    }
+}
+
+/// The outcome of an operation with the guard of what it created.
+type Submitted = Result<(Outcome, ReleaseGuard), RequestError>;
+
+/// A request that is finished by a task of its own if its caller drops it.
+struct Submission(Option<Pin<Box<dyn Future<Output = Submitted> + Send>>>);
+
+impl Future for Submission {
+    type Output = Submitted;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Submitted> {
+        let request = self.0.as_mut().expect("a future is not polled after its end");
+        let submitted = ready!(request.as_mut().poll(context));
+        self.0 = None;
+        Poll::Ready(submitted)
+    }
+}
+
+impl Drop for Submission {
+    fn drop(&mut self) {
+        // Without a runtime, the process ends, and with it all that its connections held.
+        if let (Some(request), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+            runtime.spawn(request);
+        }
+    }
+}
+
+impl Shared {
+    fn guards(&self) -> MutexGuard<'_, Guards> {
+        // Each count is changed in a single step, so the counts stay consistent if another thread
+        // panics.
+        self.guards.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ReleaseGuard {
+    /// Notes that the caller on this connection is about to learn for how long its lease is valid.
+    pub fn report_to(&mut self, connection: &Arc<Activity>) {
+        if let (Some(guarded), None) = (&self.guarded, &self.connection) {
+            self.shared.guards().report(guarded);
+            self.connection = Some(connection.clone());
+        }
+    }
+
+    /// Ends the request for this reason. Later calls do nothing.
+    pub fn end(&mut self, mut end: RequestEnd) {
+        let Some(guarded) = self.guarded.take() else { return };
+        // The request may repeat one whose caller has received the lease long ago.
+        if matches!(guarded, Guarded::Lease(lease) if self.shared.host.bindings().holds(lease)) {
+            end = RequestEnd::HandedOver;
+        }
+        if let Some(event) = self.shared.guards().end(guarded, end) {
+            self.shared.host.node().send_reliably(event);
+        }
+    }
+}
+
+impl Drop for ReleaseGuard {
+    fn drop(&mut self) {
+        let has_left = self.connection.as_ref().is_some_and(|it| !it.is_dropped_by_daemon());
+        self.end(if has_left { RequestEnd::CallerLeft } else { RequestEnd::ByDaemon });
+    }
+}

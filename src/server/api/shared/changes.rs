@@ -1,0 +1,90 @@
+//! Waking a request that waits for its lease or for its place in a queue.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use crate::base::LeaseId;
+use crate::server::host::Process;
+use crate::server::node::{Subscription, Topic};
+
+use super::context::Context;
+use super::permit::AccessPermit;
+use crate::server::api::http::problem::ApiError;
+
+/// The changes that a waiting request looks at.
+pub struct Changes {
+    lease: Subscription,
+    /// The changes of a queue, and of the status, which says whether they still arrive here.
+    queue: Option<(Subscription, Subscription)>,
+    must_end: Pin<Box<dyn Future<Output = Ending> + Send>>,
+}
+
+/// Why a request must end before its wait is over.
+pub struct Ending {
+    /// The answer to a caller that holds nothing.
+    pub failure: ApiError,
+    /// The same in a word, for a caller that holds a lease or a place.
+    pub reason: &'static str,
+}
+
+impl Changes {
+    /// Follows a lease.
+    pub fn of_lease(context: &Arc<Context>, lease: LeaseId, permit: &AccessPermit) -> Self {
+        let (shared, permit) = (context.clone(), permit.clone());
+        let must_end = async move {
+            shared.must_end(&permit).await;
+            let (failure, reason) = shared.ending(&permit);
+            Ending { failure, reason }
+        };
+        let lease = context.node.follow(Topic::Lease(lease));
+        Self { lease, queue: None, must_end: Box::pin(must_end) }
+    }
+
+    /// Also follows a queue, or the turn of a place in it.
+    pub fn and_queue(mut self, context: &Context, topic: Topic) -> Self {
+        self.queue = Some((context.node.follow(topic), context.node.follow(Topic::Status)));
+        self
+    }
+
+    /// Also ends the request when a process exits.
+    pub fn and_process(mut self, process: Option<Arc<Process>>) -> Self {
+        let Some(process) = process else { return self };
+        let must_end = self.must_end;
+        self.must_end = Box::pin(async move {
+            tokio::select! {
+                ending = must_end => ending,
+                exited = process.exited() => {
+                    let failure = match exited {
+                        Ok(()) => ApiError::invalid("the process exited before its place was held"),
+                        Err(error) => {
+                            ApiError::too_many(format!("cannot watch this process: {error}"))
+                        }
+                    };
+                    Ending { failure, reason: "exited" }
+                }
+            }
+        });
+        self
+    }
+
+    /// Waits for a change, until `latest` at most. Fails when the request must end.
+    pub async fn next(&mut self, latest: Instant) -> Result<(), Ending> {
+        let queue = async {
+            match &mut self.queue {
+                Some((queue, status)) => tokio::select! {
+                    () = queue.changed() => {}
+                    () = status.changed() => {}
+                },
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = self.lease.changed() => Ok(()),
+            () = queue => Ok(()),
+            () = tokio::time::sleep_until(latest) => Ok(()),
+            ending = &mut self.must_end => Err(ending),
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! The state that all handlers share: the services, the limits, the number of streams, and the
+//! signal to stop.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use serde::Serialize;
+use tokio::sync::watch;
+
+use crate::base::{Span, is_reserved, limits};
+use crate::engine::replica::View;
+use crate::engine::state::{Outcome, QueueKind};
+use crate::server::node::{Node, NodeStatus};
+
+use super::bound::ReleaseGuards;
+use super::counters::RequestMetrics;
+use super::services::Services;
+use super::views::place_view;
+use crate::server::api::http::answer::{StoreVersion, json};
+use crate::server::api::http::params::Freshness;
+use crate::server::api::http::problem::ApiError;
+use crate::server::api::http::stream::Body;
+
+/// Limits of the local API. A request beyond a limit is answered with 413 or 429.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// Largest number of connections at the same time.
+    pub connections_max: usize,
+    /// Largest number of connections at the same time from one user. The loopback port has a limit
+    /// of the same size.
+    pub connections_per_uid_max: usize,
+    /// Largest size of a key in bytes.
+    pub key_bytes_max: usize,
+    /// Largest size of a value in bytes.
+    pub value_bytes_max: usize,
+    /// Largest size of a request body in bytes.
+    pub request_bytes_max: usize,
+    /// Largest number of operations in each list of a transaction.
+    pub txn_operations_max: usize,
+    /// Time that streams and current requests have to end when the daemon stops.
+    pub grace: Span,
+}
+
+impl Options {
+    /// Returns the largest number of streams at the same time. Each stream occupies a connection,
+    /// so a quarter of the connections stays free for other requests.
+    pub fn streams_max(&self) -> usize {
+        self.connections_max - self.connections_max / 4
+    }
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            connections_max: limits::CONNECTIONS_MAX,
+            connections_per_uid_max: limits::CONNECTIONS_MAX / 2,
+            key_bytes_max: limits::KEY_BYTES_MAX,
+            value_bytes_max: limits::VALUE_BYTES_MAX,
+            request_bytes_max: limits::REQUEST_BYTES_MAX,
+            txn_operations_max: limits::TXN_OPERATIONS_MAX,
+            grace: Span::from_secs(5),
+        }
+    }
+}
+
+/// The state that all handlers share.
+#[derive(Clone)]
+pub struct Context {
+    pub services: Services,
+    pub node: Node,
+    pub options: Options,
+    pub metrics: Arc<RequestMetrics>,
+    /// Ends leases and places when their connection closes.
+    pub bound: Arc<ReleaseGuards>,
+    /// True when the daemon stops.
+    pub stop: watch::Receiver<bool>,
+    /// The number of open streams of each user.
+    streams: Arc<Mutex<BTreeMap<u32, usize>>>,
+}
+
+/// The permission for one stream. Dropping it allows another stream.
+pub struct StreamSlot {
+    context: Arc<Context>,
+    uid: u32,
+}
+
+impl Drop for StreamSlot {
+    fn drop(&mut self) {
+        let mut streams = self.context.streams();
+        if let Some(count) = streams.get_mut(&self.uid) {
+            *count -= 1;
+            if *count == 0 {
+                streams.remove(&self.uid);
+            }
+        }
+    }
+}
+
+impl Context {
+    pub fn new(
+        services: Services,
+        options: Options,
+        metrics: Arc<RequestMetrics>,
+        stop: watch::Receiver<bool>,
+    ) -> Self {
+        let node = services.host.node().clone();
+        let bound = Arc::new(ReleaseGuards::new(services.host.clone()));
+        Self { services, node, options, metrics, bound, stop, streams: Arc::default() }
+    }
+
+    /// Returns the same context with other limits, for later requests.
+    pub fn with(&self, options: Options) -> Self {
+        Self { options, ..self.clone() }
+    }
+
+    fn streams(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
+        // Each change is a single step, so the counts stay consistent if another thread panics.
+        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the number of open streams.
+    pub fn open_streams(&self) -> usize {
+        self.streams().values().sum()
+    }
+
+    /// Reserves a stream for a user. Refuses if this node serves too many streams already, or if
+    /// this user has too many.
+    pub fn stream_slot(self: &Arc<Self>, uid: u32) -> Result<StreamSlot, ApiError> {
+        let mut streams = self.streams();
+        let (own, all) = (streams.get(&uid).copied().unwrap_or(0), streams.values().sum::<usize>());
+        let (own_max, all_max) = (self.options.connections_per_uid_max, self.options.streams_max());
+        if all >= all_max || own >= own_max {
+            let detail = format!(
+                "this node already serves {all} streams, {own} of them for this user; its limits \
+                 are {all_max} and {own_max}"
+            );
+            return Err(ApiError::too_many(detail));
+        }
+        *streams.entry(uid).or_default() += 1;
+        Ok(StreamSlot { context: self.clone(), uid })
+    }
+
+    /// Waits until `node.view()` is as new as the request requires.
+    pub async fn wait_until_fresh(
+        &self,
+        freshness: Freshness,
+        timeout: Span,
+    ) -> Result<(), ApiError> {
+        for consistency in freshness.read_barriers() {
+            self.node.barrier(consistency, timeout).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the revision and the epoch for the answer to a write.
+    pub fn stamp(&self, outcome_revision: crate::base::Revision) -> StoreVersion {
+        StoreVersion { revision: outcome_revision, epoch: self.node.view().machine.epoch() }
+    }
+
+    /// Returns a JSON answer that `look` creates from the present state. `look` must not block,
+    /// because it holds the lock of the view.
+    pub fn render<T: Serialize>(
+        &self,
+        look: impl FnOnce(&View, &NodeStatus) -> T,
+    ) -> Response<Body> {
+        let status = self.node.status();
+        let (answer, store_version) = {
+            let view = self.node.view();
+            (look(&view, &status), StoreVersion::of(&view))
+        };
+        json(StatusCode::OK, &answer, store_version)
+    }
+
+    /// Returns the outcome, or an error if the state machine refused the operation.
+    pub fn accepted_outcome(&self, outcome: Outcome) -> Result<Outcome, ApiError> {
+        match outcome {
+            Outcome::Refused(refusal) => {
+                let status = self.node.status();
+                let holders = match &refusal {
+                    crate::engine::state::Refusal::LockHeld { holders } => {
+                        let view = self.node.view();
+                        let place = |entry| place_view(&view, &status, QueueKind::Lock, entry);
+                        holders.iter().map(place).collect()
+                    }
+                    _ => Vec::new(),
+                };
+                Err((refusal, holders).into())
+            }
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Waits until all streams must end, because the daemon stops.
+    pub async fn stopped(&self) {
+        let mut stop = self.stop.clone();
+        // An error means that the sender was dropped with the server.
+        let _ = stop.wait_for(|stopped| *stopped).await;
+    }
+
+    /// Refuses keys that are empty or too long.
+    pub fn check_key(&self, key: &[u8]) -> Result<(), ApiError> {
+        if key.is_empty() {
+            return Err(ApiError::invalid("the key is empty"));
+        }
+        let max = self.options.key_bytes_max;
+        if key.len() > max { Err(ApiError::too_large("the key", max, "bytes")) } else { Ok(()) }
+    }
+
+    /// Refuses keys that are empty, too long or reserved for the daemon.
+    pub fn check_written_key(&self, key: &[u8]) -> Result<(), ApiError> {
+        self.check_key(key)?;
+        let is_too_early = key.starts_with(b"_") && self.node.status().replica.format < 2;
+        if is_reserved(key) || is_too_early { Err(ApiError::reserved()) } else { Ok(()) }
+    }
+
+    /// Refuses values that are too long.
+    pub fn check_value(&self, value: &Bytes) -> Result<(), ApiError> {
+        let max = self.options.value_bytes_max;
+        if value.len() > max { Err(ApiError::too_large("the value", max, "bytes")) } else { Ok(()) }
+    }
+}

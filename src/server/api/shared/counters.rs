@@ -1,0 +1,117 @@
+//! Counts the requests and connections of the local API.
+
+use std::fmt;
+
+use http::StatusCode;
+use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::{Registry, Unit};
+use tokio::time::Duration;
+
+use crate::engine::state::QueueKind;
+use crate::server::node::duration_histogram;
+
+/// The upper bounds of the buckets for the time in a queue, in seconds. Waiting for a day is
+/// ordinary.
+const QUEUE_BUCKETS: [f64; 9] = [0.01, 0.1, 1.0, 5.0, 30.0, 300.0, 1_800.0, 7_200.0, 86_400.0];
+
+/// One histogram for each value of the labels `L`.
+type Histograms<L> = Family<L, Histogram, fn() -> Histogram>;
+/// The status code of an answer.
+type StatusLabel = [(&'static str, u16); 1];
+
+/// The requests and connections of the local API since the daemon started.
+#[derive(Debug)]
+pub struct RequestMetrics {
+    /// The number of open connections.
+    pub connections: Gauge,
+    /// The time until a request was answered, or until its stream began.
+    durations: Histograms<RouteLabels>,
+    /// The time that places waited in a queue until they held.
+    queue_waits: Histograms<[(&'static str, &'static str); 1]>,
+    requests: Family<(RouteLabels, StatusLabel), Counter>,
+}
+
+impl Default for RequestMetrics {
+    fn default() -> Self {
+        Self {
+            connections: Gauge::default(),
+            durations: Family::new_with_constructor(duration_histogram),
+            queue_waits: Family::new_with_constructor(|| Histogram::new(QUEUE_BUCKETS)),
+            requests: Family::default(),
+        }
+    }
+}
+
+/// The route of a request. The labels contain no names from the request, so their number is
+/// limited.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct RouteLabels {
+    method: &'static str,
+    pattern: &'static str,
+}
+
+impl EncodeLabelSet for RouteLabels {
+    fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> fmt::Result {
+        let path = self.pattern.replace("{*rest}", "*").replace("{rest}", "*");
+        [("method", self.method), ("path", path.as_str())].encode(encoder)
+    }
+}
+
+impl RequestMetrics {
+    /// Counts an answered request under the method and the path pattern of its route.
+    pub fn answered(
+        &self,
+        method: &'static str,
+        pattern: &'static str,
+        status: StatusCode,
+        took: Duration,
+    ) {
+        let labels = RouteLabels { method, pattern };
+        self.durations.get_or_create(&labels).observe(took.as_secs_f64());
+        self.requests.get_or_create(&(labels, [("code", status.as_u16())])).inc();
+    }
+
+    /// Counts an answered request of an etcd client. `method` is its name in gRPC.
+    pub fn answered_etcd(&self, method: &'static str, status: StatusCode, took: Duration) {
+        self.answered("etcd", method, status, took);
+    }
+
+    /// Notes that a place in a queue holds after this time. At a barrier, it was released.
+    pub fn held(&self, kind: QueueKind, waited: Duration) {
+        let kind = match kind {
+            QueueKind::Barrier => "barrier",
+            QueueKind::Election => "election",
+            QueueKind::Lock => "lock",
+        };
+        self.queue_waits.get_or_create(&[("kind", kind)]).observe(waited.as_secs_f64());
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "requests",
+            "Answered requests of the local API, by the status code of the answer",
+            self.requests.clone(),
+        );
+        registry.register_with_unit(
+            "request_duration",
+            "Time until a request was answered, or until its stream began",
+            Unit::Seconds,
+            self.durations.clone(),
+        );
+        registry.register_with_unit(
+            "queue_wait",
+            "Time in the queue of a lock, election or barrier before a place held",
+            Unit::Seconds,
+            self.queue_waits.clone(),
+        );
+        registry.register(
+            "connections",
+            "Open connections to the local API",
+            self.connections.clone(),
+        );
+    }
+}

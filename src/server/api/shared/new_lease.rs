@@ -1,0 +1,94 @@
+//! Describes the lease that a request asks for, and binds it to its process.
+
+use std::sync::Arc;
+
+use crate::base::{LeaseId, Span, limits};
+use crate::client::messages::Bind as BindView;
+use crate::engine::replica::RequestEnd;
+use crate::engine::state::{Bind, NewLease};
+use crate::server::host::{Caller, Process, ProcessIdentity, TargetError};
+
+use super::bound::ReleaseGuard;
+use super::context::Context;
+use crate::server::api::http::problem::ApiError;
+
+/// Returns the process to bind a lease to. `None` if the lease is not bound to a process.
+pub fn target(
+    caller: &Caller,
+    bind: Bind,
+    pid: Option<u32>,
+) -> Result<Option<Arc<Process>>, ApiError> {
+    if bind != Bind::Process {
+        return Ok(None);
+    }
+    let refused = |error: TargetError| match error {
+        TargetError::Foreign(_) => ApiError::forbidden(error.to_string()),
+        _ => ApiError::invalid(error.to_string()),
+    };
+    caller.target(pid).map(Some).map_err(refused)
+}
+
+/// Binds the lease to the process instead of the guard of the request.
+pub fn follow_process(
+    context: &Context,
+    lease: LeaseId,
+    process: &Arc<Process>,
+    mut guard: ReleaseGuard,
+) -> Result<(), ApiError> {
+    let status = context.node.status();
+    let own = (status.replica.node, status.replica.boot);
+    let record = {
+        let view = context.node.view();
+        let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
+        (lease.node, lease.boot) == own && lease.pid.unwrap_or(0) == process.pid()
+    };
+    // A repeated request may return a lease of another process or node. That lease is bound
+    // already.
+    if record {
+        context.services.host.bindings().bind(lease, process).map_err(|error| {
+            ApiError::too_many(format!("this node can watch no more processes: {error}"))
+        })?;
+    }
+    guard.end(RequestEnd::HandedOver);
+    Ok(())
+}
+
+/// Converts `bind` of a request. Refuses values that only answers may have.
+pub fn bind(bind: BindView, pid: Option<u32>) -> Result<Bind, ApiError> {
+    match bind {
+        BindView::Process => Ok(Bind::Process),
+        BindView::Node => Err(ApiError::invalid("\"bind\": only the daemon uses \"node\"")),
+        _ if pid.is_some() => Err(ApiError::invalid("\"pid\" requires \"bind\": \"process\"")),
+        BindView::Connection => Ok(Bind::Connection),
+        BindView::None => Ok(Bind::None),
+    }
+}
+
+/// Returns the lease to grant to a caller.
+pub fn new_lease(
+    caller: &Caller,
+    ttl: Option<Span>,
+    bind: Bind,
+    info: Option<String>,
+    process: Option<&Process>,
+) -> Result<NewLease, ApiError> {
+    let ttl = ttl.unwrap_or(limits::TTL_DEFAULT);
+    if ttl < limits::TTL_MIN || ttl > limits::TTL_MAX {
+        return Err(ApiError::invalid("\"ttl\" must be from 1s to 24h"));
+    }
+    let info = info.unwrap_or_default();
+    check_info(&info)?;
+    let pid = match process {
+        Some(process) => Some(process.pid()).filter(|pid| *pid > 0),
+        None => caller.pid,
+    };
+    let identity = process.map(Process::identity).filter(|identity| identity.is_comparable());
+    let process = identity.map(ProcessIdentity::to_string);
+    Ok(NewLease { ttl, bind, pid, uid: caller.uid, info, process })
+}
+
+/// Refuses a description that is too long.
+pub fn check_info(info: &str) -> Result<(), ApiError> {
+    let max = limits::INFO_BYTES_MAX;
+    if info.len() > max { Err(ApiError::too_large("\"info\"", max, "bytes")) } else { Ok(()) }
+}

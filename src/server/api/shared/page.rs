@@ -1,0 +1,52 @@
+//! Reads long lists in pages.
+
+use crate::base::limits;
+use crate::engine::state::{Page, PageReader, QueryError, RangeQuery};
+
+use super::context::Context;
+use crate::server::api::http::answer::StoreVersion;
+use crate::server::api::http::params;
+use crate::server::api::http::problem::ApiError;
+
+/// Largest number of restarts for one page. After that, the caller receives `compacted`.
+const PAGE_RESTARTS_MAX: u32 = 10;
+
+/// Reads a page in several steps, and releases the view between them, because the replica needs the
+/// same lock for every entry. If the revision is compacted meanwhile, the page starts over, unless
+/// the caller requested this revision.
+pub async fn read_page(
+    context: &Context,
+    query: &RangeQuery,
+) -> Result<(Page, StoreVersion), QueryError> {
+    let mut compacted = 0;
+    let mut reader = PageReader::new(query.clone());
+    loop {
+        {
+            let view = context.node.view();
+            match reader.step(&view.machine) {
+                Ok(true) => return Ok((reader.into_page(), StoreVersion::of(&view))),
+                Ok(false) => {}
+                Err(QueryError::Compacted { .. })
+                    if query.at.is_none() && compacted < PAGE_RESTARTS_MAX =>
+                {
+                    compacted += 1;
+                    reader = PageReader::new(query.clone());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Returns the largest number of items on a page.
+pub fn limit(params: &params::Params<'_>) -> Result<usize, ApiError> {
+    let max = limits::LIST_KEYS_MAX;
+    match params.number("limit")? {
+        None => Ok(limits::LIST_KEYS_DEFAULT),
+        Some(limit) => usize::try_from(limit)
+            .ok()
+            .filter(|limit| (1..=max).contains(limit))
+            .ok_or_else(|| ApiError::invalid(format!("\"limit\" must be from 1 to {max}"))),
+    }
+}

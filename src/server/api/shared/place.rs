@@ -1,0 +1,767 @@
+//! Taking a place in the queue of a lock, an election or a barrier, waiting there, and holding.
+//!
+//! `state/` decides who holds, and `replica/leases/waiter.rs` what a caller is told. A caller that binds
+//! its place to a process, or names an existing lease, receives one response when it holds. Every
+//! other caller receives a stream, and its place ends with the connection.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use tokio::time::{Duration, Instant};
+
+use crate::base::{LeaseId, Revision, Span, Token, limits};
+use crate::client::messages::{
+    BarrierMessage, BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId,
+    LeaseState, Place, PlaceMessage,
+};
+use crate::engine::replica::{
+    LOST_MESSAGE_MARGIN, Loss, Promise, Reporting, RequestEnd, RequestError, Standing, Waiter,
+};
+use crate::engine::state::{
+    Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
+    WaitPolicy,
+};
+use crate::server::host::{Caller, Process, Subject};
+use crate::server::node::{Clock, Consistency, Topic};
+
+use super::bound::ReleaseGuard;
+use super::changes::{Changes, Ending};
+use super::context::Context;
+use super::new_lease::{bind, follow_process, new_lease, target};
+use super::permit::{AccessPermit, Requester};
+use super::promise::{ENDED, LeaseReport, UNCONFIRMED, valid_for, wait_for_promise_end, when};
+use super::views::place_view;
+use crate::server::api::http::answer::{StoreVersion, json, stamp};
+use crate::server::api::http::connection::Activity;
+use crate::server::api::http::params;
+use crate::server::api::http::problem::{ApiError, idempotency_conflict};
+use crate::server::api::http::request::ApiRequest;
+use crate::server::api::http::stream::{Body, Framing, MessageSender};
+
+/// Shortest time between two `waiting` messages to one caller. The holders of a busy lock change
+/// more often than a person or a program can use.
+const WAITING_INTERVAL: Duration = Duration::from_millis(200);
+/// Longest time between two `waiting` messages. Common HTTP clients cut a connection after five
+/// seconds of silence.
+const WAITING_SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// The longest time for which a request sleeps without looking at its place.
+const FAR: Span = Span::from_secs(3_600);
+/// The reason for a place that is gone while its lease lives.
+const RELEASED: &str = "the place was released";
+
+/// The place that a caller asks for.
+pub struct PlaceRequest {
+    pub queue: QueueName,
+    /// How many may hold at once. For a barrier: how many participants it waits for.
+    pub slots: u32,
+    /// Exclusive or shared.
+    pub mode: Mode,
+    /// The value of the place.
+    pub value: Bytes,
+    /// An existing lease for the place. The next four fields describe a new lease instead.
+    pub lease: Option<HexId>,
+    pub ttl: Option<DurationText>,
+    pub bind: Option<BindView>,
+    pub pid: Option<u32>,
+    pub info: Option<String>,
+    /// How long to wait for the place to hold. `None`: without limit.
+    pub wait: Option<DurationText>,
+}
+
+/// The caller, and what the head of its request says.
+pub struct Head {
+    caller: Caller,
+    subject: Arc<Subject>,
+    /// How long each step of the request may take, apart from waiting in the queue.
+    timeout: Span,
+    idempotency: Option<IdempotencyKey>,
+    framing: Framing,
+    /// True if the caller asked for a stream by its media type. Then a place under an existing
+    /// lease is answered with a stream too.
+    wants_stream: bool,
+    connection: Arc<Activity>,
+}
+
+impl Head {
+    /// Reads the head of a request.
+    pub fn of(ask: &ApiRequest) -> Result<Self, ApiError> {
+        Ok(Self {
+            caller: ask.caller.clone(),
+            subject: ask.subject.clone(),
+            timeout: ask.params(&[])?.timeout()?,
+            idempotency: ask.idempotency()?,
+            framing: Framing::of(&ask.parts.headers),
+            wants_stream: Framing::is_stream_requested(&ask.parts.headers),
+            connection: ask.connection.clone(),
+        })
+    }
+}
+
+/// Takes a place in a queue, waits until it holds, and answers.
+pub async fn acquire(
+    context: &Arc<Context>,
+    head: Head,
+    request: PlaceRequest,
+    permit: AccessPermit,
+) -> Result<Response<Body>, ApiError> {
+    let slot = context.stream_slot(head.caller.uid)?;
+    let (framing, connection) = (head.framing, head.connection.clone());
+    let (waiting, guard, revision) = enter(context, head, request, permit).await?;
+    if waiting.waiter.reporting == Reporting::Once {
+        return waiting.answer(guard).await;
+    }
+    let body = Body::stream(|sender| async move {
+        let _slot = slot;
+        let mut guard = guard;
+        waiting.stream(&sender, framing, &connection, &mut guard).await;
+        guard.end(RequestEnd::ByDaemon);
+    });
+    let mut response = framing.response(StatusCode::OK, body);
+    stamp(response.headers_mut(), context.stamp(revision));
+    Ok(response)
+}
+
+/// Takes a place under an existing lease, and waits until it holds. Returns its token.
+pub async fn hold(
+    context: &Arc<Context>,
+    (caller, subject, connection): (Caller, Arc<Subject>, Arc<Activity>),
+    timeout: Span,
+    request: PlaceRequest,
+    permit: AccessPermit,
+) -> Result<Token, ApiError> {
+    let (idempotency, framing) = (None, Framing::Ndjson);
+    let head =
+        Head { caller, subject, timeout, idempotency, framing, wants_stream: false, connection };
+    let _slot = context.stream_slot(head.caller.uid)?;
+    let (waiting, guard, _) = enter(context, head, request, permit).await?;
+    waiting.until_held(guard).await?;
+    waiting.promise().await?;
+    Ok(waiting.waiter.token)
+}
+
+/// Takes a place in a queue.
+async fn enter(
+    context: &Arc<Context>,
+    head: Head,
+    request: PlaceRequest,
+    permit: AccessPermit,
+) -> Result<(Waiting, ReleaseGuard, Revision), ApiError> {
+    let requester = Requester {
+        subject: &head.subject,
+        idempotency: head.idempotency.as_ref(),
+        timeout: head.timeout,
+    };
+    let named = request.lease.map(|lease| LeaseId(lease.0));
+    context.check_lease_owners(&requester, named).await?;
+    let (holder, process) = holder(&head, &request)?;
+    // A confirmation renews the lease, so it comes after all checks of the request.
+    let may_be_bound = |id: &LeaseId| {
+        context.node.view().machine.lease(*id).is_none_or(|lease| lease.bind != Bind::None)
+    };
+    if let Some(lease) = named.filter(|lease| head.wants_stream || may_be_bound(lease)) {
+        confirm(context, lease, head.timeout).await?;
+    }
+    let outlives_request = matches!(holder, Holder::Existing(_)) || process.is_some();
+    let is_stream = !outlives_request || (head.wants_stream && process.is_none());
+    let since = Instant::now();
+    let wait = request.wait.map(|wait| wait.0);
+    let operation = Operation::Acquire(Acquire {
+        queue: request.queue.clone(),
+        holder,
+        slots: request.slots,
+        mode: request.mode,
+        value: request.value,
+        wait_policy: match wait {
+            Some(wait) if wait.is_zero() => WaitPolicy::Try,
+            _ => WaitPolicy::Wait,
+        },
+    });
+    let (outcome, guard) = context.bound.submit(operation, head.idempotency, head.timeout).await?;
+    if let (QueueKind::Barrier, Outcome::Refused(Refusal::LockHeld { holders })) =
+        (request.queue.kind, &outcome)
+    {
+        return Err(ApiError::barrier_incomplete(holders.len() as u64, request.slots));
+    }
+    let (lease, token, revision) = match context.accepted_outcome(outcome)? {
+        Outcome::Acquired { lease, token, revision, .. } => (lease, token, revision),
+        other => return Err(idempotency_conflict(&other)),
+    };
+    let waiter = Waiter {
+        queue: request.queue,
+        lease,
+        token,
+        deadline: wait.map(|wait| Clock.instant() + Span::from_duration(wait)),
+        reporting: if is_stream { Reporting::Stream } else { Reporting::Once },
+    };
+    let waiting = Waiting {
+        context: context.clone(),
+        permit,
+        waiter,
+        slots: request.slots,
+        since,
+        timeout: head.timeout,
+        process,
+        outlives_request,
+    };
+    Ok((waiting, guard, revision))
+}
+
+/// Confirms a lease about which this node has promised nothing yet. Without a promise, a stream
+/// cannot say how long the place is valid, and nobody can for a lease that is bound elsewhere.
+async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(), ApiError> {
+    if context.node.promise(lease).is_some()
+        || context.node.keepalive(lease, timeout).await?.is_some()
+    {
+        return Ok(());
+    }
+    // The caller needs a new lease if this one has ended, which a node that was away may not have
+    // applied yet.
+    context.node.barrier(Consistency::Linearizable, timeout).await?;
+    if context.node.view().machine.lease(lease).is_none() {
+        return Err(ApiError::lease_not_found());
+    }
+    Err(ApiError::unavailable(
+        "this daemon does not keep this lease alive: if it was started a moment ago, try again; if \
+         the lease is bound to a process of another host, ask there",
+    ))
+}
+
+/// Reports that the place holds while its lease could not be confirmed. The status is 504, because
+/// 503 would say that nothing is held.
+fn unconfirmed(error: RequestError) -> ApiError {
+    ApiError::outcome_unknown(format!(
+        "the place holds, and its lease could not be confirmed ({error}): ask again with the same \
+         lease"
+    ))
+}
+
+/// Returns the lease for the place, and the process that the place is bound to, if there is one.
+fn holder(head: &Head, request: &PlaceRequest) -> Result<(Holder, Option<Arc<Process>>), ApiError> {
+    if let Some(lease) = request.lease {
+        if request.ttl.is_some() || request.bind.is_some() || request.pid.is_some() {
+            let detail =
+                "\"ttl\", \"bind\" and \"pid\" belong to the lease: leave them out, or \"lease\"";
+            return Err(ApiError::invalid(detail));
+        }
+        if request.queue.kind != QueueKind::Lock && request.info.is_some() {
+            return Err(ApiError::invalid(
+                "\"info\" belongs to the lease: leave it out, or \"lease\"",
+            ));
+        }
+        return Ok((Holder::Existing(LeaseId(lease.0)), None));
+    }
+    let bind = bind(request.bind.unwrap_or(BindView::Connection), request.pid)?;
+    if bind == Bind::None {
+        return Err(ApiError::invalid(
+            "\"bind\": to hold under keepalives, make a lease first and name it in \"lease\"",
+        ));
+    }
+    let process = target(&head.caller, bind, request.pid)?;
+    let (ttl, info) = (request.ttl.map(params::span), request.info.clone());
+    let lease = new_lease(&head.caller, ttl, bind, info, process.as_deref())?;
+    Ok((Holder::New(lease), process))
+}
+
+/// A place in a queue, and the request that waits for it.
+struct Waiting {
+    context: Arc<Context>,
+    permit: AccessPermit,
+    waiter: Waiter,
+    /// As in [`PlaceRequest`].
+    slots: u32,
+    /// When the caller asked for the place.
+    since: Instant,
+    timeout: Span,
+    /// The process that the lease is bound to.
+    process: Option<Arc<Process>>,
+    /// True if the place, once it holds, stays in the queue when the request ends.
+    outlives_request: bool,
+}
+
+impl Waiting {
+    /// Sends one answer when the place holds.
+    async fn answer(self, guard: ReleaseGuard) -> Result<Response<Body>, ApiError> {
+        let node = &self.context.node;
+        if let Some(released) = self.until_held(guard).await? {
+            let seen = StoreVersion::of(&node.view());
+            let answer = BarrierReadyAnswer {
+                name: self.waiter.queue.name.clone(),
+                token: released.get(),
+                count: self.slots,
+                place: self.waiter.token.get(),
+                lease: HexId(self.waiter.lease.get()),
+                revision: seen.revision.get(),
+            };
+            return Ok(json(StatusCode::OK, &answer, seen));
+        }
+        let promise = self.promise().await?;
+        let seen = StoreVersion::of(&node.view());
+        let answer = HeldAnswer {
+            name: self.waiter.queue.name.clone(),
+            token: self.waiter.token.get(),
+            lease: HexId(self.waiter.lease.get()),
+            valid_for_ms: valid_for(node.promise(self.waiter.lease).or(Some(promise))),
+            revision: seen.revision.get(),
+        };
+        Ok(json(StatusCode::OK, &answer, seen))
+    }
+
+    /// Waits until the place holds, and keeps it then. At a barrier, returns the revision that has
+    /// released the place.
+    async fn until_held(&self, guard: ReleaseGuard) -> Result<Option<Revision>, ApiError> {
+        let mut changes: Option<Changes> = None;
+        let released = loop {
+            let seen = self.look();
+            match seen.standing {
+                Standing::Held(_) | Standing::NeedsRenewal => break None,
+                Standing::Lost(Loss::Released) => return Err(ApiError::not_held(RELEASED)),
+                Standing::Lost(_) => return Err(ApiError::lease_not_found()),
+                Standing::Ready(revision) => break Some(revision),
+                Standing::TimedOut => {
+                    self.check_not_behind()?;
+                    self.cancel().await?;
+                    continue;
+                }
+                Standing::Waiting(_) => self.check_not_behind()?,
+            }
+            // Most places hold at once. The others subscribe, and then look again.
+            let Some(changes) = &mut changes else {
+                changes =
+                    Some(self.changes(Topic::Turn(self.waiter.queue.clone(), self.waiter.token)));
+                continue;
+            };
+            let latest = Instant::now() + seen.wait_left.as_duration();
+            changes.next(latest).await.map_err(|ending| ending.failure)?;
+        };
+        self.context.metrics.held(self.waiter.queue.kind, self.since.elapsed());
+        self.keep(guard).await?;
+        Ok(released)
+    }
+
+    /// Returns what this node promises about the lease of a place that holds. If another node keeps
+    /// the lease alive, this node must confirm it first.
+    async fn promise(&self) -> Result<Promise, ApiError> {
+        let mut standing = self.look().standing;
+        if standing == Standing::NeedsRenewal {
+            self.context
+                .node
+                .keepalive(self.waiter.lease, self.timeout)
+                .await
+                .map_err(unconfirmed)?;
+            standing = self.look().standing;
+        }
+        match standing {
+            Standing::Held(promise) => Ok(promise),
+            Standing::Lost(Loss::Released) => Err(ApiError::not_held(RELEASED)),
+            _ => Err(ApiError::lease_not_found()),
+        }
+    }
+
+    /// Sends a message for every change, until the place is lost or its barrier opens.
+    async fn stream(
+        self,
+        sender: &MessageSender,
+        framing: Framing,
+        connection: &Arc<Activity>,
+        guard: &mut ReleaseGuard,
+    ) {
+        let mut changes = self.changes(Topic::Queue(self.waiter.queue.clone()));
+        let mut sent = Sent::Nothing;
+        let last = loop {
+            let (now, seen) = (Instant::now(), self.look());
+            let (message, next) = decide(&sent, &seen, now);
+            if matches!(message, Message::Held(_) | Message::Ready(_))
+                && !matches!(sent, Sent::Held(..))
+            {
+                self.context.metrics.held(self.waiter.queue.kind, self.since.elapsed());
+                if self.outlives_request {
+                    guard.end(RequestEnd::HandedOver);
+                }
+            }
+            match message {
+                Message::Cancel => match self.cancel().await {
+                    Ok(()) => continue,
+                    Err(failure) => break error(failure, framing),
+                },
+                Message::Held(step) => {
+                    guard.report_to(connection);
+                    sender.send(framing.encode(None, &self.held(step, seen.revision))).await;
+                    let valid = step.valid_for.unwrap_or_default().as_millis();
+                    sent = Sent::Held(step.state, now, Duration::from_millis(valid));
+                }
+                Message::Lost(reason) => break lost(reason, framing),
+                Message::Nothing => {}
+                Message::Ready(released) => {
+                    let (token, place) = (released.get(), self.waiter.token.get());
+                    let ready = BarrierMessage::Ready { token, count: self.slots, place };
+                    break framing.encode(None, &ready);
+                }
+                Message::StillWaiting(ahead) | Message::Waiting(ahead) => {
+                    let holders = self.holders();
+                    let tokens: Vec<u64> = holders.iter().map(|holder| holder.token).collect();
+                    if message == Message::StillWaiting(ahead) || !sent.is_waiting(ahead, &tokens) {
+                        sender.send(self.waiting(ahead, holders, framing)).await;
+                        sent = Sent::Waiting { ahead, holders: tokens, at: now };
+                    }
+                }
+            }
+            if !matches!(sent, Sent::Held(..))
+                && let Err(failure) = self.check_not_behind()
+            {
+                break error(failure, framing);
+            }
+            if let Err(Ending { failure, reason }) = changes.next(next).await {
+                // A place that outlives the request is still held.
+                if !matches!(sent, Sent::Held(..)) || self.outlives_request {
+                    break error(failure, framing);
+                }
+                sender.send(lost(reason, framing)).await;
+                wait_for_promise_end(&self.context.node, self.waiter.lease).await;
+                return;
+            }
+        };
+        sender.send(last).await;
+    }
+
+    /// Ends a wait on a node that receives no changes. The place would hold without its caller
+    /// knowing, and block all others until its lease expires. At a barrier it blocks nobody.
+    fn check_not_behind(&self) -> Result<(), ApiError> {
+        match self.context.node.status().replica.why_behind() {
+            Some(error) if self.waiter.queue.kind != QueueKind::Barrier => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn changes(&self, topic: Topic) -> Changes {
+        Changes::of_lease(&self.context, self.waiter.lease, &self.permit)
+            .and_queue(&self.context, topic)
+            .and_process(self.process.clone())
+    }
+
+    /// Keeps the place when the request ends. The caller is about to learn that it holds.
+    async fn keep(&self, mut guard: ReleaseGuard) -> Result<(), ApiError> {
+        match &self.process {
+            Some(process) => {
+                self.bind_to(process).await?;
+                follow_process(&self.context, self.waiter.lease, process, guard)
+            }
+            None => {
+                guard.end(RequestEnd::HandedOver);
+                Ok(())
+            }
+        }
+    }
+
+    /// Binds the lease of a place that had to wait to its process. Until now the lease was bound to
+    /// this run of the daemon: after a restart nobody would have told the caller that it holds.
+    async fn bind_to(&self, process: &Process) -> Result<(), ApiError> {
+        let (identity, lease) = (process.identity(), self.waiter.lease);
+        let bound = {
+            let view = self.context.node.view();
+            view.machine.lease(lease).is_none_or(|lease| lease.process.is_some())
+        };
+        if bound || !identity.is_comparable() {
+            return Ok(());
+        }
+        let operation = Operation::BindLease { lease, process: identity.to_string() };
+        let outcome = self.context.node.submit(operation, None, self.timeout).await?;
+        self.context.accepted_outcome(outcome).map(drop)
+    }
+
+    /// Leaves the queue because the wait timed out, and returns the fault for the caller. Returns
+    /// `Ok` if there is nothing to leave: the place holds since a moment ago, or was released.
+    async fn cancel(&self) -> Result<(), ApiError> {
+        let timed_out = match self.waiter.queue.kind {
+            QueueKind::Barrier => {
+                ApiError::barrier_incomplete(self.present().saturating_sub(1), self.slots)
+            }
+            QueueKind::Election | QueueKind::Lock => ApiError::lock_held(self.holders()),
+        };
+        let operation =
+            Operation::CancelWait { queue: self.waiter.queue.clone(), token: self.waiter.token };
+        // If the outcome is unknown, the guard of the place makes sure that it leaves the queue.
+        match self.context.node.submit(operation, None, self.timeout).await? {
+            Outcome::Released { .. } => Err(timed_out),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the place as this node's state has it.
+    fn look(&self) -> Seen {
+        let view = self.context.node.view();
+        let now = Clock.instant();
+        let standing = self.waiter.standing(&view, now);
+        if standing == Standing::Lost(Loss::Unconfirmed) {
+            self.context.node.abandon_lease(self.waiter.lease);
+        }
+        Seen {
+            standing,
+            ttl: view.machine.lease(self.waiter.lease).map_or(Span::ZERO, |lease| lease.ttl),
+            valid_for: view
+                .promises
+                .promise(self.waiter.lease, now)
+                .map_or(Span::ZERO, |it| it.valid_for),
+            wait_left: self.waiter.deadline.map_or(FAR, |deadline| deadline.since(now).min(FAR)),
+            revision: view.machine.revision(),
+        }
+    }
+
+    fn holders(&self) -> Vec<Place> {
+        let status = self.context.node.status();
+        let view = self.context.node.view();
+        let entries = view.machine.holders(&self.waiter.queue);
+        entries
+            .iter()
+            .map(|entry| place_view(&view, &status, self.waiter.queue.kind, entry))
+            .collect()
+    }
+
+    /// Returns how many participants wait at the barrier.
+    fn present(&self) -> u64 {
+        let view = self.context.node.view();
+        view.machine.queue(&self.waiter.queue).map_or(0, |queue| queue.waiters.len() as u64)
+    }
+
+    fn waiting(&self, ahead: u64, holders: Vec<Place>, framing: Framing) -> Bytes {
+        let (token, lease) = (self.waiter.token.get(), HexId(self.waiter.lease.get()));
+        if self.waiter.queue.kind != QueueKind::Barrier {
+            let message = PlaceMessage::Waiting { position: ahead, token, lease, holders };
+            return framing.encode(None, &message);
+        }
+        let present = u64::from(self.slots).saturating_sub(ahead);
+        let message = BarrierMessage::Waiting { present, count: self.slots, place: token, lease };
+        framing.encode(None, &message)
+    }
+
+    fn held(&self, step: LeaseReport, revision: Revision) -> PlaceMessage {
+        let (token, lease) = (self.waiter.token.get(), HexId(self.waiter.lease.get()));
+        let valid_for_ms = step.valid_for.unwrap_or_default().as_millis();
+        let revision = revision.get();
+        match (step.state, self.waiter.queue.kind) {
+            (LeaseState::AtRisk, _) => {
+                let reason = step.reason.map(str::to_owned);
+                PlaceMessage::AtRisk { token, lease, valid_for_ms, reason }
+            }
+            (_, QueueKind::Election) => {
+                PlaceMessage::Leader { token, lease, valid_for_ms, revision }
+            }
+            (_, QueueKind::Barrier | QueueKind::Lock) => {
+                PlaceMessage::Held { token, lease, valid_for_ms, revision }
+            }
+        }
+    }
+}
+
+/// Encodes the last message of a stream whose place is lost. Barriers have the same message.
+fn lost(reason: &str, framing: Framing) -> Bytes {
+    framing.encode(None, &PlaceMessage::Lost { reason: reason.to_owned() })
+}
+
+/// Encodes the last message of a stream that failed. Barriers have the same message.
+fn error(failure: ApiError, framing: Framing) -> Bytes {
+    framing.encode(None, &PlaceMessage::Error(failure.with_applied().into_problem()))
+}
+
+/// A place as this node's state has it.
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    standing: Standing,
+    /// The time to live of the lease.
+    ttl: Span,
+    /// For how long this node promises the lease.
+    valid_for: Span,
+    /// The time until the caller stops waiting, or `FAR`.
+    wait_left: Span,
+    revision: Revision,
+}
+
+/// The last message that the caller received.
+#[derive(Clone, Debug)]
+enum Sent {
+    /// The state of the lease, when the message was sent, and how long the lease was valid then.
+    Held(LeaseState, Instant, Duration),
+    Nothing,
+    Waiting {
+        ahead: u64,
+        /// The tokens of the holders.
+        holders: Vec<u64>,
+        at: Instant,
+    },
+}
+
+impl Sent {
+    fn is_waiting(&self, now_ahead: u64, now_holders: &[u64]) -> bool {
+        match self {
+            Self::Waiting { ahead, holders, .. } => *ahead == now_ahead && holders == now_holders,
+            _ => false,
+        }
+    }
+}
+
+/// The next message to a caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Message {
+    /// None yet: the wait timed out, and the place must leave the queue first.
+    Cancel,
+    Held(LeaseReport),
+    Lost(&'static str),
+    Nothing,
+    /// The barrier opened in this revision.
+    Ready(Revision),
+    /// Like `Waiting`, but also sent if nothing has changed.
+    StillWaiting(u64),
+    /// Sent if the position or the holders have changed. The number is that of `Standing::Waiting`.
+    Waiting(u64),
+}
+
+/// Returns the next message about a place, and when to decide again at the latest.
+fn decide(sent: &Sent, seen: &Seen, now: Instant) -> (Message, Instant) {
+    let far = now + FAR.as_duration();
+    let ahead = match seen.standing {
+        Standing::Held(promise) => {
+            let step = LeaseReport::of(promise);
+            let last = match sent {
+                Sent::Held(state, at, valid_for) => Some((*state, *at, *valid_for)),
+                _ => None,
+            };
+            let (due, next) = when(last, step.state, step.valid_for, now);
+            return (if due { Message::Held(step) } else { Message::Nothing }, next);
+        }
+        Standing::Lost(Loss::LeaseEnded) => return (Message::Lost(ENDED), far),
+        Standing::Lost(Loss::Released) => return (Message::Lost(RELEASED), far),
+        Standing::Lost(Loss::Unconfirmed) | Standing::NeedsRenewal => {
+            return (Message::Lost(UNCONFIRMED), far);
+        }
+        Standing::Ready(released) => return (Message::Ready(released), far),
+        Standing::TimedOut => return (Message::Cancel, far),
+        Standing::Waiting(ahead) => ahead,
+    };
+    let next = now + seen.valid_for.less(LOST_MESSAGE_MARGIN).min(seen.wait_left).as_duration();
+    // Often enough that a caller can renew its lease with each message, and needs no timer.
+    let silence = WAITING_SILENCE_MAX.min(seen.ttl.as_duration() / 3);
+    match sent {
+        Sent::Waiting { at, .. } if now < *at + WAITING_INTERVAL => {
+            (Message::Nothing, next.min(*at + WAITING_INTERVAL))
+        }
+        Sent::Waiting { at, .. } if now < *at + silence => {
+            (Message::Waiting(ahead), next.min(*at + silence))
+        }
+        Sent::Waiting { .. } => (Message::StillWaiting(ahead), next.min(now + silence)),
+        _ => (Message::Waiting(ahead), next.min(now + silence)),
+    }
+}
+
+/// Checks the number of slots of a lock. A lock has one slot unless the caller names another
+/// number.
+pub fn slots(wanted: Option<u32>) -> Result<u32, ApiError> {
+    let slots = wanted.unwrap_or(1);
+    match (1..=limits::SLOTS_MAX).contains(&slots) {
+        true => Ok(slots),
+        false => Err(ApiError::invalid(format!("\"slots\" is not in 1..={}", limits::SLOTS_MAX))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Duration, Instant};
+
+    use crate::base::{Revision, Span};
+    use crate::client::messages::{Applied, LeaseState};
+    use crate::engine::replica::{
+        LOST_MESSAGE_MARGIN, Promise, PromiseState, RequestError, Standing,
+    };
+
+    use super::{FAR, Message, Seen, Sent, WAITING_INTERVAL, decide, unconfirmed};
+
+    fn seen(ahead: u64, state: PromiseState, valid_ms: u64) -> Seen {
+        let valid_for = Span::from_millis(valid_ms);
+        let standing = match ahead {
+            0 => Standing::Held(Promise { state, valid_for }),
+            _ => Standing::Waiting(ahead),
+        };
+        Seen {
+            standing,
+            ttl: Span::from_secs(10),
+            valid_for,
+            wait_left: FAR,
+            revision: Revision(3),
+        }
+    }
+
+    /// The caller once received 503 `applied: no`, while it held the lock for a whole time to live.
+    #[test]
+    fn an_unconfirmed_lease_is_not_reported_as_not_applied() {
+        let problem = unconfirmed(RequestError::NoLeader).with_applied().into_problem();
+        assert_eq!((problem.status, problem.applied), (504, Some(Applied::Maybe)));
+    }
+
+    fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    fn held(sent: &Sent, seen: &Seen, now: Instant) -> (LeaseState, Duration) {
+        match decide(sent, seen, now) {
+            (Message::Held(step), next) => (step.state, next - now),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn held_is_sent_at_once_and_again_at_half_of_the_validity() {
+        let now = Instant::now();
+        let first = seen(0, PromiseState::Active, 9_000);
+        assert_eq!(held(&Sent::Nothing, &first, now), (LeaseState::Active, ms(4_500)));
+        let sent = Sent::Held(LeaseState::Active, now, ms(9_000));
+        assert_eq!(decide(&sent, &first, now), (Message::Nothing, now + ms(4_500)));
+        let later = now + ms(4_500);
+        assert_eq!(held(&sent, &first, later), (LeaseState::Active, ms(4_500)));
+    }
+
+    #[test]
+    fn lost_is_sent_before_the_lease_can_expire() {
+        let now = Instant::now();
+        let sent = Sent::Held(LeaseState::AtRisk, now, ms(100));
+        let at_risk = seen(0, PromiseState::AtRisk, 100);
+        let headroom = ms(LOST_MESSAGE_MARGIN.as_millis());
+        let (message, next) = decide(&sent, &at_risk, now);
+        assert_eq!((message, next), (Message::Nothing, now + ms(100) - headroom));
+    }
+
+    #[test]
+    fn at_risk_and_back_are_sent_at_once() {
+        let now = Instant::now();
+        let active = Sent::Held(LeaseState::Active, now, ms(9_000));
+        let at_risk = seen(0, PromiseState::AtRisk, 4_000);
+        assert_eq!(held(&active, &at_risk, now).0, LeaseState::AtRisk);
+        let sent = Sent::Held(LeaseState::AtRisk, now, ms(4_000));
+        let back = seen(0, PromiseState::Active, 9_000);
+        assert_eq!(held(&sent, &back, now).0, LeaseState::Active);
+    }
+
+    #[test]
+    fn waiting_messages_have_a_shortest_interval_and_end_at_the_deadline() {
+        let now = Instant::now();
+        let wait_left = Span::from_millis(300);
+        let waiting = Seen { wait_left, ..seen(2, PromiseState::Active, 9_000) };
+        assert_eq!(decide(&Sent::Nothing, &waiting, now), (Message::Waiting(2), now + ms(300)));
+        let sent = Sent::Waiting { ahead: 2, holders: vec![1], at: now };
+        assert_eq!(decide(&sent, &waiting, now), (Message::Nothing, now + WAITING_INTERVAL));
+    }
+
+    #[test]
+    fn waiting_is_repeated_after_three_seconds_or_a_third_of_the_time_to_live() {
+        let now = Instant::now();
+        let sent = Sent::Waiting { ahead: 2, holders: vec![1], at: now };
+        for (ttl, silence) in [(60_000, ms(3_000)), (1_500, ms(500))] {
+            let waiting = seen(2, PromiseState::Active, ttl);
+            let waiting = Seen { ttl: Span::from_millis(ttl), ..waiting };
+            let due = now + silence;
+            assert_eq!(decide(&Sent::Nothing, &waiting, now), (Message::Waiting(2), due));
+            assert_eq!(decide(&sent, &waiting, due - ms(1)), (Message::Waiting(2), due));
+            let repeated = (Message::StillWaiting(2), due + silence);
+            assert_eq!(decide(&sent, &waiting, due), repeated);
+        }
+    }
+}

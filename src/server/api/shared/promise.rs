@@ -1,0 +1,108 @@
+//! Decides what a stream tells the holder of a lease about its promise, and when.
+
+use tokio::time::{Duration, Instant};
+
+use crate::base::{LeaseId, Span};
+use crate::client::messages::{HexId, LeaseMessage, LeaseState};
+use crate::engine::replica::{LOST_MESSAGE_MARGIN, Promise, PromiseState};
+use crate::server::node::Node;
+
+/// The reason for a lease that no longer exists.
+pub const ENDED: &str = "the lease has ended";
+
+/// The reason for a lease whose promise has ended.
+pub const UNCONFIRMED: &str = "the lease could not be confirmed in time";
+
+/// The reason for a lease whose confirmation is late.
+pub const OVERDUE: &str = "a confirmation of the lease is overdue";
+
+/// The state of a lease that this node may report now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseReport {
+    pub state: LeaseState,
+    /// Remaining time of the promise. `None` if this node has promised nothing.
+    pub valid_for: Option<Span>,
+    /// The reason for the state. `None` if the lease is simply active.
+    pub reason: Option<&'static str>,
+}
+
+impl LeaseReport {
+    pub fn lost(reason: &'static str) -> Self {
+        Self { state: LeaseState::Lost, valid_for: Some(Span::ZERO), reason: Some(reason) }
+    }
+
+    /// Returns the state for a promise. The lease counts as lost shortly before the promise ends.
+    pub fn of(promise: Promise) -> Self {
+        let valid_for = Some(promise.valid_for);
+        if promise.is_ending() {
+            return Self::lost(UNCONFIRMED);
+        }
+        match promise.state {
+            PromiseState::Active => Self { state: LeaseState::Active, valid_for, reason: None },
+            _ => Self { state: LeaseState::AtRisk, valid_for, reason: Some(OVERDUE) },
+        }
+    }
+
+    pub fn message(&self, lease: LeaseId) -> LeaseMessage {
+        LeaseMessage {
+            state: self.state,
+            lease: HexId(lease.get()),
+            valid_for_ms: self.valid_for.unwrap_or_default().as_millis(),
+            ttl_ms: None,
+            bind: None,
+            revision: None,
+            reason: self.reason.map(str::to_owned),
+        }
+    }
+}
+
+/// Returns the remaining time of a promise in milliseconds, or 0 if there is no promise.
+pub fn valid_for(promise: Option<Promise>) -> u64 {
+    promise.map_or(0, |promise| promise.valid_for.as_millis())
+}
+
+/// Stops renewing a lease, and waits until its promise ends.
+///
+/// The holder has just been informed that the daemon stops. It can still finish its work before
+/// anyone else holds. When it has finished, it closes its connection, which drops this future. The
+/// future is also dropped at the end of the daemon's grace period.
+pub async fn wait_for_promise_end(node: &Node, lease: LeaseId) {
+    let promised = node.promise(lease).map_or(Span::ZERO, |promise| promise.valid_for);
+    node.abandon_lease(lease);
+    tokio::time::sleep(promised.as_duration()).await;
+}
+
+/// Decides if a message about the state is due, and when to check again.
+///
+/// The next check is before the promise ends. An active lease is reported again when half of the
+/// last reported time has passed, so that the reader always knows a recent promise, and at once if
+/// the promise has grown by more than a keepalive adds, as it does before a restart.
+pub fn when(
+    reported: Option<(LeaseState, Instant, Duration)>,
+    state: LeaseState,
+    valid_for: Option<Span>,
+    now: Instant,
+) -> (bool, Instant) {
+    let far = now + Duration::from_secs(3_600);
+    let end = valid_for.map_or(far, |span| now + span.less(LOST_MESSAGE_MARGIN).as_duration());
+    let refresh = |at: Instant, valid_for: Duration| match valid_for.is_zero() {
+        true => far,
+        false => at + valid_for / 2,
+    };
+    let has_grown =
+        |before: Duration| valid_for.is_some_and(|it| it.as_duration() > before * 5 / 4);
+    match reported {
+        Some((reported, ..)) if reported == state && state != LeaseState::Active => (false, end),
+        Some((reported, at, reported_valid_for))
+            if reported == state
+                && refresh(at, reported_valid_for) > now
+                && !has_grown(reported_valid_for) =>
+        {
+            (false, end.min(refresh(at, reported_valid_for)))
+        }
+        _ => {
+            let reported_valid_for = valid_for.map_or(Duration::ZERO, Span::as_duration);
+            (true, end.min(refresh(now, reported_valid_for)))
+        }
+    }
+}

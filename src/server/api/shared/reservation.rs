@@ -1,0 +1,110 @@
+//! Checks the values of keys under `_access/`, which reserve names for certain nodes.
+//!
+//! The leader parses these values and expects a single form. `replica/` decides what a reservation
+//! allows.
+
+use bytes::Bytes;
+
+use crate::base::{KeyRange, NamePattern, Token, is_reserved_prefix, limits};
+use crate::client::messages::Reservation;
+use crate::engine::replica::{Origin, Reservations};
+use crate::engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
+use crate::server::host::RequiredRight;
+use crate::support::os::without_byte_order_mark;
+
+use super::context::Context;
+use crate::server::api::http::problem::ApiError;
+
+const PREFIX: &[u8] = b"_access/";
+
+/// Returns the name of the reservation if the key contains one.
+pub fn name(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(PREFIX)
+}
+
+/// Refuses keys that callers must not write. Reservations and pauses are allowed.
+pub fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
+    if key.strip_prefix(b"_paused/").is_some_and(|name| !name.is_empty()) {
+        return context.check_key(key);
+    }
+    let Some(name) = name(key) else { return context.check_written_key(key) };
+    let letter = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
+    match (1..=limits::RESERVATION_NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(letter)
+    {
+        true => Ok(()),
+        false => Err(ApiError::invalid(
+            "the name of a reservation has 1 to 63 letters, digits, \"-\", \"_\" or \".\"",
+        )),
+    }
+}
+
+/// Returns false if no caller on this node can use a right, because its name is reserved for the
+/// daemons or for other nodes. Asks the leader's rule about an operation that needs this right.
+pub fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
+    let delete = |selection| Operation::Delete { selection, condition: Condition::None };
+    let release = |kind, name: &Bytes| {
+        let queue = QueueName { kind, name: name.clone() };
+        Operation::Release { queue, token: Token(0), by: None }
+    };
+    let operation = match wanted {
+        RequiredRight::Lease | RequiredRight::Read(_) => return true,
+        RequiredRight::Admin => Operation::AbortRestore { id: 0 },
+        RequiredRight::Campaign(name) => release(QueueKind::Election, name),
+        RequiredRight::Lock(name) => release(QueueKind::Lock, name),
+        RequiredRight::Write(KeyRange::Key(key)) if check_key(context, key).is_ok() => {
+            delete(Selection::Key(key.clone()))
+        }
+        RequiredRight::Write(KeyRange::Prefix(prefix)) if !is_reserved_prefix(prefix) => {
+            delete(Selection::Prefix(prefix.clone()))
+        }
+        RequiredRight::Write(_) => return false,
+    };
+    let status = context.node.status();
+    let (node, term) = (status.replica.node, status.replica.term);
+    let votes = status.replica.members.iter().any(|member| member.node == node && member.voter);
+    let origin = Origin { node, name: Some(&status.name), votes, leads: false, term };
+    let view = context.node.view();
+    Reservations::read(&view.machine).allow(origin, &operation, &view.machine)
+}
+
+/// Returns a reservation in the form that is stored, from the JSON that a caller sent.
+pub fn canonical(context: &Context, value: &[u8]) -> Result<Bytes, ApiError> {
+    let max = limits::RESERVATION_BYTES_MAX;
+    if value.len() > max {
+        return Err(ApiError::too_large("a reservation", max, "bytes"));
+    }
+    let reservation: Reservation = serde_json::from_slice(without_byte_order_mark(value))
+        .map_err(|error| ApiError::invalid(format!("the reservation is invalid: {error}")))?;
+    let Reservation { nodes, write, lock, campaign, admin } = &reservation;
+    let mut parsed = Vec::new();
+    for (field, list) in
+        [("nodes", nodes), ("write", write), ("lock", lock), ("campaign", campaign)]
+    {
+        for text in list {
+            let pattern = NamePattern::parse(text);
+            let pattern = pattern.map_err(|why| ApiError::invalid(format!("{field:?}: {why}")))?;
+            if text.chars().any(char::is_control) {
+                return Err(ApiError::invalid(format!("{field:?} contains a control character")));
+            }
+            if field == "nodes" {
+                parsed.push(pattern);
+            }
+        }
+    }
+    if nodes.is_empty() {
+        return Err(ApiError::invalid("\"nodes\" is empty: no node could use the names"));
+    }
+    if write.is_empty() && lock.is_empty() && campaign.is_empty() && !admin {
+        return Err(ApiError::invalid("the reservation contains no names to reserve"));
+    }
+    // If administration were reserved for other nodes only, this node could never undo it.
+    let own = KeyRange::Key(Bytes::from(context.node.status().name.clone()));
+    if *admin && !parsed.iter().any(|pattern| pattern.covers(&own)) {
+        return Err(ApiError::precondition_unmet(
+            "this node could no longer administer the cluster: send the request through a node \
+             that \"nodes\" contains",
+        ));
+    }
+    let text = serde_json::to_vec(&reservation).expect("the types of the API can be serialized");
+    Ok(Bytes::from(text))
+}

@@ -1,0 +1,26 @@
+//! The parts of the daemon on which the API is built.
+
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::server::enroll::Enrolment;
+use crate::server::host::Host;
+
+/// A request that the daemon read its files again. The answer names the settings and files that
+/// have changed, or the reasons why nothing was applied, each on its own line.
+pub type ReloadRequest = oneshot::Sender<Result<Vec<String>, String>>;
+
+/// The services that `daemon/` builds when the node has started. Clones share them.
+#[derive(Clone)]
+pub struct Services {
+    /// The node, and the processes of this host with their rights.
+    pub host: Host,
+    /// Issues and renews certificates.
+    pub enrolment: Arc<Enrolment>,
+    /// Takes requests for a reload. Callers wait while it is full, and it closes when the daemon
+    /// stops.
+    pub reloads: mpsc::Sender<ReloadRequest>,
+    /// The reason why the present files are not in force. `None` if they are.
+    pub reload_refused: watch::Receiver<Option<String>>,
+}

@@ -1,0 +1,123 @@
+//! Turns keys, places and members into the JSON that several resources show.
+
+use bytes::Bytes;
+
+use crate::base::NodeId;
+use crate::client::messages::{
+    EndReason as EndReasonView, HexId, Incarnation, MemberRole, MemberView, Mode as ModeView,
+    PastHolder, Place, Record as RecordView, Revoker, RoleAfterChange,
+};
+use crate::engine::replica::{MemberStatus, View};
+use crate::engine::state::{
+    EndReason, Hold, HoldEnd, Mode, QueueEntry, QueueKind, QueueName, Record,
+};
+use crate::server::node::NodeStatus;
+
+/// Returns a record as the API shows it.
+pub fn record_view(record: &Record) -> RecordView {
+    RecordView {
+        key: record.key.clone(),
+        value: Some(record.value.clone()),
+        create_revision: record.create_revision.get(),
+        mod_revision: record.mod_revision.get(),
+        version: record.version,
+        lease: record.lease.map(|lease| HexId(lease.get())),
+    }
+}
+
+/// Returns the name of a node, or `None` if it is not a member.
+pub fn node_name(status: &NodeStatus, node: NodeId) -> Option<String> {
+    if status.replica.node == node {
+        return Some(status.name.clone());
+    }
+    status.replica.members.iter().find(|member| member.node == node).map(|found| found.name.clone())
+}
+
+/// Returns a place in a queue as the API shows it.
+pub fn place_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &QueueEntry) -> Place {
+    let lease = view.machine.lease(entry.lease);
+    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    Place {
+        token: entry.token.get(),
+        lease: HexId(entry.lease.get()),
+        node: lease.and_then(|lease| node_name(status, lease.node)),
+        pid: lease.and_then(|lease| lease.pid),
+        uid: lease.map(|lease| lease.uid),
+        info: match kind {
+            QueueKind::Barrier | QueueKind::Election => {
+                lease.map(|lease| lease.info.clone()).unwrap_or_default()
+            }
+            QueueKind::Lock => text(&entry.value),
+        },
+        mode: (kind == QueueKind::Lock).then_some(match entry.mode {
+            Mode::Exclusive => ModeView::Exclusive,
+            Mode::Shared => ModeView::Shared,
+        }),
+        value: (kind == QueueKind::Election).then(|| entry.value.clone()),
+        since_ms: view.machine.hold(entry.token).map(|hold| hold.since.0),
+    }
+}
+
+/// Returns the past holders of a lock, or the past leaders of an election.
+pub fn past_holders(view: &View, status: &NodeStatus, queue: &QueueName) -> Vec<PastHolder> {
+    let holder = |hold: &Hold| {
+        let HoldEnd { at, reason, .. } = hold.end?;
+        Some(PastHolder {
+            token: hold.token.get(),
+            node: node_name(status, hold.node),
+            pid: hold.pid,
+            uid: hold.uid,
+            info: hold.info.clone(),
+            since_ms: hold.since.0,
+            until_ms: at.0,
+            end: match reason {
+                EndReason::Exited => EndReasonView::Exited,
+                EndReason::Expired => EndReasonView::Expired,
+                EndReason::NodeLost => EndReasonView::NodeLost,
+                EndReason::NodeRestarted => EndReasonView::NodeRestarted,
+                EndReason::Released => EndReasonView::Released,
+                EndReason::Revoked { .. } => EndReasonView::Revoked,
+            },
+            revoked_by: match reason {
+                EndReason::Revoked { node, uid } => {
+                    Some(Revoker { node: node_name(status, node), uid })
+                }
+                _ => None,
+            },
+        })
+    };
+    view.machine.past_holds(queue).filter_map(holder).collect()
+}
+
+/// Returns all members in order of their names, each with its role after the current change.
+pub fn member_views(status: &NodeStatus) -> Vec<MemberView> {
+    let membership = &status.replica.membership;
+    let becomes = |node: NodeId| {
+        let (voters, learners) = match membership.goal() {
+            Some(goal) => (&goal.voters, &goal.learners),
+            None if membership.is_joint() => (membership.voters(), membership.learners()),
+            None => return None,
+        };
+        let now = membership.voters().contains(&node) && membership.goal().is_some();
+        match (voters.contains(&node), learners.contains(&node)) {
+            (true, _) if now => None,
+            (true, _) => Some(RoleAfterChange::Voter),
+            (_, true) if !membership.is_voter(node) => None,
+            (_, true) => Some(RoleAfterChange::Learner),
+            (false, false) => Some(RoleAfterChange::Removed),
+        }
+    };
+    let view = |member: &MemberStatus| MemberView {
+        name: member.name.clone(),
+        incarnation: Incarnation(member.node.get()),
+        role: if member.voter { MemberRole::Voter } else { MemberRole::Learner },
+        address: member.address.clone(),
+        leader: member.leader,
+        becomes: becomes(member.node),
+        matched_index: member.progress.map(|progress| progress.matched.get()),
+        active: member.progress.map(|progress| progress.recent_active),
+    };
+    let mut members: Vec<MemberView> = status.replica.members.iter().map(view).collect();
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    members
+}

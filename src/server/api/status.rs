@@ -1,0 +1,300 @@
+//! Handles `/v1/status` and `/v1/reload`.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use tokio::sync::oneshot;
+
+use crate::base::{Epoch, NodeId, Revision, limits};
+use crate::client::messages::{
+    CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
+    SnapshotView, StatusAnswer, StorageView,
+};
+use crate::engine::replica::{Role, SnapshotPhase, SnapshotStatus};
+use crate::server::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartStatus};
+use crate::support::os::millis_since_1970;
+
+use super::etcd::alarm_note;
+use super::http::answer::{StoreVersion, json};
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::members::change_waits;
+use super::shared::context::Context;
+use super::shared::permit::read_prefix;
+use super::shared::reboots::RebootReport;
+use super::shared::services::Services;
+use super::shared::views::{member_views, node_name};
+
+/// `GET /v1/status`
+pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    let mut view = status_of(&context.services);
+    // Digests from before and after a write would confirm a guess of the written value.
+    if !context.may(&ask.subject, read_prefix(&Bytes::new())) {
+        view.digest = HexId(0);
+    }
+    let store_version =
+        StoreVersion { revision: Revision(view.revision), epoch: Epoch(view.epoch) };
+    Ok(json(StatusCode::OK, &view, store_version))
+}
+
+/// Returns the status of this node.
+pub(super) fn status_of(services: &Services) -> StatusAnswer {
+    let Services { host, enrolment, reload_refused, .. } = services;
+    let mut view = status_view(&host.node().status());
+    let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };
+    view.health.extend(enrolment.health().into_iter().map(note));
+    view.notes.extend(enrolment.notes().map(note));
+    RebootReport::of(host.node()).add_to(&mut view);
+    view.health.extend(alarm_note(host.node()));
+    view.bound_processes = host.bindings().processes() as u64;
+    view.health.extend(
+        host.access().empty_section().map(|warning| HealthNote {
+            code: "access_empty".to_owned(),
+            detail: warning.to_owned(),
+        }),
+    );
+    view.health.extend(reload_refused.borrow().as_ref().map(|reasons| HealthNote {
+        code: "reload_failed".to_owned(),
+        detail: format!(
+            "configuration not reloaded, still using the previous one: {}",
+            reasons.replace('\n', "; ")
+        ),
+    }));
+    view
+}
+
+/// `POST /v1/reload`: reads the files of the daemon again.
+pub(super) async fn reload(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    let (request, answer) = oneshot::channel();
+    // A closed queue drops the request, which ends the wait for its answer.
+    let _ = context.services.reloads.send(request).await;
+    let stopping = |_| Err("the daemon cannot reload its files now: it is stopping".to_owned());
+    let changed = answer.await.unwrap_or_else(stopping).map_err(ApiError::precondition_unmet)?;
+    let status = context.node.status();
+    let store_version = StoreVersion { revision: status.revision, epoch: status.epoch };
+    Ok(json(StatusCode::OK, &ReloadAnswer { changed }, store_version))
+}
+
+fn status_view(status: &NodeStatus) -> StatusAnswer {
+    let replica = &status.replica;
+    StatusAnswer {
+        node: status.name.clone(),
+        incarnation: Incarnation(replica.node.get()),
+        cluster: status.cluster_name.clone(),
+        cluster_id: HexId(replica.cluster.get()),
+        version: status.version.to_owned(),
+        state: match replica.removed {
+            Some(_) => NodeState::Removed,
+            None => NodeState::Member,
+        },
+        role: match replica.role {
+            Role::Candidate => NodeRole::Candidate,
+            Role::Follower => NodeRole::Follower,
+            Role::Leader => NodeRole::Leader,
+            Role::Learner => NodeRole::Learner,
+            Role::PreCandidate => NodeRole::PreCandidate,
+        },
+        leader: replica.leader.and_then(|leader| node_name(status, leader)),
+        term: replica.term.get(),
+        commit_index: replica.commit.get(),
+        applied_index: replica.applied.get(),
+        revision: status.revision.get(),
+        compact_revision: status.compact_revision.get(),
+        epoch: status.epoch.get(),
+        format: replica.format,
+        ready: replica.ready && !status.draining,
+        uptime_ms: status.uptime.as_millis(),
+        leases: status.leases,
+        bound_processes: 0,
+        digest: HexId(status.digest),
+        pending: replica.pending as u64,
+        members: member_views(status),
+        links: links(status).map(link_view).collect(),
+        snapshots: replica.snapshots.iter().map(|it| snapshot_view(status, it)).collect(),
+        health: health(status),
+        notes: Vec::new(),
+        storage: StorageView {
+            data_dir: status.storage.data_dir.clone(),
+            raft_bytes: status.storage.raft_bytes,
+            state_bytes: status.storage.state_bytes,
+            free_bytes: status.storage.free_bytes,
+            reserve_bytes: status.storage.reserve_bytes,
+            live_bytes: status.live_bytes,
+            history_bytes: status.history_bytes,
+            log_bytes: replica.log_bytes,
+            last_write_ms: status.storage.last_write.as_millis(),
+        },
+        certificates: status.certificates.iter().map(certificate_view).collect(),
+        time_ms: millis_since_1970(SystemTime::now()),
+    }
+}
+
+fn certificate_view(certificate: &Expiry) -> CertificateView {
+    CertificateView {
+        own: certificate.kind == ExpiryKind::Own,
+        subject: certificate.subject.clone(),
+        not_after_ms: millis_since_1970(certificate.not_after),
+    }
+}
+
+/// Returns the links, without those to nodes whose replacement is this node or is connected.
+fn links(status: &NodeStatus) -> impl Iterator<Item = &PeerStatus> {
+    let is_there = |name: &str| {
+        name == status.name
+            || status.links.iter().any(|it| it.connected.is_some() && it.name == name)
+    };
+    status.links.iter().filter(move |link| link.connected.is_some() || !is_there(&link.name))
+}
+
+fn link_view(link: &PeerStatus) -> LinkView {
+    LinkView {
+        name: link.name.clone(),
+        connected: link.connected.is_some(),
+        last_error: link.last_error.map(|error| error.to_string()),
+    }
+}
+
+fn snapshot_view(status: &NodeStatus, snapshot: &SnapshotStatus) -> SnapshotView {
+    let phase = match snapshot.phase {
+        SnapshotPhase::Failed => "failed",
+        SnapshotPhase::Installing => "installing",
+        SnapshotPhase::Transferring => "transferring",
+        SnapshotPhase::Waiting => "waiting",
+    };
+    SnapshotView {
+        member: node_name(status, snapshot.member).unwrap_or_else(|| snapshot.member.to_string()),
+        outgoing: snapshot.outgoing,
+        phase: phase.to_owned(),
+        index: snapshot.index.get(),
+        rows: snapshot.rows,
+        rows_done: snapshot.rows_done,
+        refusal: snapshot.refusal.map(|refusal| refusal.to_string()),
+    }
+}
+
+/// Returns the status of a node that is still starting.
+pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
+    let (state, code) = match starting.phase {
+        StartPhase::AddressMissing { .. }
+        | StartPhase::DataLost { .. }
+        | StartPhase::WaitingToBeAdded { .. } => {
+            (NodeState::WaitingToBeAdded, "waiting_to_be_added")
+        }
+        StartPhase::FirstBoot { .. } | StartPhase::Listening | StartPhase::Loading => {
+            (NodeState::Starting, "starting")
+        }
+    };
+    StatusAnswer {
+        node: starting.name.clone(),
+        incarnation: Incarnation(starting.incarnation.map_or(0, NodeId::get)),
+        cluster: starting.cluster_name.clone(),
+        cluster_id: HexId(0),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        state,
+        role: NodeRole::None,
+        leader: None,
+        term: 0,
+        commit_index: 0,
+        applied_index: 0,
+        revision: 0,
+        compact_revision: 0,
+        epoch: 0,
+        format: 0,
+        ready: false,
+        uptime_ms: 0,
+        leases: 0,
+        bound_processes: 0,
+        digest: HexId(0),
+        pending: 0,
+        members: Vec::new(),
+        links: Vec::new(),
+        snapshots: Vec::new(),
+        health: vec![HealthNote { code: code.to_owned(), detail: starting.phase.sentence() }],
+        notes: Vec::new(),
+        storage: StorageView::default(),
+        certificates: Vec::new(),
+        time_ms: millis_since_1970(SystemTime::now()),
+    }
+}
+
+fn full_disk_consequence(status: &NodeStatus) -> &'static str {
+    match status.replica.role {
+        crate::engine::replica::Role::Leader => "new data is refused until then",
+        _ if status.replica.falls_behind => "this host receives no changes until then",
+        _ => "this host should not lead, and stops receiving changes when its log cannot grow",
+    }
+}
+
+/// Returns the problems that an operator should know about. Empty if there are none.
+fn health(status: &NodeStatus) -> Vec<HealthNote> {
+    let mut notes = Vec::new();
+    let mut note = |code: &str, detail: String| {
+        notes.push(HealthNote { code: code.to_owned(), detail });
+    };
+    let storage = &status.storage;
+    if status.draining {
+        note("draining", "this daemon is stopping and accepts no new requests".to_owned());
+    }
+    if let Some(removal) = status.replica.removed {
+        note("removed", removal.to_string());
+        return notes;
+    }
+    for snapshot in &status.replica.snapshots {
+        let Some(refusal) = snapshot.refusal else { continue };
+        let member = node_name(status, snapshot.member);
+        let member = member.unwrap_or_else(|| snapshot.member.to_string());
+        let way = if snapshot.outgoing { "to" } else { "from" };
+        note("snapshot_refused", format!("a snapshot {way} {member} was refused: {refusal}"));
+    }
+    if status.replica.leader.is_none() {
+        let detail = "no leader is known: writes and linearizable reads wait, local reads work";
+        note("no_leader", detail.to_owned());
+        note("not_ready", "this node is not ready without a leader".to_owned());
+    } else if status.replica.disk_hangs {
+        note("not_ready", format!("a write to the disk of {} hangs", storage.data_dir));
+    } else if !status.replica.ready && !status.replica.falls_behind {
+        note("not_ready", "this node has not caught up with the leader".to_owned());
+    }
+    if let Some(waits) = change_waits(status) {
+        note("change_waits", waits);
+    }
+    if status.replica.disk_full {
+        let consequence = full_disk_consequence(status);
+        let detail = format!(
+            "{} bytes are free on the disk of {}, but {} are required: free some space, because \
+             {consequence}",
+            storage.free_bytes, storage.data_dir, storage.reserve_bytes
+        );
+        note("disk_full", detail);
+    } else if storage.free_bytes < storage.reserve_bytes.saturating_mul(2) {
+        let detail = format!("only {} bytes are free at {}", storage.free_bytes, storage.data_dir);
+        note("disk_low", detail);
+    }
+    for (code, what, used, limit) in [
+        ("leases_nearly_full", "leases", status.leases, limits::LEASES_MAX as u64),
+        ("store_nearly_full", "bytes of the store", status.history_bytes, status.store_bytes_max),
+    ] {
+        if used >= limit / 10 * 9 {
+            note(
+                code,
+                format!("{used} of {limit} {what} are used: above this, writes are refused"),
+            );
+        }
+    }
+    for certificate in &status.certificates {
+        let code =
+            if certificate.kind == ExpiryKind::Own { "certificate_expires" } else { "ca_expires" };
+        if certificate.urgency(SystemTime::now()) > 0 {
+            note(code, certificate.to_string());
+        }
+    }
+    for link in links(status).filter(|link| link.connected.is_none()) {
+        let reason = link.last_error.map_or("not connected yet".to_owned(), |it| it.to_string());
+        note("peer_unreachable", format!("{}: {reason}", link.name));
+    }
+    notes
+}

@@ -1,0 +1,94 @@
+//! Handles `/v1/tokens`: creates, lists and revokes join tokens.
+//!
+//! `enroll/` decides what a token allows, and makes sure that it is used only once.
+
+use http::{Response, StatusCode};
+
+use crate::base::Span;
+use crate::client::messages::{
+    DurationText, MemberRole, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
+};
+use crate::server::enroll::{
+    EnrollError, NewToken, Role, TokenInfo, TokenState, create_token, list_tokens, revoke_token,
+};
+
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+
+/// The life of a token if the request contains none.
+const LIFE_DEFAULT: Span = Span::from_secs(60 * 60);
+
+/// `POST /v1/tokens`
+pub(super) async fn create(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    if ask.idempotency()?.is_some() {
+        let sentence = "a token is returned only once: \"Idempotency-Key\" is not accepted";
+        return Err(ApiError::invalid(sentence));
+    }
+    let request: TokenRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    let life = |DurationText(ttl): DurationText| Span::from_duration(ttl);
+    let order = NewToken {
+        role: match request.role {
+            Some(MemberRole::Voter) => Role::Voter,
+            Some(MemberRole::Learner) | None => Role::Learner,
+            Some(MemberRole::Unknown) => {
+                return Err(ApiError::invalid("\"role\" is neither \"learner\" nor \"voter\""));
+            }
+        },
+        life: request.ttl.map_or(LIFE_DEFAULT, life),
+        name: request.name,
+        replace: request.replace,
+        uid: ask.caller.uid,
+    };
+    let (token, seen) = create_token(&context.node, &order).await?;
+    let answer = TokenAnswer { token, seen: view(seen) };
+    Ok(json(StatusCode::CREATED, &answer, stamp(context)))
+}
+
+/// `GET /v1/tokens`
+pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    let tokens = list_tokens(&context.node).await?.into_iter().map(view).collect();
+    Ok(json(StatusCode::OK, &TokensAnswer { tokens }, stamp(context)))
+}
+
+/// `DELETE /v1/tokens/{id}`
+pub(super) async fn revoke(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    ask.params(&[])?.timeout()?;
+    let seen = revoke_token(&context.node, &ask.rest).await?;
+    Ok(json(StatusCode::OK, &view(seen), stamp(context)))
+}
+
+fn stamp(context: &Context) -> StoreVersion {
+    StoreVersion::of(&context.node.view())
+}
+
+fn view(seen: TokenInfo) -> TokenView {
+    let TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state } = seen;
+    let (state, used_by) = match state {
+        TokenState::Used { name, .. } => (TokenPhase::Used, Some(name)),
+        TokenState::Revoked => (TokenPhase::Revoked, None),
+        TokenState::Open if remaining_ms == 0 => (TokenPhase::Expired, None),
+        TokenState::Open => (TokenPhase::Open, None),
+    };
+    let role = match role {
+        Role::Learner => MemberRole::Learner,
+        Role::Voter => MemberRole::Voter,
+    };
+    TokenView { id, role, name, replace, state, used_by, expires_ms, remaining_ms }
+}
+
+impl From<EnrollError> for ApiError {
+    fn from(error: EnrollError) -> Self {
+        match error {
+            EnrollError::Invalid(detail) => ApiError::invalid(detail),
+            EnrollError::Request(error) => error.into(),
+            EnrollError::Unmet(detail) => ApiError::precondition_unmet(detail),
+            other => ApiError::token_not_found(other.to_string()),
+        }
+    }
+}

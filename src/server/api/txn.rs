@@ -1,0 +1,266 @@
+//! Handles `POST /v1/txn` and `POST /v1/compact`.
+
+use http::{Response, StatusCode};
+
+use crate::base::{LeaseId, Revision, Span, is_reserved_prefix};
+use crate::client::messages::{
+    CompactAnswer, CompactRequest, Compare as CompareView, CompareOp as CompareOpView, Field,
+    Operand, Target, TxnAnswer, TxnOperation as OperationView, TxnRequest, TxnResult as ResultView,
+};
+use crate::engine::replica::RequestError;
+use crate::engine::state::{
+    Compare, CompareField, CompareOp, IdempotencyKey, Operation, Outcome, Selection, Txn,
+    TxnOperation, TxnResult,
+};
+use crate::server::host::RequiredRight;
+use crate::server::node::Consistency;
+
+use super::http::answer::json;
+use super::http::body;
+use super::http::params;
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+use super::shared::permit::{Requester, write_key};
+use super::shared::views::record_view;
+
+/// `POST /v1/txn`
+pub(super) async fn txn(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let timeout = ask.params(&[])?.timeout()?;
+    let idempotency = ask.idempotency()?;
+    let request: TxnRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    let txn = read(context, request)?;
+    let (wanted, leases) = required_access(&txn);
+    context.permit(&ask.subject, wanted)?;
+    let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
+    context.check_lease_owners(&requester, leases).await?;
+    // Only a request with an idempotency key can receive a stored answer.
+    let reads = idempotency.is_some().then(|| reads_of(&txn));
+    let outcome = run_txn(context, ask.caller.uid, txn, idempotency, timeout).await?;
+    match context.accepted_outcome(outcome)? {
+        Outcome::Txn { results, .. }
+            if reads.as_ref().is_some_and(|it| !has_read_only(&results, it)) =>
+        {
+            Err(ApiError::idempotency_key_reused())
+        }
+        Outcome::Txn { succeeded, revision, results } => {
+            let result = |result| result_view(result, revision);
+            let results = results.into_iter().map(result).collect::<Option<_>>();
+            // This API has no nested transactions.
+            let results =
+                results.ok_or_else(|| idempotency_conflict(&Outcome::Done { revision }))?;
+            let answer = TxnAnswer { succeeded, revision: revision.get(), results };
+            Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+        }
+        other => Err(idempotency_conflict(&other)),
+    }
+}
+
+fn reads_of(txn: &Txn) -> Vec<Selection> {
+    let reads = txn.then.iter().chain(&txn.or_else).filter_map(|operation| match operation {
+        TxnOperation::Get(selection) => Some(selection.clone()),
+        _ => None,
+    });
+    reads.collect()
+}
+
+/// Returns true if the results contain only keys that the request reads. A stored answer can come
+/// from a process with other rights, and a fingerprint can be forged.
+fn has_read_only(results: &[TxnResult], reads: &[Selection]) -> bool {
+    results.iter().all(|result| match result {
+        TxnResult::Got(records) => {
+            reads.iter().any(|read| records.iter().all(|record| read.contains(&record.key)))
+        }
+        TxnResult::Deleted(_) | TxnResult::Put { .. } | TxnResult::Txn { .. } => true,
+    })
+}
+
+/// Runs a transaction that was checked. One that only reads needs no log entry and no idempotency
+/// key. If it is repeated, it reads again.
+async fn run_txn(
+    context: &Context,
+    uid: u32,
+    txn: Txn,
+    idempotency: Option<IdempotencyKey>,
+    timeout: Span,
+) -> Result<Outcome, RequestError> {
+    if txn.writes() {
+        return context.node.submit_as(Some(uid), Operation::Txn(txn), idempotency, timeout).await;
+    }
+    context.node.barrier(Consistency::Linearizable, timeout).await?;
+    Ok(context.node.view().machine.read_txn(&txn))
+}
+
+fn read(context: &Context, request: TxnRequest) -> Result<Txn, ApiError> {
+    let max = context.options.txn_operations_max;
+    let lists = [
+        ("\"if\"", request.compares.len()),
+        ("\"then\"", request.then.len()),
+        ("\"else\"", request.or_else.len()),
+    ];
+    if let Some((name, _)) = lists.into_iter().find(|(_, length)| *length > max) {
+        return Err(ApiError::too_large(name, max, "operations"));
+    }
+    let compares = request.compares.into_iter().map(|compare| read_compare(context, compare));
+    let operations = |list: Vec<OperationView>| {
+        let operations = list.into_iter().map(|operation| read_operation(context, operation));
+        operations.collect::<Result<Vec<_>, _>>()
+    };
+    Ok(Txn {
+        compares: compares.collect::<Result<_, _>>()?,
+        then: operations(request.then)?,
+        or_else: operations(request.or_else)?,
+    })
+}
+
+/// Returns all accesses that a transaction may need, for both of its lists, and the leases that it
+/// attaches keys to.
+pub(super) fn required_access(txn: &Txn) -> (Vec<RequiredRight>, Vec<LeaseId>) {
+    let (mut wanted, mut leases) = (Vec::new(), Vec::new());
+    collect_access(txn, &mut wanted, &mut leases);
+    if wanted.is_empty() {
+        // The transaction accesses no key, but it still costs the leader a confirmation.
+        wanted.push(RequiredRight::Lease);
+    }
+    (wanted, leases)
+}
+
+/// A comparison reveals something about its keys, so it needs read access.
+fn collect_access(txn: &Txn, wanted: &mut Vec<RequiredRight>, leases: &mut Vec<LeaseId>) {
+    let compared = |compare: &Compare| RequiredRight::Read(compare.keys.key_range());
+    wanted.extend(txn.compares.iter().map(compared));
+    for operation in txn.then.iter().chain(&txn.or_else) {
+        match operation {
+            TxnOperation::Delete(selection) => {
+                wanted.push(RequiredRight::Write(selection.key_range()));
+            }
+            TxnOperation::Get(selection) => wanted.push(RequiredRight::Read(selection.key_range())),
+            TxnOperation::Put { key, lease, .. } => {
+                leases.extend(*lease);
+                wanted.push(write_key(key));
+            }
+            TxnOperation::Txn(txn) => collect_access(txn, wanted, leases),
+        }
+    }
+}
+
+fn read_compare(context: &Context, compare: CompareView) -> Result<Compare, ApiError> {
+    context.check_key(&compare.key)?;
+    let field = match (compare.field, compare.value) {
+        (Field::CreateRevision, Operand::Number(number)) => {
+            CompareField::CreateRevision(Revision(number))
+        }
+        (Field::ModRevision, Operand::Number(number)) => {
+            CompareField::ModRevision(Revision(number))
+        }
+        (Field::Version, Operand::Number(number)) => CompareField::Version(number),
+        (Field::Lease, Operand::Bytes(text)) => {
+            CompareField::Lease(params::lease_id(&text, "value")?)
+        }
+        (Field::Lease, Operand::Number(0)) => CompareField::Lease(LeaseId(0)),
+        (Field::Value, Operand::Bytes(value)) => {
+            context.check_value(&value)?;
+            CompareField::Value(value)
+        }
+        (Field::Value, Operand::Number(_)) => {
+            return Err(ApiError::invalid("\"value\" must be a string when values are compared"));
+        }
+        (Field::Lease, Operand::Number(_)) => {
+            return Err(ApiError::invalid(
+                "\"value\" must be an id string when leases are compared",
+            ));
+        }
+        (_, Operand::Bytes(_)) => {
+            return Err(ApiError::invalid(
+                "\"value\" must be a number when revisions are compared",
+            ));
+        }
+    };
+    let op = match compare.op {
+        CompareOpView::Equal => CompareOp::Equal,
+        CompareOpView::Greater => CompareOp::Greater,
+        CompareOpView::Less => CompareOp::Less,
+        CompareOpView::NotEqual => CompareOp::NotEqual,
+    };
+    Ok(Compare { keys: Selection::Key(compare.key), field, op })
+}
+
+fn read_operation(context: &Context, operation: OperationView) -> Result<TxnOperation, ApiError> {
+    match operation {
+        OperationView::Delete(target) => {
+            match &target {
+                Target::Key(key) => context.check_written_key(key)?,
+                Target::Prefix(prefix) if is_reserved_prefix(prefix) => {
+                    return Err(ApiError::reserved());
+                }
+                Target::Prefix(prefix) if prefix.is_empty() => {
+                    return Err(ApiError::invalid(
+                        "a transaction may not delete an empty \"prefix\"",
+                    ));
+                }
+                Target::Prefix(prefix) => context.check_key(prefix)?,
+            }
+            Ok(TxnOperation::Delete(selection(target)))
+        }
+        OperationView::Get(target) => {
+            let (Target::Key(bytes) | Target::Prefix(bytes)) = &target;
+            match matches!(target, Target::Prefix(_)) && bytes.is_empty() {
+                true => {}
+                false => context.check_key(bytes)?,
+            }
+            Ok(TxnOperation::Get(selection(target)))
+        }
+        OperationView::Put { key, value, lease } => {
+            context.check_written_key(&key)?;
+            context.check_value(&value)?;
+            Ok(TxnOperation::Put { key, value, lease: lease.map(|lease| LeaseId(lease.0)) })
+        }
+    }
+}
+
+fn selection(target: Target) -> Selection {
+    match target {
+        Target::Key(key) => Selection::Key(key),
+        Target::Prefix(prefix) => Selection::Prefix(prefix),
+    }
+}
+
+/// Returns a result as the API shows it. Returns `None` for the result of a nested transaction.
+fn result_view(result: TxnResult, revision: Revision) -> Option<ResultView> {
+    Some(match result {
+        TxnResult::Deleted(deleted) => ResultView::Delete { deleted },
+        TxnResult::Got(records) => ResultView::Get {
+            count: records.len() as u64,
+            keys: records.iter().map(record_view).collect(),
+        },
+        TxnResult::Put { create_revision, version } => ResultView::Put {
+            create_revision: create_revision.get(),
+            mod_revision: revision.get(),
+            version,
+        },
+        TxnResult::Txn { .. } => return None,
+    })
+}
+
+/// `POST /v1/compact`
+pub(super) async fn compact(
+    context: &Context,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let timeout = ask.params(&[])?.timeout()?;
+    let idempotency = ask.idempotency()?;
+    let request: CompactRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    let operation = Operation::Compact { revision: Revision(request.revision) };
+    let outcome = context.node.submit(operation, idempotency, timeout).await?;
+    match context.accepted_outcome(outcome)? {
+        Outcome::Compacted { compact_revision, revision } => {
+            let answer = CompactAnswer {
+                compact_revision: compact_revision.get(),
+                revision: revision.get(),
+            };
+            Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+        }
+        other => Err(idempotency_conflict(&other)),
+    }
+}

@@ -1,0 +1,339 @@
+//! Handles `GET /v1/watch`, a stream of changes.
+//!
+//! `watch/` decides what is sent in which order, and what happens to a slow reader. This file
+//! encodes the messages. It also reports progress while nothing changes, and the loss of the
+//! leader.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode};
+use tokio::time::Instant;
+
+use crate::base::{Epoch, Revision, limits};
+use crate::client::messages::{Record as RecordView, WatchEvent, WatchEventKind, WatchMessage};
+use crate::engine::state::{EventKind, RevisionEvents};
+use crate::engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
+use crate::server::node::{Clock, Consistency, Topic, Watcher};
+
+use super::http::answer::{StoreVersion, stamp};
+use super::http::params::Params;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::{Body, Framing, MessageSender};
+use super::shared::context::Context;
+use super::shared::permit::{AccessPermit, read_key, read_prefix};
+use super::shared::views::record_view;
+
+/// Size of one part of a snapshot. It is small, so that a thousand readers at the same time need
+/// little memory.
+const PART_BYTES: usize = 256 * 1024;
+
+/// Largest total size in bytes of the previous values in one message. The end of one lease can
+/// delete a thousand values of 1 MiB.
+const PREVIOUS_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+const PARAMETERS: [&str; 7] =
+    ["key", "prefix", "from", "initial", "prev", "require_leader", "epoch"];
+
+/// `GET /v1/watch`
+pub(super) async fn watch(
+    context: &Arc<Context>,
+    ask: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let params = ask.params(&PARAMETERS)?;
+    let timeout = params.timeout()?;
+    let require_leader = params.flag("require_leader")?;
+    let mut request = read(context, &params)?;
+    request.resume_after = last_event_id(&ask)?;
+    let wanted = match &request.filter {
+        Filter::Key(key) => read_key(key),
+        Filter::Prefix(prefix) => read_prefix(prefix),
+    };
+    let permit = context.permit(&ask.subject, vec![wanted])?;
+    let framing = Framing::of(&ask.parts.headers);
+    context.node.barrier(Consistency::Local { min_revision: None }, timeout).await?;
+    if request.epoch > Some(context.node.view().machine.epoch()) {
+        // This node may lag behind the entry that began this epoch.
+        context.node.barrier(Consistency::Linearizable, timeout).await?;
+    }
+    let slot = context.stream_slot(ask.caller.uid)?;
+    let status = context.node.follow(Topic::Status);
+    if require_leader && context.node.status().replica.leader.is_none() {
+        return Err(ApiError::no_leader());
+    }
+    let previous = request.previous;
+    let watcher = context.node.watch(request)?;
+    let store_version = StoreVersion::of(&context.node.view());
+    let stream = Stream {
+        context: context.clone(),
+        watcher,
+        framing,
+        previous,
+        epoch: store_version.epoch,
+        require_leader,
+        reported_leader: true,
+        live: false,
+        opened: Clock.instant(),
+    };
+    let body = Body::stream(|sender| async move {
+        let _slot = slot;
+        stream.run(&sender, status, &permit).await;
+    });
+    let mut response = framing.response(StatusCode::OK, body);
+    stamp(response.headers_mut(), store_version);
+    Ok(response)
+}
+
+fn read(context: &Context, params: &Params<'_>) -> Result<WatchRequest, ApiError> {
+    let filter = match (params.bytes("key"), params.bytes("prefix")) {
+        (Some(key), None) => {
+            context.check_key(&key)?;
+            Filter::Key(key)
+        }
+        (None, Some(prefix)) if prefix.len() <= context.options.key_bytes_max => {
+            Filter::Prefix(prefix)
+        }
+        (None, Some(_)) => {
+            return Err(ApiError::too_large("the prefix", context.options.key_bytes_max, "bytes"));
+        }
+        _ => return Err(ApiError::invalid("a watch needs either \"key\" or \"prefix\"")),
+    };
+    Ok(WatchRequest {
+        filter,
+        from: params.revision("from")?,
+        initial: params.flag("initial")?,
+        previous: params.flag("prev")?,
+        resume_after: None,
+        epoch: params.number("epoch")?.map(Epoch),
+    })
+}
+
+fn last_event_id(ask: &ApiRequest) -> Result<Option<Revision>, ApiError> {
+    let value = ask.parts.headers.get("last-event-id");
+    let text = value.map(HeaderValue::to_str);
+    match text {
+        None | Some(Ok("")) => Ok(None),
+        Some(text) => text
+            .ok()
+            .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))
+            .and_then(|text| text.parse().ok())
+            .map(|number| Some(Revision(number)))
+            .ok_or_else(|| ApiError::invalid("\"Last-Event-ID\" is not a revision")),
+    }
+}
+
+struct Stream {
+    context: Arc<Context>,
+    watcher: Watcher,
+    framing: Framing,
+    previous: bool,
+    epoch: Epoch,
+    require_leader: bool,
+    reported_leader: bool,
+    /// True after the first message about keys. No other message may come before it.
+    live: bool,
+    opened: crate::base::Instant,
+}
+
+/// The event that the stream handles next.
+enum StreamEvent {
+    Delivery(Delivery),
+    Silence,
+    Status,
+    Stop,
+}
+
+impl Stream {
+    async fn run(
+        mut self,
+        sender: &MessageSender,
+        mut status: crate::server::node::Subscription,
+        permit: &AccessPermit,
+    ) {
+        let silence = limits::PROGRESS_INTERVAL.as_duration();
+        let mut sent = Instant::now();
+        let stop = self.context.clone();
+        let stopped = stop.must_end(permit);
+        tokio::pin!(stopped);
+        loop {
+            let stream_event = tokio::select! {
+                biased;
+                () = &mut stopped => StreamEvent::Stop,
+                delivery = self.watcher.next(PART_BYTES) => StreamEvent::Delivery(delivery),
+                () = status.changed() => StreamEvent::Status,
+                () = tokio::time::sleep_until(sent + silence) => StreamEvent::Silence,
+            };
+            // A watch that starts in the future stays silent until then. Without this line, its
+            // timer would fire again at once.
+            if matches!(stream_event, StreamEvent::Silence) {
+                sent = Instant::now();
+            }
+            let changed = match &stream_event {
+                StreamEvent::Delivery(Delivery::Changes { events, .. }) => Some(events.revision),
+                _ => None,
+            };
+            if matches!(stream_event, StreamEvent::Delivery(Delivery::Snapshot { more: true, .. }))
+            {
+                // Holders on this thread must hear of their leases between the parts.
+                tokio::task::yield_now().await;
+            }
+            let (message, must_end) = match stream_event {
+                StreamEvent::Delivery(delivery) => self.on_delivery(delivery),
+                StreamEvent::Status => self.leader_changed(),
+                StreamEvent::Silence => (self.progress(), false),
+                StreamEvent::Stop => (Some(self.error(self.context.ending(permit).0)), true),
+            };
+            let leader = if must_end { (None, true) } else { self.leader_changed() };
+            for message in [message, leader.0].into_iter().flatten() {
+                sender.send(message).await;
+                sent = Instant::now();
+            }
+            if let Some(revision) = changed {
+                self.context.node.timings().delivered(revision, self.opened);
+            }
+            if leader.1 {
+                return;
+            }
+        }
+    }
+
+    fn on_delivery(&mut self, delivery: Delivery) -> (Option<Bytes>, bool) {
+        let epoch = self.epoch.get();
+        let message = match delivery {
+            Delivery::Changes { events, selection } => self.changes(&events, &selection),
+            Delivery::Ended(WatchEnd::Compacted { compact_revision, .. }) => {
+                return (Some(self.error(ApiError::compacted(compact_revision))), true);
+            }
+            Delivery::Ended(WatchEnd::Lagged { last_sent }) => {
+                return (Some(self.error(ApiError::lagged(last_sent))), true);
+            }
+            Delivery::Idle => return (None, false),
+            Delivery::Resync { compact_revision, revision } => {
+                let message = WatchMessage::Resync {
+                    compact_revision: compact_revision.get(),
+                    revision: revision.get(),
+                };
+                self.framing.encode(None, &message)
+            }
+            Delivery::Snapshot { revision, records, more } => {
+                let keys = records.iter().map(record_view).collect();
+                let message =
+                    WatchMessage::Snapshot { revision: revision.get(), epoch, keys, more };
+                self.framing.encode(None, &message)
+            }
+            Delivery::Synced { revision } => {
+                let message = WatchMessage::Synced { revision: revision.get(), epoch };
+                self.framing.encode(Some(revision.get()), &message)
+            }
+        };
+        self.live = true;
+        (Some(message), false)
+    }
+
+    /// Returns the changes of one revision as a message. The message is encoded once for all
+    /// readers that get the same bytes.
+    fn changes(&self, events: &Arc<RevisionEvents>, selection: &Selected) -> Bytes {
+        let revision = events.revision;
+        if *selection != Selected::All {
+            return encode(self.framing, self.previous, events, selection);
+        }
+        let format = Format(u8::from(self.framing == Framing::Sse) * 2 + u8::from(self.previous));
+        if let Some(message) = self.context.node.renders().message(revision, format) {
+            return message;
+        }
+        let message = encode(self.framing, self.previous, events, selection);
+        self.context.node.renders().keep(revision, format, &message);
+        message
+    }
+
+    fn leader_changed(&mut self) -> (Option<Bytes>, bool) {
+        if !self.live {
+            return (None, false);
+        }
+        let status = self.context.node.status();
+        if let Some(removal) = status.replica.removed {
+            return (Some(self.error(removal.into())), true);
+        }
+        let present = status.replica.leader.is_some();
+        if present == self.reported_leader {
+            return (None, false);
+        }
+        self.reported_leader = present;
+        if self.require_leader && !present {
+            return (Some(self.error(ApiError::no_leader())), true);
+        }
+        (Some(self.framing.encode(None, &WatchMessage::Leader { present })), false)
+    }
+
+    /// Returns a message with the revision up to which everything was sent. `None` if the stream is
+    /// not live yet.
+    fn progress(&mut self) -> Option<Bytes> {
+        let revision = self.watcher.cursor().progress()?.get();
+        Some(self.framing.encode(Some(revision), &WatchMessage::Progress { revision }))
+    }
+
+    fn error(&self, failure: ApiError) -> Bytes {
+        self.framing.encode(None, &WatchMessage::Error(failure.into_problem()))
+    }
+}
+
+fn encode(
+    framing: Framing,
+    previous: bool,
+    events: &RevisionEvents,
+    selection: &Selected,
+) -> Bytes {
+    let revision = events.revision.get();
+    let mut previous_bytes = 0;
+    let event = |event: &crate::engine::state::Event| WatchEvent {
+        kind: match event.kind {
+            EventKind::Delete => WatchEventKind::Delete,
+            EventKind::Put => WatchEventKind::Put,
+        },
+        record: record_view(&event.record),
+        prev: event.previous.as_ref().filter(|_| previous).map(|record| {
+            previous_bytes += record.value.len();
+            let fits = previous_bytes <= PREVIOUS_BYTES_MAX;
+            let view = record_view(record);
+            if fits { view } else { RecordView { value: None, ..view } }
+        }),
+    };
+    let events = selection.events(events).map(event).collect();
+    framing.encode(Some(revision), &WatchMessage::Changes { revision, events })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use crate::base::Revision;
+    use crate::engine::state::{Event, EventKind, Record, RevisionEvents};
+    use crate::engine::watch::Selected;
+
+    use super::{Framing, PREVIOUS_BYTES_MAX, encode};
+
+    /// Without the limit, one message could have had a gigabyte, once for each node and format.
+    #[test]
+    fn previous_values_in_one_message_are_limited() {
+        let record = |key: usize, bytes: usize| Record {
+            key: Bytes::from(format!("k{key:03}")),
+            value: Bytes::from(vec![b'x'; bytes]),
+            create_revision: Revision(2),
+            mod_revision: Revision(2),
+            version: 1,
+            lease: None,
+        };
+        let event = |key| Event {
+            kind: EventKind::Delete,
+            record: record(key, 0),
+            previous: Some(record(key, 1024 * 1024)),
+            order: 0,
+        };
+        let events = (0..100).map(event).collect();
+        let events = RevisionEvents { revision: Revision(3), events };
+        let message = encode(Framing::Ndjson, true, &events, &Selected::All);
+        let values = |text: &[u8]| text.windows(8).filter(|it| *it == b"\"value\":").count();
+        assert_eq!(values(&message), PREVIOUS_BYTES_MAX / (1024 * 1024));
+    }
+}

@@ -1,0 +1,312 @@
+//! The section `access`: named rules, each with the callers that it matches and what it allows
+//! them.
+//!
+//! Names of users and groups are converted to numbers here. `host/access.rs` applies the rules.
+
+use std::collections::BTreeSet;
+
+use nix::unistd::{Group, User};
+
+use crate::base::limits;
+use crate::server::host::{AccessOptions, AccessRuleOptions};
+use crate::support::yaml::{Finding, Node, Report, Section, Setting, Value, found, values};
+
+use super::options::Config;
+
+/// The message about a section without content. It is only a warning while the file is read,
+/// because a daemon that ran with such a file must start again.
+const EMPTY: &str = "`access` has no rules, which lets the group of the socket use all keys: \
+                     remove this line if you mean that, or write `access: {}` to admit only root";
+/// Names of built-in rules.
+const RESERVED: [&str; 2] = ["root", "daemon"];
+/// Without a section `access`, the members of this group may use the daemon.
+const DEFAULT_GROUP: &str = "quorumd";
+/// The id that the kernel shows for all users of other user namespaces (user_namespaces(7)).
+const OVERFLOW_ID: u32 = 65_534;
+/// Maximum length of the name of a unit or control group, in bytes.
+const UNIT_BYTES_MAX: usize = 1_024;
+
+/// Reads the section. Returns `None` if there is none.
+pub(super) fn read(node: Option<&Node>, report: &mut Report) -> Option<Vec<AccessRuleOptions>> {
+    let node = node?;
+    if node.value == Value::Null {
+        report.warnings.push((node.at, EMPTY.to_owned()));
+        return None;
+    }
+    let Value::Map(pairs) = &node.value else {
+        let found = found(&node.value);
+        let text = format!("`access` must be a section with a name for each rule; found {found}");
+        report.mistakes.push((node.at, text));
+        return None;
+    };
+    if pairs.len() > limits::ACCESS_RULES_MAX {
+        let most = limits::ACCESS_RULES_MAX;
+        report.mistakes.push((node.at, format!("`access` has at most {most} rules")));
+        return None;
+    }
+    let mut rules: Vec<AccessRuleOptions> = Vec::new();
+    for (key, value) in pairs {
+        let name = match &key.value {
+            Value::Text(text) => values::name(text).ok(),
+            _ => None,
+        };
+        let Some(name) = name else {
+            let text = "the name of an access rule has 1 to 63 letters, digits, `-`, `_` or `.`";
+            report.mistakes.push((key.at, text.to_owned()));
+            continue;
+        };
+        if RESERVED.contains(&name.as_str()) {
+            let text = format!("the name `{name}` is reserved for a built-in rule: use another");
+            report.mistakes.push((key.at, text));
+        } else if rules.iter().any(|other| other.name == name) {
+            report.mistakes.push((key.at, format!("the rule `{name}` appears twice")));
+        } else {
+            rules.push(read_rule(name, value, report));
+        }
+    }
+    Some(rules)
+}
+
+/// Returns the warning about a section `access` without content, if it is among `warnings`.
+pub fn empty_access(warnings: &[Finding]) -> Option<String> {
+    warnings.iter().find(|warning| warning.message == EMPTY).map(Finding::to_string)
+}
+
+fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOptions {
+    let before = report.mistakes.len();
+    let path = format!("access.{name}");
+    let mut section = Section::open(&path, Some(node), report);
+    let mut uids = Vec::new();
+    let user = section.text("user", report, user);
+    let uid = section.value("uid", report, id);
+    uids.extend([user, uid].into_iter().filter_map(|it| it.given().map(|(_, id)| (*id, *id))));
+    uids.extend(section.value("uids", report, range).given().map(|(_, range)| *range));
+    let group = section.text("group", report, group);
+    let gid = section.value("gid", report, id);
+    let gids = [group, gid].into_iter().filter_map(|it| it.given().map(|(_, id)| *id)).collect();
+    let given = |setting: Setting<String>| setting.given().map(|(_, text)| text.clone());
+    let rule = AccessRuleOptions {
+        uids,
+        gids,
+        unit: given(section.text("unit", report, unit)),
+        cgroup: given(section.text("cgroup", report, cgroup)),
+        read: patterns(&mut section, "read", report),
+        write: patterns(&mut section, "write", report),
+        lock: patterns(&mut section, "lock", report),
+        campaign: patterns(&mut section, "campaign", report),
+        admin: section.flag("admin", report).or(false),
+        name,
+    };
+    section.close(report);
+    // Do not report a key as missing if it exists and is invalid.
+    if report.mistakes.len() == before {
+        check_rule(&path, node, &rule, report);
+    }
+    rule
+}
+
+fn check_rule(path: &str, node: &Node, rule: &AccessRuleOptions, report: &mut Report) {
+    let who = rule.uids.len() + rule.gids.len();
+    if who == 0 && rule.unit.is_none() && rule.cgroup.is_none() {
+        let text = format!(
+            "`{path}` matches nobody: add `user`, `uid`, `uids`, `group`, `gid`, `unit` or `cgroup`"
+        );
+        report.mistakes.push((node.at, text));
+    }
+    let lists = [&rule.read, &rule.write, &rule.lock, &rule.campaign];
+    if lists.iter().all(|list| list.is_empty()) && !rule.admin {
+        let text = format!(
+            "`{path}` allows nothing: add `read`, `write`, `lock`, `campaign` or \
+             `admin: true`"
+        );
+        report.mistakes.push((node.at, text));
+    }
+}
+
+/// Reads a list of patterns, or a single pattern.
+fn patterns(section: &mut Section<'_>, key: &'static str, report: &mut Report) -> Vec<String> {
+    let path = section.path_of(key);
+    let Some(node) = section.take(key) else { return Vec::new() };
+    let nodes = match &node.value {
+        Value::List(nodes) => nodes.as_slice(),
+        _ => std::slice::from_ref(node),
+    };
+    if nodes.len() > limits::ACCESS_PATTERNS_MAX {
+        let most = limits::ACCESS_PATTERNS_MAX;
+        report.mistakes.push((node.at, format!("`{path}` has at most {most} patterns")));
+        return Vec::new();
+    }
+    let mut patterns = Vec::new();
+    for node in nodes {
+        let Value::Text(text) = &node.value else {
+            let found = found(&node.value);
+            let text = format!("`{path}` must be a list of patterns, in quotes; found {found}");
+            report.mistakes.push((node.at, text));
+            continue;
+        };
+        match AccessOptions::check_pattern(text) {
+            Ok(()) => patterns.push(text.clone()),
+            Err(why) => report.mistakes.push((node.at, format!("`{path}`: {why}"))),
+        }
+    }
+    patterns
+}
+
+fn user(name: &str) -> Result<u32, String> {
+    match User::from_name(name) {
+        Ok(Some(user)) => refuse_overflow(user.uid.as_raw()),
+        _ => Err("the name of a user of this host".to_owned()),
+    }
+}
+
+fn group(name: &str) -> Result<u32, String> {
+    match Group::from_name(name) {
+        Ok(Some(group)) => refuse_overflow(group.gid.as_raw()),
+        _ => Err("the name of a group of this host".to_owned()),
+    }
+}
+
+fn id(value: &Value) -> Result<u32, String> {
+    let number = match value {
+        Value::Integer(number) => u32::try_from(*number).ok(),
+        _ => None,
+    };
+    // System calls use the highest number for "do not change", so it is no id.
+    let number = number.filter(|number| *number != u32::MAX);
+    refuse_overflow(number.ok_or_else(|| "a number of a user or group".to_owned())?)
+}
+
+fn refuse_overflow(id: u32) -> Result<u32, String> {
+    match id {
+        OVERFLOW_ID => Err(format!(
+            "a user or group whose id is not {OVERFLOW_ID}: the kernel shows this id for all users \
+             of other user namespaces, so it never matches"
+        )),
+        id => Ok(id),
+    }
+}
+
+fn range(value: &Value) -> Result<(u32, u32), String> {
+    let wrong = || "a range of users, such as \"1000-1999\"".to_owned();
+    let Value::Text(text) = value else { return Err(wrong()) };
+    let (first, last) = text.split_once('-').ok_or_else(wrong)?;
+    let number = |text: &str| {
+        let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+        text.parse::<u32>().ok().filter(|number| digits && *number != u32::MAX)
+    };
+    let (first, last) = number(first).zip(number(last)).ok_or_else(wrong)?;
+    if first <= last { Ok((first, last)) } else { Err(wrong()) }
+}
+
+fn unit(text: &str) -> Result<String, String> {
+    let good = text.contains('.') && !text.contains(['/', '\0']) && text.len() <= UNIT_BYTES_MAX;
+    let expected = "the name of a systemd unit, such as \"web-*.service\"";
+    if good { Ok(text.to_owned()) } else { Err(expected.to_owned()) }
+}
+
+fn cgroup(text: &str) -> Result<String, String> {
+    let parts = text.strip_prefix('/').map(|rest| rest.split('/').any(|part| part == ".."));
+    let good = parts == Some(false) && !text.contains('\0') && text.len() <= UNIT_BYTES_MAX;
+    let expected = "the path of a control group, such as \"/system.slice/web.service\"";
+    if good { Ok(text.to_owned()) } else { Err(expected.to_owned()) }
+}
+
+impl Config {
+    /// Returns the options of the access rules. Without a section `access`, only the groups of the
+    /// socket have rights.
+    pub fn access_options(&self) -> AccessOptions {
+        let by_name = |name: &str| Group::from_name(name).ok().flatten();
+        let mut socket_groups: BTreeSet<u32> =
+            by_name(DEFAULT_GROUP).map(|group| group.gid.as_raw()).into_iter().collect();
+        // If the group does not exist, the code that creates the socket reports this.
+        socket_groups.extend(match &self.socket.group {
+            Some(group) => group.parse().ok().or(by_name(group).map(|group| group.gid.as_raw())),
+            None => Some(rustix::process::getegid().as_raw()),
+        });
+        AccessOptions { rules: self.access.clone(), socket_groups }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use crate::server::config::{Config, ConfigError, parse};
+    use crate::server::host::AccessRuleOptions;
+
+    fn parsed(access: &str) -> Result<Config, Vec<(usize, usize, String)>> {
+        let text = format!(
+            "cluster: a\nname: n1\nmembers: {{n1: \"127.0.0.1:1\"}}\n{access}\n\
+             log: {{level: info}}\n"
+        );
+        match parse(text.as_bytes(), Path::new("f"), Path::new("/d")) {
+            Ok((config, _)) => Ok(config),
+            Err(ConfigError::Invalid(found)) => {
+                Err(found.into_iter().map(|it| (it.line, it.column, it.message)).collect())
+            }
+            Err(other) => panic!("{other}"),
+        }
+    }
+
+    #[test]
+    fn every_key_of_a_rule_is_read() {
+        let config = parsed(
+            "access:\n  web:\n    user: root\n    uids: \"0-1999\"\n    gid: 7\n    \
+             group: root\n    \
+             unit: web-*.service\n    cgroup: /system.slice\n    read: [\"app/**\", one]\n    \
+             write: app/*\n    lock: [nightly]\n    campaign: [\"*\"]\n    admin: true\n  \
+             other: {uid: 5, read: [\"*\"]}",
+        );
+        let list = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect();
+        let web = AccessRuleOptions {
+            name: "web".to_owned(),
+            uids: vec![(0, 0), (0, 1_999)],
+            gids: vec![0, 7],
+            unit: Some("web-*.service".to_owned()),
+            cgroup: Some("/system.slice".to_owned()),
+            read: list(&["app/**", "one"]),
+            write: list(&["app/*"]),
+            lock: list(&["nightly"]),
+            campaign: list(&["*"]),
+            admin: true,
+        };
+        let rules = config.unwrap().access.unwrap();
+        assert_eq!((&rules[0], rules[1].name.as_str()), (&web, "other"));
+        for none in ["", "access:", "access: # nothing"] {
+            assert_eq!(parsed(none).unwrap().access, None, "{none:?}");
+        }
+        assert_eq!(parsed("access: {}").unwrap().access, Some(Vec::new()));
+    }
+
+    #[test]
+    fn mistakes_are_reported_with_their_places() {
+        for (access, line, column, word) in [
+            ("access: [a]", 4, 9, "section"),
+            ("access:\n  root: {uid: 1, read: a}", 5, 3, "reserved"),
+            ("access:\n  a: {read: a}", 5, 6, "matches nobody"),
+            ("access:\n  a: {uid: 1}", 5, 6, "allows nothing"),
+            ("access:\n  a: {user: no-such-user-here, read: a}", 5, 13, "user of this host"),
+            ("access:\n  a: {group: no-such-group, read: a}", 5, 14, "group of this host"),
+            ("access:\n  a: {uid: 65534, read: a}", 5, 12, "never matches"),
+            ("access:\n  a: {uid: \"1\", read: a}", 5, 12, "a number"),
+            ("access:\n  a: {uid: 4294967295, read: a}", 5, 12, "a number"),
+            ("access:\n  a: {uids: 2-1, read: a}", 5, 13, "a range"),
+            ("access:\n  a: {uids: \"+1-2\", read: a}", 5, 13, "a range"),
+            ("access:\n  a: {uid: 1, read: [x, \"a*b\"]}", 5, 25, "at the end"),
+            ("access:\n  a: {uid: 1, write: \"\"}", 5, 22, "no name"),
+            ("access:\n  a: {uid: 1, lock: [1]}", 5, 22, "in quotes"),
+            ("access:\n  a: {uid: 1, may: x}", 5, 15, "unknown key"),
+            ("access:\n  a: {unit: web, read: a}", 5, 13, "systemd unit"),
+            ("access:\n  a: {cgroup: x/y, read: a}", 5, 15, "control group"),
+            ("access:\n  a: {cgroup: /x/../y, read: a}", 5, 15, "control group"),
+            ("access:\n  a: {uid: 1, admin: 1}", 5, 22, "true or false"),
+            ("access:\n  a: {uid: 1, read: a}\n  a: {uid: 2, read: a}", 6, 3, "twice"),
+        ] {
+            let found = parsed(access).expect_err(access);
+            assert_eq!(found.len(), 1, "{access}: {found:?}");
+            let (at_line, at_column, message) = &found[0];
+            assert_eq!((*at_line, *at_column), (line, column), "{access}: {message}");
+            assert!(message.contains(word), "{access}: {message}");
+        }
+    }
+}

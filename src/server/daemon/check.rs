@@ -1,0 +1,214 @@
+//! `quorumd check`: reports whether a node could start with a configuration, and starts nothing.
+//!
+//! It reads the same files as a start: configuration, certificates and token. It opens neither the
+//! data directory, which a running daemon may have locked, nor any port.
+
+use std::path::Path;
+use std::time::SystemTime;
+
+use anyhow::anyhow;
+
+use crate::engine::replica;
+use crate::server::config::{self, Config, Finding, MemberRole, Seed};
+use crate::server::enroll::{EnrollOptions, MemberFile};
+use crate::server::node::free_bytes;
+use crate::server::pki::{
+    Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, replace_obstacle,
+};
+
+use super::exit::{ExitCode, Failure, print_line, report_result};
+use super::{daemon_user, sockets};
+
+/// Prints every mistake that can be found without starting the node. Root reads the files as
+/// `user`, or else as the user that runs the daemon.
+pub fn check(path: &Path, user: Option<&str>) -> ExitCode {
+    report_result(print_findings(path, user))
+}
+
+/// The contents of all files that a running daemon can reload, after successful checks.
+pub(super) struct CheckedFiles {
+    pub config: Config,
+    pub warnings: Vec<Finding>,
+    pub credentials: Credentials,
+    /// The token of the loopback port. `None` if the port is off.
+    pub token: Option<String>,
+}
+
+fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
+    let (config, warnings) = read(path)?;
+    // First, because the daemon's user may not even look into a directory of the wrong owner.
+    let obstacle = config.tls.renew.then(|| replace_obstacle(&config.tls.cert)).flatten();
+    if let Some(obstacle) = &obstacle {
+        print_line(&format!(
+            "the certificate cannot be renewed (`tls.renew: auto`): {obstacle} (warning)"
+        ));
+    }
+    let user = daemon_user::assume(&config, path, user)?;
+    let authority = config.authority.as_ref().map(|it| Authority::load(&it.directory));
+    let authority = authority.and_then(Result::err).map(|error| error.to_string());
+    let mistakes = authority.into_iter().chain(config::empty_access(&warnings)).collect();
+    let checked_files = read_named_files(config, warnings, mistakes);
+    let checked_files = checked_files.map_err(|Failure { code, error }| match user {
+        Some(user) => Failure::new(code, anyhow!("{error} (checked as user {user}; see --user)")),
+        None => Failure { code, error },
+    })?;
+    let CheckedFiles { config, warnings, credentials, .. } = checked_files;
+    for warning in &warnings {
+        print_line(&format!("{warning} (warning)"));
+    }
+    for warning in file_warnings(&config, path, &credentials) {
+        print_line(&format!("{warning} (warning)"));
+    }
+    // Before the first start there is no data directory.
+    let free = free_bytes(&config.data_dir).unwrap_or(u64::MAX);
+    if free < config.disk_reserve_bytes {
+        let (directory, reserve) = (config.data_dir.display(), config.disk_reserve_bytes);
+        print_line(&format!(
+            "{free} bytes are free on the disk of {directory}, but writes need {reserve}: free \
+             some space (warning)"
+        ));
+    }
+    let now = SystemTime::now();
+    // The daemon renews this certificate itself, so its expiry matters only if renewal is
+    // impossible.
+    let is_renewed = |kind| kind == ExpiryKind::Own && config.tls.renew;
+    for expiry in credentials.expiries().iter().filter(|expiry| expiry.urgency(now) > 0) {
+        if !is_renewed(expiry.kind) {
+            print_line(&format!("{expiry} (warning)"));
+        }
+    }
+    print_line(&format!(
+        "{}: node {} of cluster {} can start",
+        path.display(),
+        config.name,
+        config.cluster
+    ));
+    Ok(())
+}
+
+/// Reads and checks all files that a running daemon can reload. The error lists every mistake.
+pub(super) fn check_files(path: &Path) -> Result<CheckedFiles, Failure> {
+    let (config, warnings) = read(path)?;
+    read_named_files(config, warnings, Vec::new())
+}
+
+/// Reads the files that the configuration names. The error also lists `mistakes`, which the caller
+/// found elsewhere.
+fn read_named_files(
+    config: Config,
+    warnings: Vec<Finding>,
+    mistakes: Vec<String>,
+) -> Result<CheckedFiles, Failure> {
+    // Read both before returning an error, so that one mistake does not hide the other.
+    let credentials = credentials(&config);
+    let token = config.http.as_ref().map(|http| sockets::read_token(&http.token_file)).transpose();
+    match (credentials, token) {
+        (Ok(credentials), Ok(token)) if mistakes.is_empty() => {
+            Ok(CheckedFiles { config, warnings, credentials, token })
+        }
+        (credentials, token) => {
+            let credentials = credentials.err().map(|failure| failure.error.to_string());
+            let token = token.err().map(|error| format!("{error:#}"));
+            let mistakes: Vec<String> =
+                credentials.into_iter().chain(token).chain(mistakes).collect();
+            Err(Failure::new(ExitCode::Usage, anyhow!(mistakes.join("\n"))))
+        }
+    }
+}
+
+/// Returns the configuration at `path` and its warnings.
+pub(super) fn read(path: &Path) -> Result<(Config, Vec<Finding>), Failure> {
+    config::load(path).map_err(|error| Failure::new(ExitCode::Usage, anyhow!("{error}")))
+}
+
+/// Returns the options for issuing and renewing certificates. `file` is the path of the
+/// configuration.
+pub(super) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
+    let seed = |(name, seed): (&String, &Seed)| {
+        let (address, voter) = (seed.address.clone(), seed.role == MemberRole::Voter);
+        (name.clone(), replica::Seed { address, voter })
+    };
+    EnrollOptions {
+        authority: config.authority.clone(),
+        roots: config.tls.ca.clone(),
+        guarded: guarded_files(config, file),
+        renewed: config.tls.renew.then(|| config.tls.cert.clone()),
+        listed: config.members.iter().map(seed).collect(),
+        member_file: MemberFile::new(&config.cluster, &config.name, &config.tls.cert, file),
+    }
+}
+
+fn guarded_files(config: &Config, file: &Path) -> GuardedFiles {
+    let tls = &config.tls;
+    let mut keys = vec![tls.key.clone()];
+    let mut others = vec![file.to_owned(), tls.cert.clone(), tls.ca.clone()];
+    others.extend(["raft.log", "state.redb"].map(|name| config.data_dir.join(name)));
+    others.extend(config.http.as_ref().map(|http| http.token_file.clone()));
+    if let Some(authority) = &config.authority {
+        keys.extend(["ca.key", "next/ca.key"].map(|name| authority.directory.join(name)));
+        others.push(authority.directory.join("ca.pem"));
+    }
+    GuardedFiles { keys, others }
+}
+
+/// Returns what is wrong with the files of a node, but does not prevent its start.
+pub(super) fn file_warnings(config: &Config, file: &Path, own: &Credentials) -> Vec<String> {
+    let mut warnings = guarded_files(config, file).exposures();
+    warnings.extend(own.check_dates(&config.tls.cert).err().map(|it| with_advice(config, &it)));
+    warnings
+}
+
+/// Loads the node's certificates, and checks that they are for the node in the configuration.
+///
+/// A node runs with a certificate that time or a renewal will make valid, because nobody would
+/// start it again then. Its peers refuse it meanwhile.
+pub(super) fn credentials(config: &Config) -> Result<Credentials, Failure> {
+    let usage = |error: anyhow::Error| Failure::new(ExitCode::Usage, error);
+    let unusable = |error| usage(anyhow!(with_advice(config, &error)));
+    let tls = &config.tls;
+    let credentials = Credentials::load_undated(&tls.cert, &tls.key, &tls.ca).map_err(unusable)?;
+    if let Err(error @ PkiError::Expired { .. }) = credentials.check_dates(&tls.cert)
+        && !can_renew(config)
+    {
+        return Err(unusable(error));
+    }
+    let identity = credentials.identity();
+    if identity.cluster() != config.cluster || identity.name() != config.name {
+        return Err(usage(anyhow!(
+            "the certificate {} is for {identity}, but the configuration is for node {} of cluster \
+             {}: use this node's certificate, or correct `name` and `cluster`",
+            config.tls.cert.display(),
+            config.name,
+            config.cluster
+        )));
+    }
+    Ok(credentials)
+}
+
+/// Returns true if the daemon can ask for its next certificate, which only members get.
+fn can_renew(config: &Config) -> bool {
+    config.tls.renew && config.data_dir.join("state.redb").exists()
+}
+
+/// Describes an error, with the next step where that depends on the configuration.
+fn with_advice(config: &Config, error: &PkiError) -> String {
+    let join_again = format!(
+        "join again: run `quorumctl token create --replace {}` on a voter, move quorumd.yaml, the \
+         directory of the certificate and {} away, and run `quorumd join` on this host",
+        config.name,
+        config.data_dir.display()
+    );
+    match error {
+        PkiError::Expired { .. } if can_renew(config) => format!(
+            "{error}; the daemon renews it when the daemon with the key of the authority is \
+             started or restarted; if that fails, {join_again}"
+        ),
+        PkiError::Expired { .. } if config.tls.renew => format!("{error}; {join_again}"),
+        PkiError::Expired { .. } => format!("{error}; issue a new one for this node"),
+        PkiError::KeyMismatch { key, .. } if key.starts_with("/run/credentials") => format!(
+            "{error}; systemd copies a credential only at the start: run \
+             `systemctl restart quorumd`"
+        ),
+        _ => error.to_string(),
+    }
+}

@@ -1,0 +1,97 @@
+//! `quorumd init`: creates the first node of a new cluster, with a new certificate authority.
+//!
+//! `quorumd join` (`join.rs`) creates all other nodes.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::Args;
+
+use crate::server::node::Member;
+use crate::server::pki::{Authority, Validity, replace_file};
+
+use super::check;
+use super::exit::{ExitCode, Failure, print_line, report_result};
+use super::node_files::{NodeFiles, NodeOptions};
+
+/// The command line options of `quorumd init`.
+#[derive(Args, Debug)]
+pub struct InitOptions {
+    #[command(flatten)]
+    place: NodeOptions,
+    /// Name of the new cluster
+    #[arg(long, default_value = "main")]
+    cluster: String,
+    /// Lifetime of the nodes' certificates, such as 720h or 90d; nodes renew them after two thirds
+    /// of it
+    #[arg(long, value_name = "DURATION", default_value = "2160h")]
+    certificate_life: String,
+}
+
+/// Creates the files of a cluster of one node, and starts nothing.
+pub fn init(options: &InitOptions) -> ExitCode {
+    report_result(create_node(options))
+}
+
+fn create_node(options: &InitOptions) -> Result<(), Failure> {
+    let files = NodeFiles::plan(&options.place)?;
+    if files.authority.symlink_metadata().is_ok() {
+        return Err(Failure::new(
+            ExitCode::DataDirectory,
+            anyhow!(
+                "{} exists and is not overwritten, because a lost authority cannot be restored; if \
+                 no node needs it, move it away",
+                files.authority.display()
+            ),
+        ));
+    }
+    let own = Member { name: files.name.clone(), address: files.advertise.clone() };
+    let life = serde_json::Value::from(options.certificate_life.as_str());
+    let section = format!("ca: {{dir: ca, certificate_life: {life}}}\n");
+    let text = files.config_text(&options.cluster, &[own], Some(&section))?;
+    let life = config_life(&files, &text)?;
+    let authority = Authority::create(&options.cluster).map_err(failure_from)?;
+    let issued =
+        authority.issue(&files.name, Validity::for_node_certificate(life)).map_err(failure_from)?;
+    files.make_directory(&files.authority)?;
+    authority.save(&files.authority).map_err(failure_from)?;
+    for file in ["ca.key", "ca.pem"] {
+        files.change_owner(&files.authority.join(file))?;
+    }
+    files.make_directory(&files.tls)?;
+    let pair = issued.certificate_pem.clone() + &issued.key_pem;
+    replace_file(&files.certificate(), 0o600, &pair).map_err(failure_from)?;
+    files.change_owner(&files.certificate())?;
+    replace_file(&files.roots(), 0o644, authority.certificate_pem()).map_err(failure_from)?;
+    files.change_owner(&files.roots())?;
+    let member_file = check::enroll_options(&files.parse_config(&text)?, &files.config).member_file;
+    files.change_owner(member_file.write_as_new().map_err(failure_from)?)?;
+    replace_file(&files.config, 0o644, &text).map_err(failure_from)?;
+    let (config, _) = check::read(&files.config)?;
+    check::credentials(&config)?;
+    print_line(&format!(
+        "Created the first node, {name}, of cluster {cluster}. Keep a copy of the certificate \
+         authority in a safe place: {ca}\n\
+         \n\
+         Next:\n  \
+         systemctl enable --now quorumd          (or: quorumd run --config {config})\n  \
+         quorumctl token create --role voter     prints a token for one more host\n  \
+         quorumd join TOKEN --name NAME --listen ADDRESS:PORT --voter     on that host",
+        cluster = options.cluster,
+        name = files.name,
+        ca = files.authority.display(),
+        config = files.config.display(),
+    ));
+    Ok(())
+}
+
+/// Returns the lifetime of certificates, as the configuration has it.
+fn config_life(files: &NodeFiles, text: &str) -> Result<Duration, Failure> {
+    let authority = files.parse_config(text)?.authority;
+    let authority = authority.ok_or_else(|| anyhow!("the configuration has no section `ca`"))?;
+    Ok(authority.life.as_duration())
+}
+
+fn failure_from(error: crate::server::pki::PkiError) -> Failure {
+    Failure::new(ExitCode::Other, anyhow!("{error}"))
+}

@@ -1,0 +1,84 @@
+//! `quorumd new-authority`: creates an authority that stands in for one whose key is lost.
+//!
+//! Members accept a new authority from the cluster only with a signature of the old one, so root
+//! has to add this one on each host. An ordinary rotation then ends the trust in the lost one.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::Write as _;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+
+use crate::server::config::{self, Config};
+use crate::server::pki::{Authority, read_pem, replace_file};
+
+use super::check;
+use super::exit::{ExitCode, print_line, report_result};
+
+/// What is added to a configuration that names no authority.
+const SECTION: &str = "\nca: {dir: ca}\n";
+
+/// Creates the authority on this host, lets the host trust it, and prints the next steps.
+pub fn new_authority(path: &Path) -> ExitCode {
+    report_result(check::read(path).and_then(|(config, _)| Ok(create(&config, path)?)))
+}
+
+fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
+    if !config.tls.renew {
+        bail!("the certificate of this node is issued by hand (`tls.renew`): nothing was changed");
+    }
+    let configured = config.authority.as_ref().map(|it| it.directory.clone());
+    let directory = configured.unwrap_or_else(|| path.with_file_name("ca"));
+    let (key, certificate) = (directory.join("ca.key"), directory.join("ca.pem"));
+    if key.exists() || directory.join("next").exists() {
+        bail!(
+            "{} has a key, and nothing was changed: `quorumctl ca rotate` replaces an authority \
+             whose key works; otherwise move the directory away",
+            directory.display()
+        );
+    }
+    let roots = read_pem(&config.tls.ca)?;
+    let owner = fs::metadata(&config.tls.cert).context("cannot read the owner of `tls.cert`")?;
+    if config.authority.is_none() {
+        add_section(path).with_context(|| {
+            format!("add `{}` to {}, and run this again", SECTION.trim(), path.display())
+        })?;
+    }
+    let failed = || format!("cannot write in {}", directory.display());
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory).with_context(failed)?;
+    if certificate.exists() {
+        fs::remove_file(&certificate).with_context(failed)?;
+    }
+    let authority = Authority::create(&config.cluster)?;
+    replace_file(&config.tls.ca, 0o644, &(roots + authority.certificate_pem()))?;
+    authority.save(&directory)?;
+    for made in [&key, &certificate, &directory] {
+        lchown(made, Some(owner.uid()), Some(owner.gid())).with_context(failed)?;
+    }
+    print_line(&format!(
+        "Created a new authority in {directory}. So far only this host trusts it.\n\
+         \n\
+         Next, for each other HOST:\n  \
+         ssh HOST 'cat >> {roots}' < {certificate}\n\
+         Then, on this host, which must be a voter:\n  \
+         quorumctl reload\n  \
+         quorumctl ca rotate\n\
+         When `quorumctl ca status` shows no rotation any more, copy {directory} to a safe place.",
+        directory = directory.display(),
+        roots = config.tls.ca.display(),
+        certificate = certificate.display(),
+    ));
+    Ok(())
+}
+
+/// Appends [`SECTION`] to the configuration, if it stays valid with that.
+fn add_section(path: &Path) -> anyhow::Result<()> {
+    let text = fs::read_to_string(path)? + SECTION;
+    if config::parse(text.as_bytes(), path, Path::new("/")).is_err() {
+        bail!("no line can be appended to this form of YAML");
+    }
+    let mut file = File::options().append(true).open(path)?;
+    file.write_all(SECTION.as_bytes())?;
+    Ok(file.sync_all()?)
+}

@@ -1,0 +1,233 @@
+//! The files that `quorumd init` and `quorumd join` create. Existing files are never overwritten.
+//!
+//! ```text
+//! CONFIG_DIR/quorumd.yaml    written last, so the node is complete if this file exists
+//! CONFIG_DIR/tls/node.pem    certificate and key in one file, so that a renewal replaces both
+//! CONFIG_DIR/tls/ca.pem      the certificates of the trusted authorities
+//! CONFIG_DIR/tls/NAME.member the cluster of this host; see `enroll/member_file.rs`
+//! CONFIG_DIR/tls/join.key    the key of a `quorumd join` that has no certificate yet
+//! CONFIG_DIR/ca/             the certificate authority; only on the host of `quorumd init`
+//! ```
+
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::os::unix::fs::{DirBuilderExt, chown};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, bail};
+use clap::Args;
+use nix::unistd::User;
+use rustix::fs::Mode;
+
+use crate::server::config::{self, Config};
+use crate::server::node::Member;
+
+use super::exit::{ExitCode, Failure};
+
+/// The user that runs the daemon in the packaged units.
+pub(super) const USER: &str = "quorumd";
+
+/// The command line options that `quorumd init` and `quorumd join` share.
+#[derive(Args, Clone, Debug)]
+pub struct NodeOptions {
+    /// Name of this node: 1 to 63 letters, digits, "-", "_" or "."
+    #[arg(long)]
+    pub(super) name: String,
+    /// Address on which this node listens for other members, such as 10.0.0.1:7400, or :7400 for
+    /// all interfaces
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub(super) listen: String,
+    /// Address at which other members reach this node [default: the address of --listen]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(super) advertise: Option<String>,
+    /// Directory for the node's configuration and certificates
+    #[arg(long, value_name = "DIR", default_value = "/etc/quorumd")]
+    pub(super) config_dir: PathBuf,
+    /// Directory for the node's data
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/quorumd")]
+    pub(super) data_dir: PathBuf,
+    /// Path of the unix socket for local programs
+    #[arg(long, value_name = "PATH", default_value = "/run/quorumd/quorumd.sock")]
+    pub(super) socket: PathBuf,
+    /// User that runs the daemon and will own the certificates [default: quorumd if root runs this
+    /// command and that user exists, otherwise the current user]
+    #[arg(long, value_name = "USER")]
+    pub(super) user: Option<String>,
+}
+
+/// The settings and paths of a node whose files do not exist yet. All paths are absolute.
+pub(super) struct NodeFiles {
+    pub(super) name: String,
+    pub(super) listen: String,
+    pub(super) advertise: String,
+    pub(super) config: PathBuf,
+    pub(super) tls: PathBuf,
+    pub(super) authority: PathBuf,
+    data_dir: PathBuf,
+    socket: PathBuf,
+    owner: Option<(u32, u32)>,
+}
+
+impl NodeFiles {
+    /// Checks the command line, and that this host has no node yet.
+    pub(super) fn plan(place: &NodeOptions) -> Result<Self, Failure> {
+        let usage = |error: anyhow::Error| Failure::new(ExitCode::Usage, error);
+        let absolute = |path: &Path| {
+            std::path::absolute(path).with_context(|| format!("cannot use {}", path.display()))
+        };
+        let directory = absolute(&place.config_dir)?;
+        let files = Self {
+            name: place.name.clone(),
+            listen: place.listen.clone(),
+            advertise: advertise(place).map_err(usage)?,
+            config: directory.join("quorumd.yaml"),
+            tls: directory.join("tls"),
+            authority: directory.join("ca"),
+            data_dir: absolute(&place.data_dir)?,
+            socket: absolute(&place.socket)?,
+            owner: owner(place.user.as_deref()).map_err(usage)?,
+        };
+        for present in [
+            files.config.clone(),
+            files.certificate(),
+            files.roots(),
+            files.data_dir.join("raft.log"),
+        ] {
+            if present.symlink_metadata().is_ok() {
+                return Err(Failure::new(
+                    ExitCode::DataDirectory,
+                    anyhow!(
+                        "{} exists: this host already has a node, and nothing was changed; to \
+                         create a new one, move its configuration, certificates and data away, and \
+                         to join under its name, use `quorumctl token create --replace NAME`",
+                        present.display()
+                    ),
+                ));
+            }
+        }
+        Ok(files)
+    }
+
+    /// Returns the path of the file with the node's certificate and key.
+    pub(super) fn certificate(&self) -> PathBuf {
+        self.tls.join("node.pem")
+    }
+
+    /// Returns the path of the file with the trusted authorities.
+    pub(super) fn roots(&self) -> PathBuf {
+        self.tls.join("ca.pem")
+    }
+
+    /// Returns the text of the configuration, after checking it as the daemon will.
+    pub(super) fn config_text(
+        &self,
+        cluster: &str,
+        voters: &[Member],
+        authority: Option<&str>,
+    ) -> Result<String, Failure> {
+        let quoted = |text: &str| serde_json::Value::from(text).to_string();
+        let shown = |path: &Path| quoted(&path.display().to_string());
+        let own = (quoted(&self.name), quoted(&self.advertise));
+        let mut members = match voters.iter().any(|voter| voter.name == self.name) {
+            true => String::new(),
+            false => format!("  {}: {{address: {}, role: learner}}\n", own.0, own.1),
+        };
+        for voter in voters {
+            members += &format!("  {}: {}\n", quoted(&voter.name), quoted(&voter.address));
+        }
+        let text = format!(
+            "# Made by `quorumd {}`. docs/configuration.md explains each key.\n\
+             cluster: {}\n\
+             name: {}\n\
+             listen: {}\n\
+             # What this node starts from. Who is a member now, `quorumctl members` says.\n\
+             members:\n\
+             {members}\
+             tls: {{cert: tls/node.pem, key: tls/node.pem, ca: tls/ca.pem, renew: auto}}\n\
+             {}\
+             data_dir: {}\n\
+             socket: {{path: {}}}\n",
+            if authority.is_some() { "init" } else { "join" },
+            quoted(cluster),
+            own.0,
+            quoted(&self.listen),
+            authority.unwrap_or_default(),
+            shown(&self.data_dir),
+            shown(&self.socket),
+        );
+        self.parse_config(&text)?;
+        Ok(text)
+    }
+
+    /// Parses the text as the daemon will.
+    pub(super) fn parse_config(&self, text: &str) -> Result<Config, Failure> {
+        let directory = self.config.parent().unwrap_or(Path::new("/"));
+        let parsed = config::parse(text.as_bytes(), &self.config, directory);
+        let invalid_command_line =
+            |error| Failure::new(ExitCode::Usage, anyhow!("invalid command line: {error}"));
+        parsed.map(|(config, _)| config).map_err(invalid_command_line)
+    }
+
+    /// Creates a directory and its parents, and makes the daemon's user its owner, because the
+    /// daemon writes in it. The directory may exist: the package creates `tls`.
+    pub(super) fn make_directory(&self, path: &Path) -> anyhow::Result<()> {
+        // For this and all later files. With the umask of the caller, everybody might be able to
+        // replace the configuration, or the daemon unable to read it.
+        rustix::process::umask(Mode::WGRP | Mode::WOTH);
+        let making = || format!("cannot create the directory {}", path.display());
+        if let Some(parent) = path.parent() {
+            fs::create_dir_all(parent).with_context(making)?;
+        }
+        match DirBuilder::new().mode(0o700).create(path) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                Err(error).with_context(making)
+            }
+            _ => self.change_owner(path),
+        }
+    }
+
+    /// Makes the daemon's user the owner of a file or directory.
+    pub(super) fn change_owner(&self, path: &Path) -> anyhow::Result<()> {
+        let Some((uid, gid)) = self.owner else { return Ok(()) };
+        chown(path, Some(uid), Some(gid))
+            .with_context(|| format!("cannot change the owner of {}", path.display()))
+    }
+}
+
+/// Returns the address at which the other members reach the node.
+fn advertise(place: &NodeOptions) -> anyhow::Result<String> {
+    if let Some(advertise) = &place.advertise {
+        return Ok(advertise.clone());
+    }
+    let listen: Option<SocketAddr> = place.listen.parse().ok();
+    match listen {
+        Some(listen) if !listen.ip().is_unspecified() => Ok(listen.to_string()),
+        None if !place.listen.starts_with(':') => bail!(
+            "--listen must be an IP address with a port, such as 10.0.0.1:7400, or :7400 for all \
+             interfaces; found {:?}",
+            place.listen
+        ),
+        _ => bail!(
+            "--listen {} means all interfaces: add --advertise HOST:PORT, the address at which the \
+             other members reach this node",
+            place.listen
+        ),
+    }
+}
+
+/// Returns the user and group that will own the certificates. `None` means the current user.
+fn owner(named: Option<&str>) -> anyhow::Result<Option<(u32, u32)>> {
+    let is_root = rustix::process::geteuid().is_root();
+    let name = match named {
+        Some(name) => name,
+        None if is_root => USER,
+        None => return Ok(None),
+    };
+    let user = User::from_name(name).with_context(|| format!("cannot look up the user {name}"))?;
+    match (user, named) {
+        (Some(user), _) => Ok(Some((user.uid.as_raw(), user.gid.as_raw()))),
+        (None, Some(name)) => bail!("there is no user {name} on this host"),
+        (None, None) => Ok(None),
+    }
+}

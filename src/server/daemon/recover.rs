@@ -1,0 +1,376 @@
+//! `quorumd recover`: prints what the data of a stopped node contains, or starts a new cluster from
+//! it after a permanent loss of quorum.
+//!
+//! `replica::LastMember` builds the new cluster, and `storage/` writes it in one transaction. This
+//! file checks the configuration, asks for confirmation and prints the results. It needs no other
+//! member, and starts nothing.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::fs;
+use std::io::{BufRead as _, IsTerminal as _, Write as _};
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, anyhow};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::base::ClusterId;
+use crate::client::messages::Incarnation;
+use crate::engine::replica::{LastMember, MemberRole, RecoverError, StateSummary};
+use crate::engine::state::{EpochStart, Row, RowKey, StateMachine};
+use crate::engine::storage::{
+    Identity, RaftStore, RecoveredLog, StateStore, StorageError, check, finish_install,
+};
+use crate::server::config::Config;
+use crate::server::node::Clock;
+use crate::server::node::refuse_diverged;
+use crate::support::os::random_u64;
+
+use super::check::read;
+use super::exit::{ExitCode, Failure, print_line, report_result};
+use super::run::lock_data_dir;
+
+/// The command line options of `quorumd recover`.
+#[derive(Clone, Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("what").required(true))]
+pub struct RecoverOptions {
+    /// Configuration file of the node
+    #[arg(long, default_value = "/etc/quorumd/quorumd.yaml")]
+    config: PathBuf,
+    /// Print this node's role, last log entry and state, and change nothing. Run it on every
+    /// remaining node to find the one with the newest log
+    #[arg(long, group = "what")]
+    inspect: bool,
+    /// Start a new cluster from the data of this node, with this node as its only voter
+    #[arg(long, group = "what")]
+    force_new_cluster: bool,
+    /// Do not ask for confirmation. Writes that only other members acknowledged may be lost
+    #[arg(long, requires = "force_new_cluster")]
+    yes: bool,
+}
+
+/// Runs `quorumd recover`, and prints what it found or changed.
+pub fn recover(options: &RecoverOptions) -> ExitCode {
+    report_result(if options.force_new_cluster {
+        force_new_cluster(&options.config, options.yes)
+    } else {
+        inspect(&options.config)
+    })
+}
+
+fn inspect(path: &Path) -> Result<(), Failure> {
+    let config = config(path)?;
+    let written = last_written(&config);
+    let path = config.data_dir.join("raft.log");
+    let (mut store, mut log) = RaftStore::open_copy(&path).map_err(storage)?;
+    check_identity(&config, &log)?;
+    let state = config.data_dir.join("state.redb");
+    let rows = match state.exists() {
+        true => {
+            let opened = StateStore::open_copy(&state, &log.identity).map_err(storage)?;
+            finish_install(&mut store, &mut log, &opened.0).map_err(storage)?;
+            opened.1
+        }
+        false => Vec::new(),
+    };
+    let last_member = last_member(log, rows)?;
+    print_line(&describe_data(&last_member, written));
+    print_line(ADVICE);
+    Ok(())
+}
+
+fn force_new_cluster(path: &Path, is_confirmed: bool) -> Result<(), Failure> {
+    let config = config(path)?;
+    let _lock = lock_data_dir(&config.data_dir)?;
+    refuse_diverged(&config.data_dir)?;
+    let written = last_written(&config);
+    let fresh = || Identity {
+        node: crate::base::NodeId(0),
+        name: String::new(),
+        cluster_name: String::new(),
+    };
+    let path = config.data_dir.join("raft.log");
+    let (mut store, mut log) = RaftStore::open_path(&path, fresh).map_err(storage)?;
+    check_identity(&config, &log)?;
+    let log_owner = fs::metadata(&path).context("cannot read the owner of raft.log")?;
+    let path = config.data_dir.join("state.redb");
+    let (state, rows) = StateStore::open_path(&path, &log.identity).map_err(storage)?;
+    // Root may have created the file just now. The daemon's user must be able to open it.
+    chown(&path, Some(log_owner.uid()), Some(log_owner.gid())).context("cannot set its owner")?;
+    finish_install(&mut store, &mut log, &state).map_err(storage)?;
+    drop(state);
+    let last_member = last_member(log, rows)?;
+    if last_member.role() == MemberRole::OnlyVoter {
+        return Err(anyhow!(
+            "node {} is the only voter of its cluster and needs no other member: start it with \
+             `quorumd run`; nothing was changed",
+            config.name
+        )
+        .into());
+    }
+    print_line(&describe_data(&last_member, written));
+    print_line(&warning(&last_member));
+    if !is_confirmed {
+        confirm(&config.cluster)?;
+    }
+    let address = address(&config, &last_member)?;
+    let cluster = ClusterId(random_u64() | 1);
+    let start = EpochStart::draw(Clock.now().wall, random_u64());
+    let (genesis, batch) = last_member.new_cluster(cluster, start, &address);
+    store.start_cluster(&genesis, &batch).map_err(storage)?;
+    print_line(&describe_result(&config, &last_member, cluster));
+    Ok(())
+}
+
+/// Reads the configuration. Fails if the node has no data.
+fn config(path: &Path) -> Result<Config, Failure> {
+    let (config, warnings) = read(path)?;
+    for warning in &warnings {
+        print_line(&format!("{warning} (warning)"));
+    }
+    if config.data_dir.join("raft.log").exists() {
+        return Ok(config);
+    }
+    Err(Failure::new(
+        ExitCode::DataDirectory,
+        anyhow!(
+            "there is no raft.log in {}: no node has run there; check `data_dir`",
+            config.data_dir.display()
+        ),
+    ))
+}
+
+fn check_identity(config: &Config, log: &RecoveredLog) -> Result<(), Failure> {
+    let Identity { name, cluster_name, .. } = &log.identity;
+    if (name, cluster_name) == (&config.name, &config.cluster) {
+        return Ok(());
+    }
+    let (path, (name, cluster)) = (config.data_dir.display(), (&config.name, &config.cluster));
+    Err(Failure::new(
+        ExitCode::DataDirectory,
+        anyhow!(
+            "the data directory {path} belongs to node {:?} of cluster {:?}, but the configuration \
+             is for node {name:?} of cluster {cluster:?}",
+            log.identity.name,
+            log.identity.cluster_name,
+        ),
+    ))
+}
+
+fn last_member(log: RecoveredLog, rows: Vec<(RowKey, Row)>) -> Result<LastMember, Failure> {
+    let meta = rows.iter().find_map(|(_, row)| match row {
+        Row::Meta(meta) => Some(meta),
+        _ => None,
+    });
+    check(&log, meta).map_err(storage)?;
+    let machine = match rows.is_empty() {
+        true => None,
+        false => Some(StateMachine::restore(rows).map_err(|error| {
+            Failure::new(ExitCode::Storage, anyhow!("state.redb is damaged: {error}"))
+        })?),
+    };
+    LastMember::new(log, machine).map_err(|error| match error {
+        RecoverError::NoGenesis => Failure::new(ExitCode::DataDirectory, anyhow!("{error}")),
+        error => Failure::new(ExitCode::Storage, anyhow!("{error}")),
+    })
+}
+
+fn storage(error: StorageError) -> Failure {
+    let code = match error {
+        StorageError::InUse { .. } => ExitCode::DataDirectory,
+        _ => ExitCode::Storage,
+    };
+    Failure::new(code, anyhow!("{error}"))
+}
+
+/// Returns the address at which others reach this node: from its member list, or else from the
+/// configuration.
+fn address(config: &Config, last_member: &LastMember) -> Result<String, Failure> {
+    let member = last_member.membership().members().get(&last_member.log().identity.node);
+    let listed = config.members.get(&config.name);
+    member
+        .map(|member| member.address.clone())
+        .or_else(|| listed.map(|seed| seed.address.clone()))
+        .ok_or_else(|| {
+            Failure::new(
+                ExitCode::Usage,
+                anyhow!("the address of this node is unknown: add the node to `members`"),
+            )
+        })
+}
+
+/// Asks the user to type the name of the cluster. Fails if the answer is wrong or there is no
+/// terminal.
+fn confirm(cluster: &str) -> Result<(), Failure> {
+    let refused = |error| Err(Failure::new(ExitCode::Usage, error));
+    let mut input = std::io::stdin().lock();
+    if !input.is_terminal() {
+        return refused(anyhow!(
+            "nothing was changed: confirm with --yes, or run this command in a terminal"
+        ));
+    }
+    let mut output = std::io::stdout();
+    let asked = write!(output, "Type the name of the cluster to continue: ");
+    asked.and_then(|()| output.flush()).context("cannot ask")?;
+    let mut line = String::new();
+    input.read_line(&mut line).context("cannot read the answer")?;
+    if line.trim() == cluster {
+        return Ok(());
+    }
+    refused(anyhow!("nothing was changed: {:?} is not the name of the cluster", line.trim()))
+}
+
+const ADVICE: &str = "\
+Nothing was changed. Inspect every node whose data is left. Then run
+`quorumd recover --force-new-cluster` on the node whose last entry has the highest term, or, among
+several with that term, the highest index. Its log contains every entry that any of these nodes has
+acknowledged.";
+
+/// Returns the lines that `--inspect` prints about the node's data.
+fn describe_data(last_member: &LastMember, written: Option<SystemTime>) -> String {
+    let log = last_member.log();
+    let (committed, all) = (last_member.committed, last_member.all);
+    let mut text = String::new();
+    let mut line = |name: &str, value: String| {
+        // Writing into a string does not fail.
+        let _ = writeln!(text, "{name:<18}{value}");
+    };
+    let incarnation = Incarnation(log.identity.node.get());
+    line("node", format!("{} (incarnation {incarnation})", log.identity.name));
+    let cluster = last_member.cluster();
+    line("cluster", format!("{} (identity {cluster})", log.identity.cluster_name));
+    line("role", role(last_member));
+    line("last entry", format!("term {}, index {}", all.term, all.index));
+    line("committed", format!("index {}, as far as this node knows", committed.index));
+    line("not committed", uncommitted(last_member));
+    line("state", describe_state(&all));
+    line("last written", written.map_or("unknown".to_owned(), time));
+    let stamp = UNIX_EPOCH + std::time::Duration::from_millis(all.wall.0);
+    line("newest command", if all.wall.0 == 0 { "none".to_owned() } else { time(stamp) });
+    text.truncate(text.trim_end().len());
+    text
+}
+
+fn role(last_member: &LastMember) -> String {
+    let membership = last_member.membership();
+    let learners = membership.members().iter().filter(|(node, _)| !membership.is_voter(**node));
+    let learners: BTreeSet<String> = learners.map(|(_, member)| member.name.clone()).collect();
+    let list = |names: BTreeSet<String>| names.into_iter().collect::<Vec<_>>().join(" ");
+    let role = match last_member.role() {
+        MemberRole::Learner => "learner",
+        MemberRole::Removed => "removed from the cluster",
+        MemberRole::Voter => "voter",
+        MemberRole::OnlyVoter => "the only voter",
+    };
+    let learners = if learners.is_empty() { "none".to_owned() } else { list(learners) };
+    format!("{role}; voters: {}; learners: {learners}", list(membership.voter_names()))
+}
+
+fn uncommitted(last_member: &LastMember) -> String {
+    let (committed, all) = (last_member.committed, last_member.all);
+    match all.index.since(committed.index) {
+        0 => "nothing".to_owned(),
+        count => format!(
+            "entries {} to {} ({count} in total), which change the revision from {} to {}",
+            committed.index.next(),
+            all.index,
+            committed.revision,
+            all.revision
+        ),
+    }
+}
+
+fn describe_state(held: &StateSummary) -> String {
+    let StateSummary { revision, epoch, keys, leases, .. } = held;
+    format!("revision {revision} of epoch {epoch}, {keys} keys, {leases} leases")
+}
+
+/// Returns the text that is printed before the confirmation: which data may be lost or appear.
+fn warning(last_member: &LastMember) -> String {
+    let all = last_member.all;
+    let mut text = format!(
+        "\nThis node will continue alone, as a new cluster.\n\
+         - May be lost: writes that other members acknowledged after term {}, index {}.\n",
+        all.term, all.index
+    );
+    if all.index > last_member.committed.index {
+        let _ = writeln!(
+            text,
+            "- May appear: writes that are not known to be committed here ({}).\n  \
+             Some may have been acknowledged; for others, the callers got an unknown outcome.\n  \
+             All of them are kept, and are committed from now on.",
+            uncommitted(last_member)
+        );
+    }
+    text += match last_member.role() {
+        MemberRole::Learner => {
+            "- This node is a learner: the voters may have committed writes that it never got. \
+             Prefer any\n  voter whose data is left.\n"
+        }
+        MemberRole::Removed => {
+            "- This node was removed from its cluster, so later writes are missing here. Prefer \
+             any\n  member whose data is left.\n"
+        }
+        MemberRole::Voter | MemberRole::OnlyVoter => "",
+    };
+    text += "- The other members must never run again with their data. If a majority of them\n  \
+             still works, do not continue: there would be two clusters, and both would grant\n  \
+             the same locks.";
+    text
+}
+
+/// Returns the text that is printed at the end: what was changed, and the next steps.
+fn describe_result(config: &Config, last_member: &LastMember, cluster: ClusterId) -> String {
+    let all = last_member.all;
+    let others: BTreeSet<&str> = last_member
+        .membership()
+        .members()
+        .iter()
+        .filter(|(node, _)| **node != last_member.log().identity.node)
+        .map(|(_, member)| member.name.as_str())
+        .collect();
+    format!(
+        "\nDone: {name} is the only voter of cluster {} with the new identity {cluster}.\n\
+         Kept: everything up to term {}, index {}: {}.\n\
+         A new epoch begins with much greater revisions and tokens, so watchers must read all keys \
+         again. All leases get their full time to live again.\n\nNext:\n\
+         1. Start this node:     systemctl start quorumd   (or: quorumd run --config ...)\n\
+         2. Wipe the others:     remove the data directories of {}; the new cluster refuses nodes \
+         with old data\n\
+         3. Start and add them:  quorumctl members add ... (docs/recovery.md, \"Quorum lost for \
+         good\")",
+        config.cluster,
+        all.term,
+        all.index,
+        describe_state(&all),
+        others.into_iter().collect::<Vec<_>>().join(", "),
+        name = config.name,
+    )
+}
+
+fn last_written(config: &Config) -> Option<SystemTime> {
+    fs::metadata(config.data_dir.join("raft.log")).and_then(|data| data.modified()).ok()
+}
+
+/// Formats a time as in RFC 3339: in UTC, with whole seconds.
+fn time(at: SystemTime) -> String {
+    let second =
+        OffsetDateTime::from(at).replace_nanosecond(0).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    // This format has no years after 9999.
+    second.format(&Rfc3339).unwrap_or_else(|_| "unknown".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
+    #[test]
+    fn times_are_formatted_as_in_rfc_3339() {
+        let written = |seconds| super::time(UNIX_EPOCH + Duration::from_secs(seconds));
+        assert_eq!(written(0), "1970-01-01T00:00:00Z");
+        assert_eq!(written(1_798_761_599), "2026-12-31T23:59:59Z");
+    }
+}

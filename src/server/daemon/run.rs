@@ -1,0 +1,314 @@
+//! `quorumd run`: starts one node and stops it again.
+//!
+//! It checks everything that it can before it changes anything.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use rustix::fs::Mode;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use crate::engine::raft::Role;
+use crate::server::api::{self, ReloadRequest, Services};
+use crate::server::config::Config;
+use crate::server::enroll::{self, EnrollOptions};
+use crate::server::host::check_open_files;
+use crate::server::node::{self, Node, NodeStatus, Starting, Topic};
+use crate::server::peer;
+use crate::server::pki::LiveTls;
+use crate::server::telemetry;
+
+use super::descriptors::Descriptors;
+use super::exit::{ExitCode, Failure, report_result};
+use super::reload::Reloader;
+use super::signals::StopSignals;
+use super::watchdog::WatchdogTask;
+use super::{check, dev_files, notify, parent, services, sockets};
+
+/// Maximum number of runtime threads. They only carry the bytes of callers and peers, because the
+/// node has threads of its own. Few are enough, and leave the cores of a large host to its
+/// applications.
+const RUNTIME_THREADS_MAX: usize = 4;
+/// Time that the node's threads have to end after `shutdown_grace`.
+const STOP_MARGIN: Duration = Duration::from_secs(1);
+
+/// Runs one node until SIGINT or SIGTERM arrives or the node fails. If `parent` is given, the node
+/// also ends when the process with this id ends.
+pub fn run(config: &Path, parent: Option<u32>) -> ExitCode {
+    report_result(start(config, parent))
+}
+
+fn start(path: &Path, parent: Option<u32>) -> Result<(), Failure> {
+    if let Some(parent) = parent {
+        parent::exit_with_parent(parent)?;
+    }
+    let usage = |error| Failure::new(ExitCode::Usage, error);
+    let (config, warnings) = check::read(path)?;
+    let log = telemetry::init_logging(config.log).map_err(|error| usage(anyhow!("{error}")))?;
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    let descriptors = Descriptors::take().map_err(usage)?;
+    // Files that this process creates are private to its user, unless the code sets another mode.
+    umask(Mode::RWXG | Mode::RWXO);
+    raise_descriptor_limit(&config);
+    let credentials = check::credentials(&config)?;
+    let token = config.http.as_ref().map(|http| sockets::read_token(&http.token_file));
+    let token = token.transpose().map_err(usage)?;
+    let _lock = lock_data_dir(&config.data_dir)?;
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads.min(RUNTIME_THREADS_MAX))
+        .enable_all()
+        .build()
+        .context("cannot start the runtime")?;
+    let result = runtime.block_on(async {
+        let tls = LiveTls::new(&credentials).map_err(|error| usage(anyhow!("{error}")))?;
+        let reloader = Reloader::new(path.to_owned(), config.clone(), token, tls.clone(), log);
+        let reloader = reloader.context("cannot listen for signals")?;
+        serve(&config, tls, reloader, descriptors).await
+    });
+    // Nothing waits for the tasks that are still running.
+    runtime.shutdown_background();
+    result
+}
+
+/// Raises the soft limit on open files to the hard limit. Each caller needs descriptors, and
+/// systemd starts processes with a soft limit of 1024.
+fn raise_descriptor_limit(config: &Config) {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    if let Err(error) = setrlimit(Resource::Nofile, raised) {
+        tracing::warn!(%error, "cannot raise the limit on open files");
+    }
+    if let Err(shortage) = check_open_files(config.limits.connections) {
+        tracing::warn!("{shortage}");
+    }
+}
+
+/// Creates the data directory and locks it against other daemons. The files in it have locks of
+/// their own, but those are acquired only when the files are opened. This lock refuses a second
+/// daemon before it touches a socket or a port.
+pub(super) fn lock_data_dir(data_dir: &Path) -> Result<File, Failure> {
+    dev_files::make_directory(data_dir)?;
+    let path = data_dir.join("lock");
+    let mut file = File::options()
+        .create(true)
+        .truncate(false)
+        .read(true)
+        .write(true)
+        .open(&path)
+        .with_context(|| format!("cannot open {}", path.display()))?;
+    match file.try_lock() {
+        Ok(()) => {
+            // The process id is only for the message below; the lock itself excludes other daemons.
+            let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+            Ok(file)
+        }
+        Err(fs::TryLockError::WouldBlock) => {
+            let mut holder = String::new();
+            let _ = file.read_to_string(&mut holder);
+            Err(Failure::new(
+                ExitCode::DataDirectory,
+                anyhow!(
+                    "the data directory {} is in use by another quorumd with process id {}: stop \
+                     that process first, or set another data_dir",
+                    data_dir.display(),
+                    holder.trim()
+                ),
+            ))
+        }
+        Err(fs::TryLockError::Error(error)) => {
+            Err(anyhow!("cannot lock {}: {error}", path.display()).into())
+        }
+    }
+}
+
+async fn serve(
+    config: &Config,
+    tls: LiveTls,
+    mut reloader: Reloader,
+    descriptors: Descriptors,
+) -> Result<(), Failure> {
+    let mut signals = StopSignals::new().context("cannot listen for signals")?;
+    let peers = peer::listen(config.listen)
+        .and_then(TcpListener::into_std)
+        .with_context(|| format!("cannot listen on {} for other members", config.listen))?;
+    let http = listen("http.listen", config.http.as_ref().map(|http| http.listen))?;
+    let metrics = listen("metrics.listen", config.metrics)?;
+    let etcd = listen("etcd.listen", config.etcd)?;
+    let local = sockets::LocalSocket::new(&config.socket, descriptors.local)?;
+    let cleanup = local.cleanup(&config.socket);
+    tracing::info!(
+        node = %config.name, cluster = %config.cluster, version = env!("CARGO_PKG_VERSION"),
+        socket = %config.socket.path.display(), peers = %config.listen, "starting"
+    );
+    notify::ready();
+    notify::status("starting; at the first boot all members must run at the same time");
+    let watchdog_task = WatchdogTask::while_starting();
+    let enroll = reloader.enroll_options().borrow().clone();
+    let starting = Starting::new(&config.name, &config.cluster).with_past(enroll::past(&enroll));
+    let (joins, mut join_requests) = peer::join_queue();
+    let node = tokio::select! {
+        node = Node::start(node_options(config, &enroll), peers, tls, joins, &starting) => node,
+        never = join_requests.refuse() => match never {},
+        never = api::answer_not_ready(&local.listener, &starting) => match never {},
+        never = report_start(&starting) => match never {},
+        signal = signals.next() => {
+            tracing::info!(signal, "stopped before the node had started");
+            cleanup.remove();
+            return Ok(());
+        }
+    };
+    let outcome = match node {
+        Ok(node) => {
+            drop(watchdog_task);
+            let _watchdog_task = WatchdogTask::of(&node);
+            let (services, reloads) = services::start(node, &reloader, join_requests);
+            let adopting = services.host.clone();
+            tokio::spawn(async move { adopting.bindings().adopt(descriptors.processes).await });
+            let tcp = http.map(|listener| (listener, reloader.token()));
+            let listeners = api::Listeners { unix: local.listener, tcp, metrics, etcd };
+            serve_until_stopped(services, reloads, listeners, &mut reloader, &mut signals).await
+        }
+        Err(error) => Err(Failure::from(error)),
+    };
+    cleanup.remove();
+    outcome
+}
+
+/// Listens on the address of a setting, if there is one.
+fn listen(setting: &str, address: Option<SocketAddr>) -> anyhow::Result<Option<TcpListener>> {
+    let Some(address) = address else { return Ok(None) };
+    let listener = peer::listen(address);
+    listener.map(Some).with_context(|| format!("cannot listen on {address} ({setting})"))
+}
+
+fn node_options(config: &Config, enroll: &EnrollOptions) -> node::Options {
+    let mut replica = config.replica_options();
+    // With this variable, the tests of upgrades run this program as an earlier or a later version.
+    if cfg!(debug_assertions)
+        && let Some(format) = std::env::var("QUORUMD_FORMAT").ok().and_then(|it| it.parse().ok())
+    {
+        replica.format = format;
+    }
+    node::Options {
+        cluster_name: config.cluster.clone(),
+        name: config.name.clone(),
+        seeds: enroll.listed.clone(),
+        data_dir: config.data_dir.clone(),
+        reserve_bytes: config.disk_reserve_bytes,
+        replica,
+    }
+}
+
+/// Serves callers until a stop signal arrives or the node fails, then stops everything in order.
+async fn serve_until_stopped(
+    services: Services,
+    reloads: mpsc::Receiver<ReloadRequest>,
+    listeners: api::Listeners,
+    reloader: &mut Reloader,
+    signals: &mut StopSignals,
+) -> Result<(), Failure> {
+    let node = services.host.node();
+    let (stop, stopping) = oneshot::channel::<()>();
+    // The server also stops if this function returns early, because that drops the sender.
+    let stopped = async move { stopping.await.unwrap_or_default() };
+    let mut server =
+        tokio::spawn(api::serve(services.clone(), listeners, reloader.options(), stopped));
+    let signal = tokio::select! {
+        signal = signals.next() => signal,
+        ended = node.ended() => return Err(Failure::from(ended.as_ref())),
+        ended = &mut server => {
+            return Err(anyhow!("the local API server ended unexpectedly: {ended:?}").into());
+        }
+        never = report_status(node) => match never {},
+        never = reloader.run(&services.host, reloads) => match never {},
+    };
+    let config = reloader.config();
+    tracing::info!(signal, "stopping; a second signal stops at once");
+    notify::stopping();
+    let grace = config.shutdown_grace.as_duration();
+    let election = config.election_timeout.times(2);
+    let orderly_stop = async {
+        node.announce_restart(election).await;
+        let deadline = Instant::now() + grace;
+        // The cluster should have another leader before any part of this node stops.
+        node.transfer_leadership(election).await;
+        node.drain();
+        // This fails only if the server has already ended.
+        let _ = stop.send(());
+        if timeout_at(deadline, &mut server).await.is_err() {
+            tracing::warn!("shutdown_grace has passed: closing connections with open requests");
+        }
+        if timeout_at(deadline + STOP_MARGIN, node.stop()).await.is_err() {
+            tracing::warn!("the node's threads did not end in time");
+        }
+    };
+    tokio::select! {
+        () = orderly_stop => {}
+        ended = node.ended() => return Err(Failure::from(ended.as_ref())),
+        signal = signals.next() => {
+            return Err(anyhow!("stopped at once by a second signal ({signal})").into());
+        }
+    }
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Reports each phase of the start to `systemctl status`. Runs until it is dropped.
+async fn report_start(starting: &Starting) -> std::convert::Infallible {
+    let mut changes = starting.subscribe();
+    loop {
+        let sentence = changes.borrow_and_update().phase.sentence();
+        notify::status(&sentence);
+        // This cannot fail, because `starting` holds the sender.
+        if changes.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Logs each change of the node's status, and reports it to `systemctl status`. Runs until it is
+/// dropped.
+async fn report_status(node: &Node) -> std::convert::Infallible {
+    let mut follower = node.follow(Topic::Status);
+    let mut last_line = String::new();
+    loop {
+        let line = status_line(&node.status());
+        if line != last_line {
+            tracing::info!("{line}");
+            notify::status(&line);
+            last_line = line;
+        }
+        follower.changed().await;
+    }
+}
+
+/// Describes the node in one line for people: its role, its leader, and whether it can serve.
+fn status_line(status: &NodeStatus) -> String {
+    let replica = &status.replica;
+    let leader = replica.leader.and_then(|leader| {
+        replica.members.iter().find(|member| member.node == leader).map(|member| &member.name)
+    });
+    if let Some(removal) = replica.removed {
+        return removal.to_string();
+    }
+    let role = match (replica.role, leader) {
+        (Role::Leader, _) => "leader".to_owned(),
+        (Role::Learner, Some(leader)) => format!("learner, follows {leader}"),
+        (_, Some(leader)) => format!("follows {leader}"),
+        (_, None) => "no leader: reads of the last known state only".to_owned(),
+    };
+    let connected = status.links.iter().filter(|link| link.connected.is_some()).count();
+    let ready = if replica.ready { "ready" } else { "not ready" };
+    let disk = if replica.disk_full { "; disk nearly full" } else { "" };
+    format!("{role}; {ready}; {connected} of {} peers connected{disk}", status.links.len())
+}

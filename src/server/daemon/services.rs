@@ -1,0 +1,45 @@
+//! Builds the services around a node that has started.
+
+use tokio::sync::mpsc;
+
+use crate::server::api::{ReloadRequest, Services, status_for_member};
+use crate::server::enroll::Enrolment;
+use crate::server::host::{AccessRules, Host, sees_all_users};
+use crate::server::node::Node;
+use crate::server::peer::JoinRequests;
+
+use super::reload::Reloader;
+
+/// Largest number of queued requests for a reload.
+const RELOADS_MAX: usize = 16;
+
+/// Starts the services, and answers other hosts with them. Also returns the queue of callers that
+/// request a reload.
+pub(super) fn start(
+    node: Node,
+    reloader: &Reloader,
+    joins: JoinRequests,
+) -> (Services, mpsc::Receiver<ReloadRequest>) {
+    if !sees_all_users() {
+        tracing::warn!(
+            "this daemon runs in its own user namespace (PrivateUsers=?): it cannot distinguish \
+             users that are not mapped there, and no access rule matches them"
+        );
+    }
+    let (reloads, reload_requests) = mpsc::channel(RELOADS_MAX);
+    let services = Services {
+        enrolment: Enrolment::start(&node, reloader.enroll_options()),
+        host: Host::new(node, AccessRules::new(&reloader.config().access_options())),
+        reloads,
+        reload_refused: reloader.refused(),
+    };
+    let for_hosts = services.clone();
+    tokio::spawn(joins.serve(move |requester, request| {
+        let services = for_hosts.clone();
+        async move {
+            let status = || status_for_member(&services);
+            services.enrolment.answer(&requester, &request, status).await
+        }
+    }));
+    (services, reload_requests)
+}

@@ -1,0 +1,305 @@
+//! Adds hosts with a new certificate to the cluster, while this node leads.
+//!
+//! Each host is first added as a learner, which commits at once, unless it replaces a voter. It is
+//! promoted separately when it answers, so that a host that fails does not delay the others.
+//! Changes by operators take precedence: while one is in progress, nothing is added or promoted. A
+//! host that was removed after it had been added is not added again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::base::{NodeId, Span};
+use crate::engine::raft;
+use crate::server::enroll::records::{JOINS, JoinRecord, Role, TOKENS, TokenRecord};
+use crate::server::enroll::store::{Change, Stored, has_expired, list, now_ms};
+use crate::server::node::{
+    Member, MembersAction, MembersRefusal, MembersReply, Membership, Node, NodeStatus,
+    WantedMembers,
+};
+
+/// Wait between two checks of the joining hosts.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Wait before a host that did not answer is dialed again. Doubled after each failure.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(300);
+/// Longest wait between two attempts to dial a host.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
+/// Timeout of one change of the membership.
+const ORDER_TIMEOUT: Span = Span::from_secs(10);
+/// Number of hosts that are dialed at the same time.
+const DIALS_MAX: usize = 16;
+/// How long the record of an expired token is kept, so that a host that still uses the token
+/// receives the reason for the refusal.
+const EXPIRED_TOKEN_RETENTION_MS: u64 = 60 * 60 * 1_000;
+/// Wait between two searches for expired records.
+const DELETE_EXPIRED_INTERVAL: Duration = Duration::from_secs(20);
+
+/// Adds joining hosts and deletes expired records, whenever this node leads. Never returns.
+pub(super) async fn run(node: Node) {
+    let mut schedule = DialSchedule::default();
+    let mut last_deletion: Option<Instant> = None;
+    loop {
+        let status = node.status();
+        if status.replica.role == raft::Role::Leader && status.replica.ready {
+            if last_deletion.is_none_or(|at| at.elapsed() >= DELETE_EXPIRED_INTERVAL) {
+                delete_expired(&node).await;
+                last_deletion = Some(Instant::now());
+            }
+            process_joins(&node, &mut schedule).await;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Names the hosts that have a certificate and were not added yet, if there are any.
+pub(super) fn awaited(node: &Node) -> Option<String> {
+    let (status, joins) = (node.status(), list::<JoinRecord>(node, JOINS));
+    let hosts: Vec<String> = joins
+        .iter()
+        .filter(|(name, join)| step(&status, name, &join.record) == Step::Dial)
+        .map(|(name, join)| format!("{name} at {}", join.record.address))
+        .collect();
+    (!hosts.is_empty())
+        .then(|| format!("joined, but not a member until its daemon answers: {}", hosts.join(", ")))
+}
+
+/// The next time at which each unreachable host is dialed, and the wait before it.
+#[derive(Default)]
+struct DialSchedule {
+    next: BTreeMap<String, (Instant, Duration)>,
+}
+
+impl DialSchedule {
+    fn is_due(&self, name: &str, now: Instant) -> bool {
+        self.next.get(name).is_none_or(|(at, _)| *at <= now)
+    }
+
+    fn failed(&mut self, name: String, now: Instant) {
+        let pause = self.next.get(&name).map_or(RETRY_DELAY_MIN, |(_, pause)| *pause * 2);
+        let pause = pause.min(RETRY_DELAY_MAX);
+        self.next.insert(name, (now + pause, pause));
+    }
+}
+
+/// The next step for one joining host.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    /// Delete the host's record, which is no longer needed.
+    Delete,
+    /// Dial the host to learn whether it is up, and its incarnation.
+    Dial,
+    /// Record that the host was added with this incarnation.
+    Note(NodeId),
+    /// Make the host a voter.
+    Promote(NodeId),
+    /// Do nothing yet.
+    Wait,
+}
+
+/// Does the next step for each joining host.
+async fn process_joins(node: &Node, schedule: &mut DialSchedule) {
+    let joins = list::<JoinRecord>(node, JOINS);
+    schedule.next.retain(|name, _| joins.iter().any(|(other, _)| other == name));
+    let mut due = Vec::new();
+    for (name, found) in joins {
+        let key = format!("{JOINS}{name}");
+        let status = node.status();
+        match step(&status, &name, &found.record) {
+            Step::Delete => change(node, Change::default().delete(&key), &key, &found).await,
+            Step::Dial if schedule.is_due(&name, Instant::now()) && due.len() < DIALS_MAX => {
+                due.push((name, found.record));
+            }
+            Step::Dial | Step::Wait => {}
+            Step::Note(member) => {
+                let record = JoinRecord { added: Some(member.get()), ..found.record.clone() };
+                change(node, Change::default().put(&key, &record), &key, &found).await;
+            }
+            Step::Promote(member) => promote(node, &name, member).await,
+        }
+    }
+    if !due.is_empty() {
+        add(node, schedule, due).await;
+    }
+}
+
+/// Returns the next step for the host `name`.
+fn step(status: &NodeStatus, name: &str, join: &JoinRecord) -> Step {
+    let replica = &status.replica;
+    let membership = &replica.membership;
+    let is_settled =
+        replica.membership_committed && !membership.is_joint() && membership.goal().is_none();
+    let mut members = membership.members().iter();
+    let present =
+        members.find(|(node, member)| member.name == name && Some(node.get()) != join.replaces);
+    match (present, join.added) {
+        (Some((node, _)), _) if join.role == Role::Voter => {
+            let votes = membership.voters().contains(node)
+                || membership.goal().is_some_and(|goal| goal.voters.contains(node));
+            let keeps_up = replica.members.iter().any(|member| {
+                member.node == *node && member.progress.is_some_and(|it| it.recent_active)
+            });
+            match (votes && replica.membership_committed, join.added) {
+                (true, _) => Step::Delete,
+                (false, None) if replica.membership_committed => Step::Note(*node),
+                (false, Some(_)) if is_settled && keeps_up => Step::Promote(*node),
+                (false, _) => Step::Wait,
+            }
+        }
+        (Some(_), _) if replica.membership_committed => Step::Delete,
+        (Some(_), _) => Step::Wait,
+        (None, Some(_)) => Step::Delete,
+        (None, None) if is_settled => Step::Dial,
+        (None, None) => Step::Wait,
+    }
+}
+
+/// Changes the record of one host, unless it has changed since it was read.
+async fn change(node: &Node, change: Change, key: &str, found: &Stored<JoinRecord>) {
+    if let Err(error) = change.only_if(key, found.revision).submit_to(node).await {
+        tracing::debug!(%error, key, "cannot change the record of a joining host; retrying");
+    }
+}
+
+/// Adds those of the hosts that answer when they are dialed.
+async fn add(node: &Node, schedule: &mut DialSchedule, due: Vec<(String, JoinRecord)>) {
+    let mut dialing = JoinSet::new();
+    for (name, join) in due {
+        let node = node.clone();
+        dialing.spawn(async move {
+            let introduced = node.introduce(&name, &join.address).await;
+            (name, join, introduced)
+        });
+    }
+    let mut found = BTreeMap::new();
+    let mut leave = BTreeSet::new();
+    while let Some(dialed) = dialing.join_next().await {
+        // A dial that panicked counts as failed, and is repeated.
+        let Ok((name, join, introduced)) = dialed else { continue };
+        match introduced {
+            Ok(introduced) => {
+                schedule.next.remove(&name);
+                leave.extend(join.replaces.map(NodeId));
+                found.insert(introduced.node, Member { name, address: join.address });
+            }
+            Err(error) => {
+                tracing::debug!(name, address = %join.address, %error, "joining host unreachable");
+                schedule.failed(name, Instant::now());
+            }
+        }
+    }
+    if found.is_empty() {
+        return;
+    }
+    let names: Vec<String> = found.values().map(|member| member.name.clone()).collect();
+    let edit = |membership: &Membership, wanted: &mut WantedMembers| {
+        for (&id, member) in &found {
+            let old = membership
+                .members()
+                .iter()
+                .find(|(other, old)| leave.contains(other) && old.name == member.name);
+            let votes = old.is_some_and(|(other, _)| membership.voters().contains(other));
+            if let Some((other, _)) = old {
+                wanted.voters.remove(other);
+                wanted.learners.remove(other);
+            }
+            // A host that replaces a voter becomes a voter itself, so that the number of voters
+            // does not change.
+            let half = if votes { &mut wanted.voters } else { &mut wanted.learners };
+            half.insert(id, member.clone());
+        }
+    };
+    if order(node, edit).await {
+        tracing::info!(names = names.join(","), "joining hosts added to the cluster");
+    }
+}
+
+async fn promote(node: &Node, name: &str, member: NodeId) {
+    let edit = |_: &Membership, wanted: &mut WantedMembers| {
+        if let Some(record) = wanted.learners.remove(&member) {
+            wanted.voters.insert(member, record);
+        }
+    };
+    if order(node, edit).await {
+        tracing::info!(name, "a joining host becomes a voter when it has caught up");
+    }
+}
+
+/// Requests a change of the current membership. Returns true if the change was accepted.
+async fn order(node: &Node, edit: impl Fn(&Membership, &mut WantedMembers)) -> bool {
+    let status = node.status();
+    let membership = &status.replica.membership;
+    let record = |id: &NodeId| Some((*id, membership.members().get(id)?.clone()));
+    let mut wanted = WantedMembers {
+        base: status.replica.membership_index,
+        voters: membership.voters().iter().filter_map(record).collect(),
+        learners: membership.learners().iter().filter_map(record).collect(),
+        ..WantedMembers::default()
+    };
+    edit(membership, &mut wanted);
+    match node.order(MembersAction::Change(wanted), ORDER_TIMEOUT).await {
+        Ok(MembersReply::Report(_)) => true,
+        Ok(MembersReply::Refused(
+            refusal @ (MembersRefusal::Busy
+            | MembersRefusal::ChangedMeanwhile
+            | MembersRefusal::NotLeader
+            | MembersRefusal::UnderWay),
+        )) => {
+            tracing::debug!(%refusal, "cannot add joining hosts now; retrying");
+            false
+        }
+        Ok(MembersReply::Refused(refusal)) => {
+            tracing::warn!(%refusal, "cannot add joining hosts");
+            // The reason for the refusal will last for a while. The wait avoids several log lines a
+            // second.
+            sleep(RETRY_DELAY_MAX).await;
+            false
+        }
+        Err(error) => {
+            tracing::debug!(%error, "cannot add joining hosts now; retrying");
+            false
+        }
+    }
+}
+
+/// Deletes the records of tokens that expired long ago, and of hosts that never started.
+async fn delete_expired(node: &Node) {
+    let now = now_ms(node);
+    for (id, found) in list::<TokenRecord>(node, TOKENS) {
+        if is_forgotten(found.record.expires_ms, now) {
+            delete_record(node, &format!("{TOKENS}{id}"), found.revision).await;
+        }
+    }
+    for (name, found) in list::<JoinRecord>(node, JOINS) {
+        if has_expired(found.record.expires_ms, now) {
+            tracing::info!(name, "a host got a certificate but never started; giving up on it");
+            delete_record(node, &format!("{JOINS}{name}"), found.revision).await;
+        }
+    }
+}
+
+/// Returns true if the record of a token is no longer kept.
+fn is_forgotten(expires_ms: u64, now: u64) -> bool {
+    has_expired(expires_ms, now) && now.abs_diff(expires_ms) >= EXPIRED_TOKEN_RETENTION_MS
+}
+
+async fn delete_record(node: &Node, key: &str, revision: crate::base::Revision) {
+    if let Err(error) = Change::default().only_if(key, revision).delete(key).submit_to(node).await {
+        tracing::debug!(%error, key, "cannot delete an expired record; retrying");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_forgotten;
+
+    #[test]
+    fn a_token_is_kept_until_an_hour_after_its_end() {
+        let (minute, hour, now) = (60_000, 3_600_000, 1_800_000_000_000);
+        assert!(!is_forgotten(now + 24 * hour + minute, now), "made with a clock that is ahead");
+        assert!(!is_forgotten(now - 59 * minute, now));
+        assert!(is_forgotten(now - hour, now));
+        assert!(is_forgotten(now + 1_000 * hour, now), "no token lives that long");
+    }
+}

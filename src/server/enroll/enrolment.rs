@@ -1,0 +1,292 @@
+//! [`Enrolment`]: starts the tasks of this folder, and reports the state of the authority.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use crate::base::Span;
+use crate::engine::replica::Seed;
+use crate::engine::wire::{JoinAnswer, JoinRequest};
+use crate::server::enroll::issuer::Issuer;
+use crate::server::enroll::keyring::Keyring;
+use crate::server::enroll::records::{
+    NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord,
+};
+use crate::server::enroll::store::{Change, Stored, find, list};
+use crate::server::enroll::{
+    EnrollError, MemberFile, add_members, listed, member_file, member_status, renew, rotation,
+};
+use crate::server::node::{Node, Topic};
+use crate::server::peer::JoinRequester;
+use crate::server::pki::GuardedFiles;
+
+/// Wait between two checks of this node's record as a signer.
+const ANNOUNCE_EVERY: Duration = Duration::from_secs(2);
+
+/// The part of the configuration about joining and certificates.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EnrollOptions {
+    /// The authority, if its key is on this host.
+    pub authority: Option<AuthorityOptions>,
+    /// The file with the trusted roots.
+    pub roots: PathBuf,
+    /// The files that other users must not get at.
+    pub guarded: GuardedFiles,
+    /// The file with this node's certificate and key, if the daemon renews them.
+    pub renewed: Option<PathBuf>,
+    /// The members that the configuration file lists.
+    pub listed: BTreeMap<String, Seed>,
+    /// The file in which this host remembers its cluster.
+    pub member_file: MemberFile,
+}
+
+/// The options in force, which a reload replaces.
+pub(super) type LiveOptions = watch::Receiver<Arc<EnrollOptions>>;
+
+/// An authority whose key is on this host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuthorityOptions {
+    /// The directory with `ca.pem` and `ca.key`.
+    pub directory: PathBuf,
+    /// How long the certificates that it signs are valid.
+    pub life: Span,
+}
+
+/// The state of the cluster's authority.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CaStatus {
+    /// The pin of the authority that signs now, if known.
+    pub pin: Option<String>,
+    /// The voters that hold its key.
+    pub signers: Vec<String>,
+    /// The phase of the current rotation and the pin of the next authority. `None` if no rotation
+    /// is in progress.
+    pub rotation: Option<(Phase, String)>,
+    /// All members, and the joining hosts that the rotation waits for.
+    pub members: Vec<CaMember>,
+}
+
+/// One member's certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CaMember {
+    /// The member's name.
+    pub name: String,
+    /// True if the current phase of the rotation waits for this member.
+    pub waits: bool,
+    /// The pin of the authority that signed the certificate. `None` if the member has not reported
+    /// it.
+    pub issuer: Option<String>,
+    /// When the certificate expires, in milliseconds since 1970. `None` if the member has not
+    /// reported it.
+    pub not_after_ms: Option<u64>,
+}
+
+/// The issuer of certificates and the tasks of this folder, which end when it is dropped.
+pub struct Enrolment {
+    node: Node,
+    keyring: Arc<Keyring>,
+    options: LiveOptions,
+    issuer: Issuer,
+    /// The reason why this node cannot do its part of a rotation.
+    rotation_failure: watch::Receiver<Option<String>>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl Enrolment {
+    /// Starts the tasks. If the authority's key cannot be used, the log and
+    /// [`health`](Self::health) say why; everything else works.
+    pub fn start(node: &Node, options: LiveOptions) -> Arc<Self> {
+        // The file must exist before any caller is served. Its task reports a failure.
+        let _ = options.borrow().member_file.update(&node.status());
+        let keyring = Arc::new(Keyring::new(options.clone()));
+        if let Err(error) = keyring.load() {
+            tracing::warn!(%error, "cannot use the key of the authority (`ca`)");
+        }
+        let issuer =
+            Issuer { node: node.clone(), keyring: keyring.clone(), options: options.clone() };
+        let (failure, rotation_failure) = watch::channel(None);
+        let tasks = vec![
+            tokio::spawn(add_members::run(node.clone())),
+            tokio::spawn(announce(node.clone(), keyring.clone())),
+            tokio::spawn(rotation::follow(node.clone(), keyring.clone(), options.clone(), failure)),
+            tokio::spawn(renew::run(node.clone(), keyring.clone(), options.clone())),
+            tokio::spawn(member_file::keep(node.clone(), options.clone())),
+        ];
+        Arc::new(Self { node: node.clone(), keyring, options, issuer, rotation_failure, tasks })
+    }
+
+    /// Returns what is worth knowing but no problem, each with a code and a message.
+    pub fn notes(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let differ =
+            listed::members_differ(&self.options.borrow().listed, &self.node.status().replica);
+        let notes = [("join_waits", add_members::awaited(&self.node)), ("members_differ", differ)];
+        notes.into_iter().filter_map(|(code, detail)| Some((code, detail?)))
+    }
+
+    /// Starts a rotation of the authority. The tasks of the members then carry it out.
+    pub async fn rotate(&self) -> Result<CaStatus, EnrollError> {
+        rotation::begin(&self.node, &self.keyring).await?;
+        Ok(self.ca())
+    }
+
+    /// Ends the current phase of the rotation without waiting for the remaining members.
+    pub async fn force_rotation(&self) -> Result<CaStatus, EnrollError> {
+        rotation::force(&self.node).await?;
+        Ok(self.ca())
+    }
+
+    /// Returns the state of the authority, as this node knows it.
+    pub fn ca(&self) -> CaStatus {
+        let (node, status) = (&self.node, self.node.status());
+        let found = find::<RotationRecord>(node, ROTATION).map(|found| found.record);
+        let waiting = found.as_ref().map(|it| rotation::waiting(node, &status, it));
+        let waiting = waiting.unwrap_or_default();
+        let signers = self.signers();
+        let known: BTreeMap<String, NodeRecord> =
+            list(node, NODES).into_iter().map(|(name, it)| (name, it.record)).collect();
+        let members = status.replica.members.iter().map(|member| member.name.clone());
+        let names: BTreeSet<String> = members.chain(waiting.iter().cloned()).collect();
+        let member = |name: String| CaMember {
+            waits: waiting.contains(&name),
+            issuer: known.get(&name).and_then(|it| it.issuer.clone()),
+            not_after_ms: known.get(&name).map(|it| it.not_after_ms),
+            name,
+        };
+        CaStatus {
+            pin: rotation::pin_in_force(node)
+                .or_else(|| signers.first().map(|(_, found)| found.record.pin.clone())),
+            signers: signers.into_iter().map(|(name, _)| name).collect(),
+            rotation: found.map(|it| (it.phase, it.new_pin)),
+            members: names.into_iter().map(member).collect(),
+        }
+    }
+
+    /// Returns the voters that have the key of the authority.
+    fn signers(&self) -> Vec<(String, Stored<SignerRecord>)> {
+        let (mut signers, status) = (list(&self.node, SIGNERS), self.node.status());
+        // A node stays announced until it deletes its own record, but only voters sign.
+        let members = &status.replica.members;
+        signers.retain(|(name, _)| members.iter().any(|it| it.voter && it.name == *name));
+        signers
+    }
+
+    /// Answers a host that asks for a certificate, or a member that asks for `own_status`.
+    pub async fn answer(
+        &self,
+        requester: &JoinRequester,
+        request: &JoinRequest,
+        own_status: impl FnOnce() -> Bytes,
+    ) -> JoinAnswer {
+        self.issuer.decide(requester, request, own_status).await.unwrap_or_else(JoinAnswer::Refused)
+    }
+
+    /// Returns the status of another member as JSON, or why there is none. May take some seconds.
+    pub async fn member_status(&self, name: &str, address: &str) -> Result<Bytes, String> {
+        member_status::ask(&self.node, name, address).await
+    }
+
+    /// Returns the problems that an operator should know about, each with a code and a message.
+    pub fn health(&self) -> Vec<(&'static str, String)> {
+        let mut notes = Vec::new();
+        let options = self.options.borrow().clone();
+        let signer = self.keyring.load();
+        if let Err(error) = &signer {
+            notes.push(("ca_unusable", format!("cannot use the key of the authority: {error}")));
+        }
+        notes.extend(
+            options.guarded.exposures().into_iter().map(|warning| ("key_exposed", warning)),
+        );
+        let status = self.node.status();
+        notes.extend(member_file::warning(&options, &status).map(|it| ("member_file", it)));
+        if let Ok(early) =
+            self.node.tls().credentials().not_before().duration_since(SystemTime::now())
+        {
+            let sentence = format!(
+                "by the clock of this host, its certificate is not valid for another {}s; the \
+                 node connects by itself when the clock is right",
+                early.as_secs()
+            );
+            notes.push(("clock_behind", sentence));
+        }
+        if find::<RotationRecord>(&self.node, ROTATION).is_some()
+            && let Some(reason) = &*self.rotation_failure.borrow()
+        {
+            let sentence = format!("the rotation of the authority waits for this host: {reason}");
+            notes.push(("ca_rotation_stuck", sentence));
+        }
+        let Ok(Some(signer)) = signer else {
+            if options.renewed.is_some() && status.replica.ready && self.signers().is_empty() {
+                let sentence = "no voter has the key of the authority: copy it from your safe \
+                                place to a voter, or run `quorumd new-authority` there";
+                notes.push(("ca_missing", sentence.to_owned()));
+            }
+            return notes;
+        };
+        let replica = &status.replica;
+        let learns = replica.members.iter().any(|it| it.node == replica.node && !it.voter);
+        if learns {
+            let sentence = "this node is a learner and does not use the key of the authority \
+                            (`ca`): remove the key from this host";
+            notes.push(("ca_on_learner", sentence.to_owned()));
+        }
+        if signer.is_outdated(&self.node) {
+            let sentence = "the authority was rotated, but this host has the old key (`ca`): copy \
+                            the new one from a holder that `quorumctl ca status` lists";
+            notes.push(("ca_outdated", sentence.to_owned()));
+        }
+        notes
+    }
+}
+
+impl Drop for Enrolment {
+    fn drop(&mut self) {
+        for task in &self.tasks {
+            task.abort();
+        }
+    }
+}
+
+/// Keeps the record `_ca/signers/<name>` up to date for this node.
+async fn announce(node: Node, keyring: Arc<Keyring>) {
+    let mut warned = false;
+    let mut follower = node.follow(Topic::Status);
+    loop {
+        let status = node.status();
+        let key = format!("{SIGNERS}{}", status.name);
+        let able = keyring.signer(&node, &status);
+        if able.is_none() && status.replica.ready && !warned && keyring.has_key() {
+            warned = true;
+            tracing::warn!(
+                "this node has a key of the authority (`ca`) and cannot sign with it: it is \
+                 not a voter, or the authority was rotated; `quorumctl status` says which"
+            );
+        }
+        if status.replica.ready && status.replica.leader.is_some() {
+            let found = find::<SignerRecord>(&node, &key);
+            let wanted = able.map(|it| SignerRecord { pin: it.pin().to_string() });
+            let change = Change::default();
+            let change = match (found, wanted) {
+                (found, Some(wanted)) if found.as_ref().map(|it| &it.record) != Some(&wanted) => {
+                    Some(change.put(&key, &wanted))
+                }
+                (Some(found), None) => Some(change.only_if(&key, found.revision).delete(&key)),
+                _ => None,
+            };
+            if let Some(change) = change
+                && let Err(error) = change.submit_to(&node).await
+            {
+                tracing::debug!(%error, "cannot announce this node as a signer; retrying");
+            }
+        }
+        tokio::select! {
+            () = follower.changed() => {}
+            () = sleep(ANNOUNCE_EVERY) => {}
+        }
+    }
+}

@@ -1,0 +1,376 @@
+//! Decides which hosts receive a certificate, and issues it. Also checks which hosts may read the
+//! status of this node.
+//!
+//! `add_members.rs` then makes the hosts with new certificates members.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use crate::base::{Revision, Span, limits};
+use crate::engine::replica::MemberStatus;
+use crate::engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
+use crate::server::enroll::enrolment::LiveOptions;
+use crate::server::enroll::keyring::{Keyring, Signer};
+use crate::server::enroll::records::{
+    JOINS, JoinRecord, NODES, NodeRecord, Role, SIGNERS, SignerRecord, TOKENS, TokenRecord,
+    TokenState,
+};
+use crate::server::enroll::store::{
+    Change, Stored, find, has_expired, list, now_ms, wait_until_current,
+};
+use crate::server::node::{Member, Node, NodeStatus};
+use crate::server::peer::JoinRequester;
+use crate::server::pki::{CheckedRequest, Identity, is_token_id, is_valid_proof, read_pem};
+use crate::support::os::millis_since_1970;
+
+/// How long a host with a new certificate may take to start and be added.
+const PENDING_MS: u64 = 24 * 60 * 60 * 1_000;
+/// How long after its start a signer renews expired certificates although it has a leader.
+const RETURN_PERIOD: Span = Span::from_secs(24 * 60 * 60);
+/// Number of attempts to find a token that has not been replicated to this node yet.
+const TOKEN_READ_ATTEMPTS: usize = 10;
+/// Wait between two such attempts.
+const TOKEN_READ_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of attempts to admit a host, while other signers change the same records.
+const ADMIT_ATTEMPTS: usize = 4;
+/// Longest name in a certificate, in bytes: the same limit as for `name` in the configuration.
+const NAME_BYTES_MAX: usize = 63;
+
+/// Answers requests for certificates and for the status of this node.
+pub(super) struct Issuer {
+    pub(super) node: Node,
+    pub(super) keyring: Arc<Keyring>,
+    pub(super) options: LiveOptions,
+}
+
+impl Issuer {
+    pub(super) async fn decide(
+        &self,
+        requester: &JoinRequester,
+        request: &JoinRequest,
+        own_status: impl FnOnce() -> Bytes,
+    ) -> Result<JoinAnswer, JoinRefusal> {
+        let status = self.node.status();
+        match (request, self.keyring.signer(&self.node, &status)) {
+            (JoinRequest::Status, _) => {
+                member_of(requester, &status)?;
+                match requester.expired {
+                    Some(_) => Err(JoinRefusal::NotMember),
+                    None => Ok(JoinAnswer::Status { json: own_status() }),
+                }
+            }
+            (_, None) => self.others(&status),
+            (JoinRequest::Join(order), Some(signer)) => self.join(&signer, requester, order).await,
+            (JoinRequest::Renew { request }, Some(signer)) => {
+                self.renew(&signer, requester, request).await
+            }
+        }
+    }
+
+    /// Returns the addresses of voters that can sign.
+    fn others(&self, status: &NodeStatus) -> Result<JoinAnswer, JoinRefusal> {
+        let signers = list::<SignerRecord>(&self.node, SIGNERS);
+        let members = status.replica.members.iter();
+        let able = members.filter(|member| {
+            member.voter
+                && member.name != status.name
+                && signers.iter().any(|(name, _)| *name == member.name)
+        });
+        let addresses: Vec<String> =
+            able.map(|member| member.address.clone()).take(limits::VOTERS_MAX).collect();
+        match addresses.is_empty() {
+            true if status.replica.leader.is_none() => Err(JoinRefusal::NotReady),
+            true => Err(JoinRefusal::NoAuthority),
+            false => Ok(JoinAnswer::Ask { addresses }),
+        }
+    }
+
+    async fn join(
+        &self,
+        signer: &Signer,
+        requester: &JoinRequester,
+        order: &JoinWithToken,
+    ) -> Result<JoinAnswer, JoinRefusal> {
+        let is_sound = is_token_id(&order.token)
+            && is_member_name(&order.name)
+            && is_member_address(&order.address);
+        let request = CheckedRequest::read(&order.request).filter(|_| is_sound);
+        let request = request.ok_or(JoinRefusal::Malformed)?;
+        // A new token may not have been replicated to this node yet. With an invented token the
+        // caller only delays itself: nothing is submitted for it.
+        let key = format!("{TOKENS}{}", order.token);
+        for _ in 0..TOKEN_READ_ATTEMPTS {
+            if find::<TokenRecord>(&self.node, &key).is_some() {
+                break;
+            }
+            sleep(TOKEN_READ_INTERVAL).await;
+        }
+        if self.node.status().replica.leader.is_none() {
+            return Err(JoinRefusal::NotReady);
+        }
+        self.token(&key, requester, order)?;
+        self.wait_until_current().await?;
+        for _ in 0..ADMIT_ATTEMPTS {
+            let found = self.token(&key, requester, order)?;
+            match self.admit(&key, found, order, &request).await {
+                Ok(Some(role)) => return self.issue(signer, &request, &order.name, role).await,
+                // Another signer has changed the records, or an earlier attempt succeeded and its
+                // answer was lost. Read the records again.
+                Ok(None) | Err(JoinRefusal::NotReady) => self.wait_until_current().await?,
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        Err(JoinRefusal::Busy)
+    }
+
+    /// Returns the token of a request, after checking the proof.
+    fn token(
+        &self,
+        key: &str,
+        requester: &JoinRequester,
+        order: &JoinWithToken,
+    ) -> Result<Stored<TokenRecord>, JoinRefusal> {
+        let found: Stored<TokenRecord> = find(&self.node, key).ok_or(JoinRefusal::Unknown)?;
+        let verifier = URL_SAFE_NO_PAD.decode(&found.record.verifier).unwrap_or_default();
+        let holds =
+            is_valid_proof(&verifier, &order.signed_bytes(&requester.exporter), &order.proof);
+        if holds { Ok(found) } else { Err(JoinRefusal::Proof) }
+    }
+
+    /// Marks the token as used by this host, and returns the host's role. Returns `None` if the
+    /// records have changed meanwhile.
+    async fn admit(
+        &self,
+        key: &str,
+        found: Stored<TokenRecord>,
+        order: &JoinWithToken,
+        request: &CheckedRequest,
+    ) -> Result<Option<Role>, JoinRefusal> {
+        let now = now_ms(&self.node);
+        let Stored { record: mut token, revision } = found;
+        let own_key = request.pin().to_string();
+        let role = check_token(&token, order, &own_key, now)?;
+        let join_key = format!("{JOINS}{}", order.name);
+        let present = find::<JoinRecord>(&self.node, &join_key);
+        if token.state != TokenState::Open {
+            // The same host asks again, perhaps with a corrected command line.
+            let Some(Stored { record, revision }) = present else { return Ok(Some(role)) };
+            let join = JoinRecord { address: order.address.clone(), role, ..record.clone() };
+            if record.token != order.token || record.added.is_some() || join == record {
+                return Ok(Some(role));
+            }
+            let change = Change::default().only_if(&join_key, revision).put(&join_key, &join);
+            let made = change.submit_to(&self.node).await.map_err(|_| JoinRefusal::NotReady)?;
+            return Ok(made.then_some(role));
+        }
+        if present
+            .as_ref()
+            .is_some_and(|it| !has_expired(it.record.expires_ms, now) && !token.replace)
+        {
+            return Err(JoinRefusal::NameJoining);
+        }
+        let status = self.node.status();
+        let member = status.replica.members.iter().find(|member| member.name == order.name);
+        if member.is_some() && !token.replace {
+            return Err(JoinRefusal::NameTaken);
+        }
+        let join = JoinRecord {
+            address: order.address.clone(),
+            role,
+            token: order.token.clone(),
+            replaces: member.map(|member| member.node.get()),
+            added: None,
+            expires_ms: now.saturating_add(PENDING_MS),
+        };
+        token.state = TokenState::Used { name: order.name.clone(), key: own_key };
+        let change = Change::default()
+            .only_if(key, revision)
+            .only_if(&join_key, present.map_or(Revision(0), |found| found.revision))
+            .put(key, &token)
+            .put(&join_key, &join);
+        let made = change.submit_to(&self.node).await.map_err(|_| JoinRefusal::NotReady)?;
+        if made {
+            tracing::info!(name = %order.name, token = %order.token, ?role, "join token accepted");
+        }
+        Ok(made.then_some(role))
+    }
+
+    async fn renew(
+        &self,
+        signer: &Signer,
+        requester: &JoinRequester,
+        request: &Bytes,
+    ) -> Result<JoinAnswer, JoinRefusal> {
+        let request = CheckedRequest::read(request).ok_or(JoinRefusal::Malformed)?;
+        // Voters whose certificates have expired cannot elect a leader before they have new ones.
+        let has_leader = self.node.status().replica.leader.is_some();
+        if has_leader || requester.expired.is_none() {
+            self.wait_until_current().await?;
+        }
+        let status = self.node.status();
+        let member = member_of(requester, &status)?;
+        if let Some(end) = requester.expired {
+            let is_after_outage = !has_leader || status.uptime < RETURN_PERIOD;
+            if !is_after_outage || self.has_newer_certificate(&member.name, end) {
+                return Err(JoinRefusal::NotMember);
+            }
+            tracing::warn!("{} returns with an expired certificate", member.name);
+        }
+        let role = if member.voter { Role::Voter } else { Role::Learner };
+        tracing::info!(name = %member.name, "renewing the certificate of a member");
+        self.issue(signer, &request, &member.name, role).await
+    }
+
+    /// Returns true if a member has reported a certificate that ends after `end`. Whoever shows the
+    /// older one has a copy, such as a backup of the host.
+    fn has_newer_certificate(&self, name: &str, end: SystemTime) -> bool {
+        let reported = find::<NodeRecord>(&self.node, &format!("{NODES}{name}"));
+        reported.is_some_and(|it| it.record.not_after_ms > millis_since_1970(end))
+    }
+
+    async fn issue(
+        &self,
+        signer: &Signer,
+        request: &CheckedRequest,
+        name: &str,
+        role: Role,
+    ) -> Result<JoinAnswer, JoinRefusal> {
+        let certificate = signer.sign(request, name).map_err(|error| {
+            tracing::error!(%error, name, "cannot sign a certificate");
+            JoinRefusal::NoAuthority
+        })?;
+        let file = self.options.borrow().roots.clone();
+        let roots = read_pem(&file).map_err(|error| {
+            tracing::error!(%error, file = %file.display(), "cannot read the trusted roots");
+            JoinRefusal::NoAuthority
+        })?;
+        let status = self.node.status();
+        let voters = status.replica.members.iter().filter(|member| member.voter);
+        let replaces_voter = voters.clone().any(|member| member.name == name);
+        let voters = voters
+            .filter(|member| member.name != name)
+            .map(|member| Member { name: member.name.clone(), address: member.address.clone() });
+        Ok(JoinAnswer::Issued(Admission {
+            certificate,
+            roots,
+            voters: voters.take(limits::VOTERS_MAX).collect(),
+            voter: role == Role::Voter || replaces_voter,
+        }))
+    }
+
+    async fn wait_until_current(&self) -> Result<(), JoinRefusal> {
+        wait_until_current(&self.node).await.map_err(|_| JoinRefusal::NotReady)
+    }
+}
+
+/// Returns the member that the certificate of the requester names. Refuses all other hosts.
+fn member_of<'a>(
+    requester: &JoinRequester,
+    status: &'a NodeStatus,
+) -> Result<&'a MemberStatus, JoinRefusal> {
+    let name = requester.identity.as_ref().map(Identity::name);
+    let mut members = status.replica.members.iter();
+    members.find(|member| name == Some(&member.name)).ok_or(JoinRefusal::NotMember)
+}
+
+/// Returns the role that the token allows for this host now, or the reason for refusing it.
+fn check_token(
+    token: &TokenRecord,
+    order: &JoinWithToken,
+    own_key: &str,
+    now: u64,
+) -> Result<Role, JoinRefusal> {
+    match &token.state {
+        TokenState::Revoked => return Err(JoinRefusal::Revoked),
+        TokenState::Used { name, key } if *name != order.name || key != own_key => {
+            return Err(JoinRefusal::Used);
+        }
+        TokenState::Open | TokenState::Used { .. } => {}
+    }
+    if has_expired(token.expires_ms, now) {
+        return Err(JoinRefusal::Expired);
+    }
+    if token.name.as_ref().is_some_and(|name| *name != order.name) {
+        return Err(JoinRefusal::TokenName);
+    }
+    match (token.role, order.voter) {
+        (Role::Learner, true) => Err(JoinRefusal::Role),
+        (Role::Voter, true) => Ok(Role::Voter),
+        (_, false) => Ok(Role::Learner),
+    }
+}
+
+/// Returns true if the configuration allows this name for a node.
+pub(super) fn is_member_name(name: &str) -> bool {
+    let good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+    name.bytes().next().is_some_and(|byte| byte.is_ascii_alphanumeric())
+        && name.len() <= NAME_BYTES_MAX
+        && name.bytes().all(good)
+}
+
+/// Returns true if members can dial this address.
+fn is_member_address(address: &str) -> bool {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-[]:".contains(&byte);
+    let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
+    address.len() <= limits::ADDRESS_BYTES_MAX
+        && address.bytes().all(plain)
+        && port.and_then(|(_, port)| port.parse::<u16>().ok()).is_some_and(|port| port > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::check_token;
+    use crate::engine::wire::{JoinRefusal, JoinWithToken};
+    use crate::server::enroll::records::{Role, TokenRecord, TokenState};
+
+    fn token() -> TokenRecord {
+        TokenRecord {
+            verifier: String::new(),
+            role: Role::Voter,
+            name: Some("web2".to_owned()),
+            replace: false,
+            expires_ms: 100,
+            made_on: "web1".to_owned(),
+            made_by: 0,
+            state: TokenState::Open,
+        }
+    }
+
+    fn order(name: &str, voter: bool) -> JoinWithToken {
+        let (token, address) = ("t".to_owned(), "a:1".to_owned());
+        let name = name.to_owned();
+        JoinWithToken { token, name, address, voter, request: Bytes::new(), proof: Bytes::new() }
+    }
+
+    #[test]
+    fn a_token_is_valid_once_for_its_name_role_and_life() {
+        let used = |name: &str, key: &str| TokenRecord {
+            state: TokenState::Used { name: name.to_owned(), key: key.to_owned() },
+            ..token()
+        };
+        let learner = TokenRecord { role: Role::Learner, ..token() };
+        let revoked = TokenRecord { state: TokenState::Revoked, ..token() };
+        let web2 = |voter| order("web2", voter);
+        for (token, order, now, wanted) in [
+            (token(), web2(true), 99, Ok(Role::Voter)),
+            (token(), web2(false), 99, Ok(Role::Learner)),
+            (token(), web2(true), 100, Err(JoinRefusal::Expired)),
+            (token(), order("web3", true), 0, Err(JoinRefusal::TokenName)),
+            (learner, web2(true), 0, Err(JoinRefusal::Role)),
+            (revoked, web2(true), 0, Err(JoinRefusal::Revoked)),
+            (used("web2", "own"), web2(true), 99, Ok(Role::Voter)),
+            (used("web2", "own"), web2(true), 100, Err(JoinRefusal::Expired)),
+            (used("web2", "other"), web2(true), 99, Err(JoinRefusal::Used)),
+            (used("web3", "own"), web2(true), 99, Err(JoinRefusal::Used)),
+        ] {
+            assert_eq!(check_token(&token, &order, "own", now), wanted, "{token:?}, {now}");
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Compares the members that the configuration file lists with those of the cluster.
+
+use std::collections::BTreeMap;
+
+use crate::engine::replica::{ReplicaStatus, Seed};
+
+/// Describes how the members of the cluster differ from those in the configuration file. The
+/// differences are only reported: the file counts only at the first boot.
+pub(super) fn members_differ(
+    seeds: &BTreeMap<String, Seed>,
+    replica: &ReplicaStatus,
+) -> Option<String> {
+    let role = |voter: bool| if voter { "voter" } else { "learner" };
+    let mut differences = Vec::new();
+    for member in &replica.members {
+        match seeds.get(&member.name) {
+            None => differences.push(format!(
+                "{} ({} at {}) is not in the file",
+                member.name,
+                role(member.voter),
+                member.address
+            )),
+            Some(seed) if (seed.voter, &seed.address) != (member.voter, &member.address) => {
+                differences.push(format!(
+                    "{} is a {} at {}, but in the file a {} at {}",
+                    member.name,
+                    role(member.voter),
+                    member.address,
+                    role(seed.voter),
+                    seed.address
+                ));
+            }
+            Some(_) => {}
+        }
+    }
+    let is_member = |name: &String| replica.members.iter().any(|member| member.name == *name);
+    let missing = seeds.keys().filter(|name| !is_member(name));
+    differences.extend(missing.map(|name| format!("{name} is in the file but is not a member")));
+    (!differences.is_empty()).then(|| {
+        format!(
+            "the members of the cluster differ from those in the configuration file, which counts \
+             only at the first boot: {}",
+            differences.join("; ")
+        )
+    })
+}

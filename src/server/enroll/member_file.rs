@@ -1,0 +1,205 @@
+//! The file `NAME.member`, in which a host remembers its cluster outside of its data directory.
+//!
+//! A host that has lost its data looks like a new one, and the first host of a cluster lists only
+//! itself in its configuration. This file keeps it from founding a second cluster, and tells it
+//! whom to ask for its place in the first (`node/bootstrap.rs`). It is not used for anything else,
+//! and a running daemon writes it again whenever it differs from the members in the log.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{Access, access};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::engine::replica::Seed;
+use crate::server::enroll::enrolment::{EnrollOptions, LiveOptions};
+use crate::server::enroll::records::decode;
+use crate::server::node::{Node, NodeStatus, Past, Topic};
+use crate::server::pki::{PkiError, replace_file};
+
+/// Longest time between two comparisons of the file with the members.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// For so long after `quorumd init`, a host without the file may be before its first start.
+const FIRST_START_WITHIN: Duration = Duration::from_secs(60 * 60);
+
+/// The places of one node's file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberFile {
+    cluster: String,
+    beside_certificate: PathBuf,
+    /// In `tls` beside the configuration, where the packaged daemon can write even if its
+    /// certificate is a credential or below `/etc/ssl`.
+    fallback: PathBuf,
+}
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Content {
+    cluster: String,
+    /// `None` between `quorumd init` and the first start.
+    cluster_id: Option<String>,
+    voters: BTreeMap<String, String>,
+    learners: BTreeMap<String, String>,
+}
+
+impl MemberFile {
+    /// Returns the file of the node `name` with these paths of certificate and configuration.
+    pub fn new(cluster: &str, name: &str, certificate: &Path, config: &Path) -> Self {
+        let file = format!("{name}.member");
+        Self {
+            cluster: cluster.to_owned(),
+            beside_certificate: certificate.with_file_name(&file),
+            fallback: config.with_file_name("tls").join(&file),
+        }
+    }
+
+    /// Records that the host is about to found a new cluster. Returns the path of the file.
+    pub fn write_as_new(&self) -> Result<&Path, PkiError> {
+        self.write(&Content { cluster: self.cluster.clone(), ..Content::default() })
+    }
+
+    /// Records the cluster and the members of a running node.
+    pub(super) fn update(&self, status: &NodeStatus) -> Result<&Path, PkiError> {
+        let half = |voter: bool| {
+            let members = status.replica.members.iter().filter(|member| member.voter == voter);
+            members.map(|member| (member.name.clone(), member.address.clone())).collect()
+        };
+        self.write(&Content {
+            cluster: self.cluster.clone(),
+            cluster_id: Some(status.replica.cluster.to_string()),
+            voters: half(true),
+            learners: half(false),
+        })
+    }
+
+    fn write(&self, content: &Content) -> Result<&Path, PkiError> {
+        let path = self.writable().unwrap_or(&self.beside_certificate);
+        if read(path).as_ref() != Some(content) {
+            let text = serde_json::to_string_pretty(content).expect("all keys are text");
+            replace_file(path, 0o644, &(text + "\n"))?;
+        }
+        Ok(path)
+    }
+
+    fn places(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.beside_certificate, &self.fallback].into_iter()
+    }
+
+    fn writable(&self) -> Option<&PathBuf> {
+        let may_write = |directory: &Path| access(directory, Access::WRITE_OK).is_ok();
+        self.places().find(|path| path.parent().is_some_and(may_write))
+    }
+
+    /// Returns the membership that the file records. A damaged file counts as one.
+    fn membership(&self) -> Option<Past> {
+        let newest_first = self.writable().into_iter().chain(self.places());
+        newest_first.filter(|path| path.exists() && !says_new(path)).find_map(|path| {
+            let content = match read(path) {
+                Some(it) if it.cluster != self.cluster || it.cluster_id.is_none() => return None,
+                content => content.unwrap_or_default(),
+            };
+            let seed = |voter| move |(name, address)| (name, Seed { address, voter });
+            let learners = content.learners.into_iter().map(seed(false));
+            let members = learners.chain(content.voters.into_iter().map(seed(true))).collect();
+            Some(Past::Member { file: path.clone(), members })
+        })
+    }
+}
+
+fn read(path: &Path) -> Option<Content> {
+    decode(&fs::read(path).ok()?)
+}
+
+/// Returns true if an operator has allowed a new cluster. Removing the file is not enough for that,
+/// because hosts of earlier versions have none either.
+fn says_new(path: &Path) -> bool {
+    fs::read(path).is_ok_and(|text| text.trim_ascii() == b"new")
+}
+
+/// Returns what this host knows about earlier clusters.
+pub fn past(options: &EnrollOptions) -> Past {
+    let file = &options.member_file;
+    if let Some(membership) = file.membership() {
+        return membership;
+    }
+    if options.listed.len() > 1 {
+        // The others know, and no cluster is founded without them.
+        return Past::New;
+    }
+    // `quorumd init` writes the file, so it was lost, or an earlier version made the host.
+    if options.renewed.is_some() && !file.places().any(|path| path.exists()) {
+        let file = file.beside_certificate.clone();
+        let made = options.roots.metadata().and_then(|found| found.modified());
+        return match made.ok().and_then(|made| made.elapsed().ok()) {
+            Some(age) if age < FIRST_START_WITHIN => Past::Unrecorded { file },
+            _ => Past::Member { file, members: BTreeMap::new() },
+        };
+    }
+    if file.writable().is_some() { Past::New } else { Past::Unknown }
+}
+
+/// Returns a warning if the node could found a second cluster after the loss of its data.
+pub(super) fn warning(options: &EnrollOptions, status: &NodeStatus) -> Option<String> {
+    let file = &options.member_file;
+    let has_grown = options.listed.len() == 1 && status.replica.members.len() > 1;
+    (has_grown && file.membership().is_none()).then(|| {
+        format!(
+            "the daemon cannot write {}, in which this host remembers its cluster: let it write \
+             in that directory, or add the other voters to `members` in the configuration",
+            file.beside_certificate.display()
+        )
+    })
+}
+
+/// Keeps the file up to date. Never returns.
+pub(super) async fn keep(node: Node, mut options: LiveOptions) {
+    let mut follower = node.follow(Topic::Status);
+    let mut has_failed = false;
+    loop {
+        let (file, status) = (options.borrow_and_update().member_file.clone(), node.status());
+        let updated = tokio::task::spawn_blocking(move || file.update(&status).map(drop)).await;
+        let error = updated.ok().and_then(Result::err);
+        if let Some(error) = error.as_ref().filter(|_| !has_failed) {
+            tracing::warn!("this host cannot remember its cluster: {error}");
+        }
+        has_failed = error.is_some();
+        tokio::select! {
+            () = follower.changed() => {}
+            Ok(()) = options.changed() => {}
+            () = sleep(CHECK_INTERVAL) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::fs;
+
+    use super::{MemberFile, Past, Seed};
+
+    #[test]
+    fn the_file_is_found_beside_the_configuration_and_counts_even_if_it_is_damaged() {
+        let home = tempfile::tempdir().unwrap();
+        let at = |path: &str| home.path().join(path);
+        let file = MemberFile::new("blue", "n1", &at("unwritable/node.pem"), &at("quorumd.yaml"));
+        file.write_as_new().expect_err("there is no place");
+        fs::create_dir(at("tls")).unwrap();
+        let path = at("tls/n1.member");
+        assert_eq!(file.write_as_new().unwrap(), path);
+        assert_eq!(file.membership(), None);
+        let text = r#"{"cluster":"blue","cluster_id":"1f","voters":{"n2":"a:1"},"learners":{}}"#;
+        let n2 = ("n2".to_owned(), Seed { address: "a:1".to_owned(), voter: true });
+        for (text, members) in [
+            (text, Some(BTreeMap::from([n2]))),
+            (&text[..20], Some(BTreeMap::new())),
+            (&text.replace("blue", "green"), None),
+        ] {
+            fs::write(&path, text).unwrap();
+            let wanted = members.map(|members| Past::Member { file: path.clone(), members });
+            assert_eq!(file.membership(), wanted, "{text}");
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Asks another member for its status.
+//!
+//! `issuer.rs` answers such requests. `api/cluster.rs` knows what a status contains.
+
+use bytes::Bytes;
+
+use crate::engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
+use crate::server::node::{NO_MAJORITY, Node};
+
+/// Returns the status of the member `name` at `address`, or the reason why there is none.
+pub(super) async fn ask(node: &Node, name: &str, address: &str) -> Result<Bytes, String> {
+    match node.ask_member(name, address, &JoinRequest::Status).await {
+        Ok(JoinAnswer::Status { json }) => Ok(json),
+        Ok(JoinAnswer::Refused(JoinRefusal::NotReady)) => {
+            let (there, status) = (node.introduce(name, address).await, node.status());
+            let members = &status.replica.members;
+            Err(match there {
+                Ok(there) if members.iter().all(|member| member.node != there.node) => format!(
+                    "the daemon there has lost its data: {NO_MAJORITY}; otherwise run `quorumctl \
+                     members replace {name}` on a voter"
+                ),
+                _ => "the daemon there is still starting, or is stopping".to_owned(),
+            })
+        }
+        Ok(JoinAnswer::Refused(JoinRefusal::NotMember)) => {
+            Err("the node there does not know this node as a member".to_owned())
+        }
+        Ok(JoinAnswer::Refused(refusal)) => Err(refusal.to_string()),
+        Ok(JoinAnswer::Ask { .. } | JoinAnswer::Issued(_)) => {
+            Err("the node there sent the answer to another request".to_owned())
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}

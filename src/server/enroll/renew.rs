@@ -1,0 +1,158 @@
+//! Renews this node's own certificate long before it expires.
+//!
+//! A node renews its certificate after about two thirds of the certificate's life, each node at a
+//! slightly different time. It creates a new key and asks a voter with the authority's key to sign
+//! the certificate, or signs it itself if it is such a voter. The node authenticates with its
+//! current certificate.
+//!
+//! Key and certificate are in one file, which is replaced in one step. So a crash leaves either the
+//! old pair or the new one.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use tokio::task::block_in_place;
+use tokio::time::sleep;
+
+use crate::engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
+use crate::server::enroll::enrolment::LiveOptions;
+use crate::server::enroll::keyring::Keyring;
+use crate::server::enroll::records::{SIGNERS, SignerRecord};
+use crate::server::enroll::store::list;
+use crate::server::node::{Node, NodeStatus};
+use crate::server::pki::{
+    CheckedRequest, Credentials, KeyRequest, Renewal, read_pem, replace_file, replace_obstacle,
+};
+
+/// Longest wait between two checks of the certificate. Timers notice neither a suspended host nor
+/// a corrected clock, so one long wait could end too late.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Shortest wait between two checks, and before the next attempt.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// After a failed attempt, the node waits for this fraction of the certificate's remaining life, so
+/// that there is always time for more attempts.
+const RETRY_PART: u32 = 20;
+
+/// Renews the certificate whenever it is due and the configuration asks for that. Never returns.
+pub(super) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions) {
+    let mut has_failed = false;
+    loop {
+        let options = live.borrow_and_update().clone();
+        let (renewal, wait) = match &options.renewed {
+            Some(own) => renew_if_due(&node, &keyring, own, &options.roots).await,
+            None => (Renewal::ByHand, CHECK_INTERVAL_MAX),
+        };
+        if let (Renewal::Failed(reason), false) = (&renewal, has_failed) {
+            tracing::warn!(reason, "cannot renew the certificate of this node; retrying");
+        }
+        has_failed = matches!(renewal, Renewal::Failed(_));
+        node.tls().set_renewal(renewal);
+        tokio::select! {
+            () = sleep(wait.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)) => {}
+            Ok(()) = live.changed() => {}
+        }
+    }
+}
+
+/// Returns the state of the renewal, and the time until the next check. `own` is the file with
+/// certificate and key, `roots` the file with the trusted roots.
+async fn renew_if_due(
+    node: &Node,
+    keyring: &Keyring,
+    own: &Path,
+    roots: &Path,
+) -> (Renewal, Duration) {
+    let (credentials, now) = (node.tls().credentials(), SystemTime::now());
+    let status = node.status();
+    // A signer whose clock was ahead has given itself a certificate that begins in the future.
+    let is_early = now < credentials.not_before() && keyring.signer(node, &status).is_some();
+    if !is_early && let Ok(left) = due(&credentials, status.replica.node.get()).duration_since(now)
+    {
+        // An obstacle is reported at once, because the renewal may be two months away.
+        return (replace_obstacle(own).map_or(Renewal::Automatic, Renewal::Failed), left);
+    }
+    match renew(node, keyring, own, roots).await {
+        Ok(()) => (Renewal::Automatic, CHECK_INTERVAL_MIN),
+        Err(reason) => {
+            let left = credentials.not_after().duration_since(now).unwrap_or_default();
+            (Renewal::Failed(reason), left / RETRY_PART)
+        }
+    }
+}
+
+/// Returns when the certificate must be renewed: after two thirds of its life, minus up to a
+/// twentieth. The reduction differs from node to node, so that nodes that were created together do
+/// not all renew at the same moment.
+fn due(credentials: &Credentials, spread: u64) -> SystemTime {
+    let begin = credentials.not_before();
+    let life = credentials.not_after().duration_since(begin).unwrap_or_default();
+    let twentieth = life / 20;
+    let part = u32::try_from(spread % 1_000).unwrap_or_default();
+    begin + life * 2 / 3 - twentieth * part / 1_000
+}
+
+/// Gets a certificate for a new key, replaces the file, and uses both for new connections.
+pub(super) async fn renew(
+    node: &Node,
+    keyring: &Keyring,
+    own: &Path,
+    roots: &Path,
+) -> Result<(), String> {
+    if let Some(obstacle) = replace_obstacle(own) {
+        return Err(obstacle);
+    }
+    let key = KeyRequest::create().map_err(|error| error.to_string())?;
+    let status = node.status();
+    let certificate = match keyring.signer(node, &status) {
+        Some(signer) => {
+            let request = CheckedRequest::read(key.der()).ok_or("the own request is invalid")?;
+            signer.sign(&request, &status.name).map_err(|error| error.to_string())?
+        }
+        None => ask(node, &status, &key).await?,
+    };
+    let trusted = read_pem(roots).map_err(|error| error.to_string())?;
+    let key = key.key_pem();
+    let credentials = Credentials::from_pem(&certificate, &key, &trusted, SystemTime::now());
+    let credentials = credentials.map_err(|error| error.to_string())?;
+    node.tls().accepts(&credentials).map_err(|error| error.to_string())?;
+    let replaced = block_in_place(|| replace_file(own, 0o600, &(certificate + &key)));
+    replaced.map_err(|error| error.to_string())?;
+    node.tls().replace(&credentials).map_err(|error| error.to_string())?;
+    tracing::info!("the certificate of this node has been renewed");
+    Ok(())
+}
+
+/// Asks the voters that can sign, one after the other, and returns the first certificate.
+async fn ask(node: &Node, status: &NodeStatus, key: &KeyRequest) -> Result<String, String> {
+    let request = JoinRequest::Renew { request: Bytes::copy_from_slice(key.der()) };
+    let signers = list::<SignerRecord>(node, SIGNERS);
+    // Without a leader, the records about signers may be outdated.
+    let able = status.replica.members.iter().filter(|member| {
+        status.replica.leader.is_none() || signers.iter().any(|(name, _)| *name == member.name)
+    });
+    let has_expired = node.tls().credentials().not_after() <= SystemTime::now();
+    let mut reasons = Vec::new();
+    for member in able.filter(|member| member.voter && member.node != status.replica.node) {
+        match node.ask_member(&member.name, &member.address, &request).await {
+            Ok(JoinAnswer::Issued(admission)) => return Ok(admission.certificate),
+            Ok(JoinAnswer::Ask { .. } | JoinAnswer::Status { .. }) => {
+                reasons.push(format!("{} cannot sign", member.name));
+            }
+            Ok(JoinAnswer::Refused(JoinRefusal::NotMember)) if has_expired => {
+                reasons.push(format!(
+                    "{} renews expired certificates only for a day after its start, so restart it; \
+                     if this node was removed or had a newer certificate, let it join again",
+                    member.name
+                ));
+            }
+            Ok(JoinAnswer::Refused(refusal)) => reasons.push(format!("{}: {refusal}", member.name)),
+            Err(error) => reasons.push(format!("{}: {error}", member.name)),
+        }
+    }
+    if reasons.is_empty() {
+        return Err("no known voter holds the key of the authority".to_owned());
+    }
+    Err(reasons.join("; "))
+}

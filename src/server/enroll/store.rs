@@ -1,0 +1,143 @@
+//! Reads and changes the records of this folder in the replicated store.
+//!
+//! A change that depends on a record compares the record's revision in the same transaction. If two
+//! nodes change the same record at the same time, only one of them succeeds.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::base::{Revision, Span};
+use crate::engine::replica::RequestError;
+use crate::engine::state::{
+    Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation,
+};
+use crate::server::enroll::records::{decode, encode};
+use crate::server::node::{Consistency, Node};
+use crate::support::os::millis_since_1970;
+
+/// Timeout of one read or change.
+pub(super) const TIMEOUT: Span = Span::from_secs(5);
+
+/// A record, with the revision of its last change.
+#[derive(Clone, Debug)]
+pub(super) struct Stored<T> {
+    pub(super) record: T,
+    pub(super) revision: Revision,
+}
+
+/// Waits until this node has applied all changes that were committed before the call.
+pub(super) async fn wait_until_current(node: &Node) -> Result<(), RequestError> {
+    node.barrier(Consistency::Linearizable, TIMEOUT).await
+}
+
+/// Returns the record under a key, as this node has it. Returns `None` if there is no readable
+/// record.
+pub(super) fn find<T: DeserializeOwned>(node: &Node, key: &str) -> Option<Stored<T>> {
+    let record = node.view().machine.get(key.as_bytes(), None).ok().flatten()?;
+    Some(Stored { record: decode(&record.value)?, revision: record.mod_revision })
+}
+
+/// Returns all readable records under a prefix, as this node has them. The names are the keys
+/// without the prefix.
+pub(super) fn list<T: DeserializeOwned>(node: &Node, prefix: &str) -> Vec<(String, Stored<T>)> {
+    let view = node.view();
+    let selection = Selection::Prefix(bytes(prefix));
+    let Ok(records) = view.machine.records(&selection, None, view.machine.revision()) else {
+        return Vec::new();
+    };
+    let found = records.filter_map(|record| {
+        let name = std::str::from_utf8(record.key.strip_prefix(prefix.as_bytes())?).ok()?;
+        let found = Stored { record: decode(&record.value)?, revision: record.mod_revision };
+        Some((name.to_owned(), found))
+    });
+    found.collect()
+}
+
+/// A change of several keys in one transaction.
+#[derive(Debug, Default)]
+pub(super) struct Change {
+    txn: Txn,
+}
+
+impl Change {
+    /// Makes the change only if the last change of `key` had this revision. Revision 0 means that
+    /// the key must not exist.
+    pub(super) fn only_if(mut self, key: &str, revision: Revision) -> Self {
+        self.txn.compares.push(Compare {
+            keys: Selection::Key(bytes(key)),
+            field: CompareField::ModRevision(revision),
+            op: CompareOp::Equal,
+        });
+        self
+    }
+
+    pub(super) fn put(mut self, key: &str, record: &impl Serialize) -> Self {
+        let value = encode(record);
+        self.txn.then.push(TxnOperation::Put { key: bytes(key), value, lease: None });
+        self
+    }
+
+    pub(super) fn delete(mut self, key: &str) -> Self {
+        self.txn.then.push(TxnOperation::Delete(Selection::Key(bytes(key))));
+        self
+    }
+
+    /// Submits the change. Returns true if it was made, and false if a condition failed. After an
+    /// error the change may have been made; the error says whether this is possible.
+    pub(super) async fn submit_to(self, node: &Node) -> Result<bool, RequestError> {
+        match node.submit(Operation::Txn(self.txn), None, TIMEOUT).await? {
+            Outcome::Txn { succeeded, .. } => Ok(succeeded),
+            Outcome::Duplicate => Err(RequestError::OutcomeUnknown),
+            _ => Ok(false),
+        }
+    }
+}
+
+fn bytes(key: &str) -> Bytes {
+    Bytes::copy_from_slice(key.as_bytes())
+}
+
+/// The clock of the log is ignored if it is ahead of the node's own clock by more than this. The
+/// cluster was then started with a wrong clock.
+const AHEAD_MAX_MS: u64 = 24 * 60 * 60 * 1_000;
+/// Longest life of a token's or joining host's record, plus an hour for clock differences.
+const LIFE_MAX_MS: u64 = 25 * 60 * 60 * 1_000;
+
+/// Returns true if a record has expired. An expiry that is further ahead than the longest life was
+/// written by a node with a wrong clock, and counts as expired.
+pub(super) fn has_expired(expires_ms: u64, now: u64) -> bool {
+    expires_ms <= now || expires_ms - now > LIFE_MAX_MS
+}
+
+/// Returns the time by which tokens expire, in milliseconds since 1970: the later one of this
+/// node's clock and the clock of the log.
+pub(super) fn now_ms(node: &Node) -> u64 {
+    let own = millis_since_1970(SystemTime::now());
+    later(own, node.view().machine.wall().0)
+}
+
+fn later(own: u64, log: u64) -> u64 {
+    if log.saturating_sub(own) > AHEAD_MAX_MS { own } else { own.max(log) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{has_expired, later};
+
+    const HOUR: u64 = 3_600_000;
+    const TEN_YEARS: u64 = 10 * 365 * 24 * HOUR;
+
+    #[test]
+    fn a_clock_ten_years_ahead_does_not_change_when_tokens_expire() {
+        let now = 56 * TEN_YEARS / 10;
+        let made_well = now + HOUR;
+        let made_ahead = now + TEN_YEARS + HOUR;
+        assert!(!has_expired(made_well, now) && has_expired(made_well, now + HOUR));
+        assert!(has_expired(made_ahead, now), "a token cannot live for ten years");
+        assert_eq!(later(now, now + HOUR), now + HOUR, "this node's clock is behind");
+        assert_eq!(later(now, now + TEN_YEARS), now, "the first leader's clock was wrong");
+    }
+}

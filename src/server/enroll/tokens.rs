@@ -1,0 +1,206 @@
+//! Creates, lists and revokes join tokens, through any member.
+//!
+//! `issuer.rs` marks tokens as used.
+
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use tokio::time::sleep;
+
+use crate::base::{Revision, Span, limits};
+use crate::server::enroll::records::{
+    Phase, ROTATION, Role, RotationRecord, SIGNERS, SignerRecord, TOKENS, TokenRecord, TokenState,
+};
+use crate::server::enroll::store::{
+    Change, Stored, find, has_expired, list, now_ms, wait_until_current,
+};
+use crate::server::enroll::{EnrollError, issuer};
+use crate::server::node::{Node, NodeStatus};
+use crate::server::pki::{JoinToken, Pin, is_token_id};
+
+/// How long to wait for a voter that can sign.
+const SIGNER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Wait between two attempts to find such a voter.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Shortest life of a token.
+const LIFE_MIN: Span = Span::from_secs(1);
+
+/// A request for a new token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewToken {
+    /// The highest role that the host can have.
+    pub role: Role,
+    /// How long the token is valid, at most [`limits::JOIN_TOKEN_LIFE_MAX`].
+    pub life: Span,
+    /// The only name for which the token can be used. `None` allows any name.
+    pub name: Option<String>,
+    /// True if the host replaces the member with this name.
+    pub replace: bool,
+    /// The user id of the caller.
+    pub uid: u32,
+}
+
+/// A token as administrators see it, without its secret. Only the user who created the token has
+/// the secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TokenInfo {
+    /// The token's id.
+    pub id: String,
+    /// The highest role that the host can have.
+    pub role: Role,
+    /// The only name for which the token can be used. `None` allows any name.
+    pub name: Option<String>,
+    /// True if the host replaces the member with this name.
+    pub replace: bool,
+    /// When the token expires, in milliseconds since 1970.
+    pub expires_ms: u64,
+    /// How long the token is still valid, in milliseconds. Zero if it has expired.
+    pub remaining_ms: u64,
+    /// The token's state: open, used or revoked.
+    pub state: TokenState,
+}
+
+/// Creates a token. Returns its whole text, which cannot be read again later.
+pub async fn create_token(
+    node: &Node,
+    order: &NewToken,
+) -> Result<(String, TokenInfo), EnrollError> {
+    let lives = LIFE_MIN..=limits::JOIN_TOKEN_LIFE_MAX;
+    if !lives.contains(&order.life) {
+        return Err(EnrollError::Invalid("a join token must live from 1s to 24h".to_owned()));
+    }
+    if order.name.as_deref().is_some_and(|name| !issuer::is_member_name(name)) {
+        return Err(EnrollError::Invalid("\"name\" is not a valid name of a node".to_owned()));
+    }
+    if order.replace && order.name.is_none() {
+        return Err(EnrollError::Invalid("\"replace\" requires a \"name\"".to_owned()));
+    }
+    wait_until_current(node).await?;
+    let give_up = Instant::now() + SIGNER_TIMEOUT;
+    let (status, (pin, addresses)) = loop {
+        let status = node.status();
+        match signers(node, &status, order) {
+            Ok(found) => break (status, found),
+            Err(error) if Instant::now() >= give_up => return Err(error),
+            // A cluster that has just started has no announced signer yet.
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    };
+    if list::<TokenRecord>(node, TOKENS).len() >= limits::JOIN_TOKENS_MAX {
+        let max = limits::JOIN_TOKENS_MAX;
+        let sentence = format!("there are already {max} join tokens: wait until some have expired");
+        return Err(EnrollError::Unmet(sentence));
+    }
+    let token = JoinToken::create(&status.cluster_name, pin, addresses);
+    let now = now_ms(node);
+    let record = TokenRecord {
+        verifier: URL_SAFE_NO_PAD.encode(token.verifier()),
+        role: order.role,
+        name: order.name.clone(),
+        replace: order.replace,
+        expires_ms: now.saturating_add(order.life.as_millis()),
+        made_on: status.name.clone(),
+        made_by: order.uid,
+        state: TokenState::Open,
+    };
+    let key = format!("{TOKENS}{}", token.id);
+    let made =
+        Change::default().only_if(&key, Revision(0)).put(&key, &record).submit_to(node).await?;
+    if !made {
+        return Err(EnrollError::Unmet("the token's id is already in use; try again".to_owned()));
+    }
+    let token_info = token_info(token.id.clone(), record, now);
+    tracing::info!(token = %token.id, role = ?order.role, uid = order.uid, "join token created");
+    Ok((token.reveal(), token_info))
+}
+
+/// Returns the pin of the current authority, and the addresses for the token: signers first, then
+/// other voters.
+fn signers(
+    node: &Node,
+    status: &NodeStatus,
+    order: &NewToken,
+) -> Result<(Pin, Vec<String>), EnrollError> {
+    let found = list::<SignerRecord>(node, SIGNERS);
+    let members = &status.replica.members;
+    let voter = |name: &str| members.iter().find(|member| member.voter && member.name == *name);
+    let mut able = found
+        .iter()
+        .filter_map(|(name, found)| Some((voter(name)?, Pin::parse(&found.record.pin)?)));
+    let Some((first, pin)) = able.next() else {
+        return Err(EnrollError::Unmet(
+            "no voter holds the key of the authority (`ca` in its configuration): issue \
+             certificates by hand, or copy the key to a voter (see docs/operations.md)"
+                .to_owned(),
+        ));
+    };
+    // A token for the old authority would be revoked in a moment. But the first phase may wait for
+    // a lost host, and goes on waiting until its replacement has joined.
+    let is_leaving =
+        find::<RotationRecord>(node, ROTATION).is_some_and(|Stored { record, .. }| {
+            record.old_pin == pin.to_string() && !(order.replace && record.phase == Phase::Trust)
+        });
+    if is_leaving || able.clone().any(|(_, other)| other != pin) {
+        return Err(EnrollError::Unmet(
+            "the authority is being rotated: create the token when `quorumctl ca status` shows \
+             that the rotation has ended"
+                .to_owned(),
+        ));
+    }
+    let mut addresses = vec![first.address.clone()];
+    addresses.extend(able.map(|(member, _)| member.address.clone()));
+    for member in members.iter().filter(|member| member.voter) {
+        if !addresses.contains(&member.address) {
+            addresses.push(member.address.clone());
+        }
+    }
+    Ok((pin, addresses))
+}
+
+/// Returns all tokens in the store, ordered by id. Expired tokens stay there for an hour.
+pub async fn list_tokens(node: &Node) -> Result<Vec<TokenInfo>, EnrollError> {
+    wait_until_current(node).await?;
+    let now = now_ms(node);
+    let tokens = list(node, TOKENS).into_iter();
+    Ok(tokens.map(|(id, found)| token_info(id, found.record, now)).collect())
+}
+
+/// Revokes a token. A token that was used or revoked before is not changed.
+pub async fn revoke_token(node: &Node, id: &str) -> Result<TokenInfo, EnrollError> {
+    if !is_token_id(id) {
+        return Err(EnrollError::TokenNotFound);
+    }
+    let key = format!("{TOKENS}{id}");
+    wait_until_current(node).await?;
+    loop {
+        let Some(Stored { mut record, revision }) = find::<TokenRecord>(node, &key) else {
+            return Err(EnrollError::TokenNotFound);
+        };
+        if record.state != TokenState::Open {
+            return Ok(token_info(id.to_owned(), record, now_ms(node)));
+        }
+        record.state = TokenState::Revoked;
+        if Change::default().only_if(&key, revision).put(&key, &record).submit_to(node).await? {
+            tracing::info!(token = %id, "join token revoked");
+            return Ok(token_info(id.to_owned(), record, now_ms(node)));
+        }
+    }
+}
+
+/// Revokes the open tokens from before the revision at which a new authority began to sign. They
+/// name the old one, so no host could use them.
+pub(super) async fn revoke_before(node: &Node, revision: Revision) -> Result<(), EnrollError> {
+    for (id, found) in list::<TokenRecord>(node, TOKENS) {
+        if found.record.state == TokenState::Open && found.revision < revision {
+            revoke_token(node, &id).await?;
+        }
+    }
+    Ok(())
+}
+
+fn token_info(id: String, record: TokenRecord, now: u64) -> TokenInfo {
+    let TokenRecord { role, name, replace, expires_ms, state, .. } = record;
+    let remaining_ms = if has_expired(expires_ms, now) { 0 } else { expires_ms - now };
+    TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state }
+}

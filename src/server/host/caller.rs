@@ -1,0 +1,71 @@
+//! Identifies the process at the other end of a local connection, by what the kernel reports.
+//!
+//! `access.rs` decides what a caller may do.
+
+use std::io;
+use std::sync::Arc;
+
+use tokio::net::{TcpStream, UnixStream};
+
+use crate::server::host::Process;
+
+use super::socket_owner::socket_owner;
+
+/// The process that called `connect(2)`, as the kernel recorded it then (unix(7), `SO_PEERCRED`).
+///
+/// The record does not change if the process passes its connection to another one, or later runs a
+/// program of another user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    /// The id of the user. On the TCP port this is the daemon's own user, because reading the file
+    /// with the token needs that user's rights.
+    pub uid: u32,
+    /// The id of the user's effective group.
+    pub gid: u32,
+    /// The process id in the daemon's pid namespace. `None` on the TCP port, and for a process that
+    /// this namespace does not show.
+    pub pid: Option<u32>,
+    /// The process itself, which stays the same even if the kernel reuses its id. `None` on the TCP
+    /// port, if the process has already ended, or if the daemon has too many open files.
+    pub process: Option<Arc<Process>>,
+    /// True if only the user is known. The groups of the user then apply. The process may have
+    /// fewer.
+    pub is_user_only: bool,
+}
+
+impl Caller {
+    /// Identifies the process that made the connection. Fails if the connection is already closed.
+    pub fn of(socket: &UnixStream) -> io::Result<Self> {
+        let credentials = socket.peer_cred()?;
+        let pid = credentials.pid().and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
+        let (uid, gid) = (credentials.uid(), credentials.gid());
+        let process = match Process::of_peer(socket, pid.unwrap_or(0), uid) {
+            Ok(process) => Some(Arc::new(process)),
+            Err(error) => {
+                tracing::debug!(%error, ?pid, "cannot open the process of a caller");
+                None
+            }
+        };
+        Ok(Self { uid, gid, pid, process, is_user_only: false })
+    }
+
+    /// Identifies the user that made a connection to a loopback port.
+    pub fn of_loopback(socket: &TcpStream) -> io::Result<Self> {
+        let client = socket.peer_addr()?;
+        let uid = socket_owner(client, socket.local_addr()?)?;
+        // If the connection is closed by now, another user's socket may have the same port.
+        socket.peer_addr()?;
+        Ok(Self { uid, is_user_only: true, ..Self::unknown() })
+    }
+
+    /// Creates a caller who may do nothing: the user and the group are `nobody` (65534).
+    pub fn unknown() -> Self {
+        Self { uid: 65_534, gid: 65_534, pid: None, process: None, is_user_only: false }
+    }
+
+    /// Creates the caller for a request with the token of the loopback port.
+    pub fn with_token() -> Self {
+        let (uid, gid) = (rustix::process::getuid(), rustix::process::getgid());
+        Self { uid: uid.as_raw(), gid: gid.as_raw(), ..Self::unknown() }
+    }
+}

@@ -1,0 +1,81 @@
+//! The handle through which the local API and the daemon use this folder.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::server::host::Bindings;
+use crate::server::node::Node;
+
+use super::refusal_log::RefusalLog;
+use super::{AccessRules, Denied};
+
+/// The services that one daemon offers on its host. Clones are cheap and share the same state.
+#[derive(Clone, Debug)]
+pub struct Host {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    node: Node,
+    bindings: Bindings,
+    /// The access rules in force. Each open stream receives new rules and checks its rights again.
+    /// Only the newest value matters.
+    access: watch::Sender<Arc<AccessRules>>,
+    refusals: RefusalLog,
+}
+
+impl Host {
+    /// Creates the services of a running node. Needs a running tokio runtime.
+    pub fn new(node: Node, rules: AccessRules) -> Self {
+        warn_of_hidden_cgroups(&rules);
+        let access = watch::Sender::new(Arc::new(rules));
+        let (bindings, refusals) = (Bindings::new(node.clone()), RefusalLog::default());
+        Self { shared: Arc::new(Shared { node, bindings, access, refusals }) }
+    }
+
+    /// Returns the node.
+    pub fn node(&self) -> &Node {
+        &self.shared.node
+    }
+
+    /// Returns the leases that are bound to processes.
+    pub fn bindings(&self) -> &Bindings {
+        &self.shared.bindings
+    }
+
+    /// Returns the access rules in force.
+    pub fn access(&self) -> Arc<AccessRules> {
+        self.shared.access.borrow().clone()
+    }
+
+    /// Replaces the access rules, for new requests and for open streams.
+    pub fn set_access(&self, rules: AccessRules) {
+        warn_of_hidden_cgroups(&rules);
+        self.shared.access.send_replace(Arc::new(rules));
+    }
+
+    /// Returns a receiver for new access rules.
+    pub fn access_changes(&self) -> watch::Receiver<Arc<AccessRules>> {
+        self.shared.access.subscribe()
+    }
+
+    /// Logs that a caller was refused, at most once per second for each user.
+    pub fn log_refusal(&self, denied: &Denied, pid: Option<u32>) {
+        self.shared.refusals.note(denied, pid, std::time::Instant::now());
+    }
+}
+
+fn warn_of_hidden_cgroups(rules: &AccessRules) {
+    let by_cgroup = rules.list().filter(|rule| rule.unit.is_some() || rule.cgroup.is_some());
+    let by_cgroup: Vec<&str> = by_cgroup.map(|rule| rule.name.as_str()).collect();
+    if !by_cgroup.is_empty() && !super::credentials::sees_cgroups() {
+        tracing::warn!(
+            rules = by_cgroup.join(", "),
+            "access rules with `unit` or `cgroup` match no program of the host, because this \
+             daemon cannot see their control groups: start its container with --pid=host \
+             --cgroupns=host"
+        );
+    }
+}

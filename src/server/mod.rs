@@ -1,0 +1,25 @@
+//! The program `quorumd`: the threads, clocks, files and sockets around one replica.
+//!
+//! Each module uses only the engine and those above it in this list:
+//!
+//! | module | job |
+//! |---|---|
+//! | [`pki`] | certificates and TLS settings |
+//! | [`peer`] | mTLS connections between daemons |
+//! | [`node`] | runs the replica and carries out its actions |
+//! | [`enroll`] | join tokens, certificate renewal and CA rotation |
+//! | [`host`] | local processes: their identity, their access rights and their leases |
+//! | [`telemetry`] | logs and metrics |
+//! | [`api`] | the HTTP API and the etcd-compatible API |
+//! | [`config`] | the configuration file |
+//! | [`daemon`] | starts, reloads and stops the process |
+
+pub mod api;
+pub mod config;
+pub mod daemon;
+pub mod enroll;
+pub mod host;
+pub mod node;
+pub mod peer;
+pub mod pki;
+pub mod telemetry;

@@ -1,0 +1,205 @@
+//! Finds the cluster of a blank node: asks the listed members until one of them provides the
+//! cluster's identity.
+//!
+//! `replica::Bootstrap` decides what the answers mean.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+
+use crate::base::{Rng, Span};
+use crate::engine::replica::{Bootstrap, BootstrapStep, Seed};
+use crate::engine::wire::{Genesis, Hello, HelloRefusal, LinkClass};
+use crate::server::node::error::StartError;
+use crate::server::node::peer_auth::NodePeerAuth;
+use crate::server::node::{Clock, StartPhase, Starting};
+use crate::server::peer::{PeerAuth, introduce};
+use crate::server::pki::LiveTls;
+
+/// Pause between two rounds of questions.
+const ROUND: Span = Span::from_millis(50);
+/// Longest pause between two rounds. The pause doubles while nothing changes.
+const ROUND_MAX: Span = Span::from_secs(1);
+/// How long a node with an unknown past listens before it founds a cluster alone. Members dial a
+/// lost peer at least once a second, and give up an attempt after two.
+const LISTEN: Span = Span::from_secs(4);
+
+/// What a host knows about earlier clusters without its data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Past {
+    /// It has been a member, and takes no part in the founding of another cluster.
+    Member {
+        /// The file that says so.
+        file: PathBuf,
+        /// The members that it knew last.
+        members: BTreeMap<String, Seed>,
+    },
+    /// It may take part in the founding of a cluster.
+    New,
+    /// It lists only itself, and could not have recorded a membership.
+    Unknown,
+    /// It lists only itself, and `quorumd init` of a version without the file has just made it.
+    /// Any other host with a certificate proves a past, because only a running cluster issues one.
+    Unrecorded {
+        /// The file that is missing.
+        file: PathBuf,
+    },
+}
+
+/// A blank node that looks for its cluster.
+pub(super) struct BlankNode<'a> {
+    pub(super) cluster_name: String,
+    pub(super) name: String,
+    pub(super) seeds: BTreeMap<String, Seed>,
+    pub(super) tls: &'a LiveTls,
+    pub(super) peer_auth: &'a Arc<NodePeerAuth>,
+    pub(super) starting: &'a Starting,
+}
+
+/// The result of one round of questions.
+#[derive(Debug, Default)]
+struct Round {
+    /// Set if a running cluster does not have this node as a member: whether it has another
+    /// member with this node's name, and the name of the member that answered.
+    unlisted: Option<(bool, String)>,
+    /// Set if another blank node rejected this one: its name and the reason.
+    refused: Option<(String, HelloRefusal)>,
+}
+
+/// Returns the cluster's identity once it is known. Retries for ever while members are missing, or
+/// while the cluster does not know this node. Publishes what it waits for, because an operator may
+/// start or add hosts at any time.
+pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, StartError> {
+    let seeds = newcomer.seeds.clone();
+    let (own, wall) = (newcomer.peer_auth.claim(), Clock.now().wall);
+    let mut bootstrap = Bootstrap::new(newcomer.name.clone(), &own, seeds, wall, rng);
+    match newcomer.starting.past {
+        Past::Member { .. } => bootstrap.forbid_founding(),
+        // Nobody can be asked, but the members of a cluster that this node has founded dial it.
+        Past::Unknown | Past::Unrecorded { .. } => {
+            newcomer.starting.waits(StartPhase::Listening);
+            let dialed = newcomer.peer_auth.hellos_changed.notified();
+            if tokio::time::timeout(LISTEN.as_duration(), dialed).await.is_ok() {
+                bootstrap.forbid_founding();
+            }
+        }
+        Past::New => {}
+    }
+    let mut pause = ROUND;
+    loop {
+        for (name, claim) in newcomer.peer_auth.hellos() {
+            bootstrap.seen(&name, &claim);
+        }
+        // Decided after all hellos, because any of them may come from a running cluster.
+        if let BootstrapStep::Adopt(genesis) = bootstrap.begin() {
+            return Ok(genesis);
+        }
+        let mut round = Round::default();
+        if let Some(genesis) = ask_all(newcomer, &mut bootstrap, &mut round).await {
+            return Ok(genesis);
+        }
+        newcomer.starting.waits(newcomer.phase_after(round, &bootstrap)?);
+        tokio::select! {
+            () = tokio::time::sleep(pause.as_duration()) => {}
+            () = newcomer.peer_auth.hellos_changed.notified() => pause = ROUND,
+        }
+        pause = pause.times(2).min(ROUND_MAX);
+    }
+}
+
+/// Asks all nodes at the same time, so that hosts that are gone do not delay the others.
+async fn ask_all(
+    newcomer: &BlankNode<'_>,
+    bootstrap: &mut Bootstrap,
+    round: &mut Round,
+) -> Option<Genesis> {
+    let mut asking = JoinSet::new();
+    for (name, address) in newcomer.contacts(&bootstrap.waiting_for()) {
+        let (tls, hello) = (newcomer.tls.current(), newcomer.hello(&name));
+        asking.spawn(async move { (name, introduce(&tls, &address, &hello).await) });
+    }
+    while let Some(asked) = asking.join_next().await {
+        let Ok((name, Ok(answer))) = asked else { continue };
+        match bootstrap.answered(&name, &answer) {
+            BootstrapStep::Adopt(genesis) => return Some(genesis),
+            BootstrapStep::Refused { by, refusal } => round.refused = Some((by, refusal)),
+            BootstrapStep::Unlisted { by, replaces } => {
+                // A member that lags may not know the member of this name yet.
+                round.unlisted = round.unlisted.take().max(Some((replaces, by)));
+            }
+            BootstrapStep::Wait => {}
+        }
+    }
+    None
+}
+
+impl BlankNode<'_> {
+    /// Returns the members that this host knew before it lost its data.
+    fn remembered(&self) -> impl Iterator<Item = (&String, &Seed)> {
+        match &self.starting.past {
+            Past::Member { members, .. } => members.iter(),
+            Past::New | Past::Unknown | Past::Unrecorded { .. } => Default::default(),
+        }
+    }
+
+    /// Returns the names and addresses of the `wanted` nodes, and of the voters that this host knew
+    /// last. A name can have two addresses, because either source may be the outdated one.
+    fn contacts(&self, wanted: &[String]) -> BTreeSet<(String, String)> {
+        let all = self.seeds.iter().chain(self.remembered());
+        all.filter(|(name, seed)| **name != self.name && (seed.voter || wanted.contains(name)))
+            .map(|(name, seed)| (name.clone(), seed.address.clone()))
+            .collect()
+    }
+
+    /// Returns what the node waits for after a round that brought no identity.
+    fn phase_after(&self, round: Round, bootstrap: &Bootstrap) -> Result<StartPhase, StartError> {
+        if let Some((replaces, by)) = round.unlisted {
+            return Ok(self.to_be_added(by, replaces));
+        }
+        let name = self.name.clone();
+        if let Some(by) = bootstrap.dialed_by()
+            && !self.contacts(&bootstrap.waiting_for()).iter().any(|(other, _)| other == by)
+        {
+            return Ok(StartPhase::AddressMissing { by: by.clone() });
+        }
+        match (&self.starting.past, round.refused) {
+            // Other blank nodes refuse a former member, and so may a stranger at an old address.
+            (Past::Member { file, .. } | Past::Unrecorded { file }, refused)
+                if !matches!(refused, Some((_, HelloRefusal::Format))) =>
+            {
+                Ok(StartPhase::DataLost { name, file: file.clone() })
+            }
+            // Without a running cluster, blank nodes that reject each other can never form one.
+            (_, Some((by, refusal))) => Err(StartError::Refused { by, refusal }),
+            (_, None) => Ok(StartPhase::FirstBoot { waiting_for: bootstrap.missing() }),
+        }
+    }
+
+    fn to_be_added(&self, by: String, replaces: bool) -> StartPhase {
+        let name = &self.name;
+        let command = if replaces && matches!(self.starting.past, Past::Member { .. }) {
+            format!("quorumctl members replace {name}")
+        } else if replaces {
+            // Another host had this name, perhaps at another address.
+            format!("quorumctl members replace {name} {}", self.seeds[name].address)
+        } else {
+            let has_voted = self.remembered().any(|(other, seed)| other == name && seed.voter);
+            let role = if has_voted { " --voter" } else { "" };
+            format!("quorumctl members add {name}={}{role}", self.seeds[name].address)
+        };
+        StartPhase::WaitingToBeAdded { by, replaces, command }
+    }
+
+    fn hello(&self, to_name: &str) -> Hello {
+        Hello {
+            class: LinkClass::Bootstrap,
+            cluster_name: self.cluster_name.clone(),
+            name: self.name.clone(),
+            to_name: to_name.to_owned(),
+            to_node: None,
+            claim: self.peer_auth.claim(),
+        }
+    }
+}

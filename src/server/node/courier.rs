@@ -1,0 +1,20 @@
+//! Hands answers to their callers. It is a task on their runtime, so that the replica thread wakes
+//! another thread once for all answers of a poll, and not for each.
+
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::oneshot;
+
+use crate::server::node::mailbox::Answer;
+
+/// The answers of one poll of the replica, with the callers that wait for them.
+pub(super) type Answers = Vec<(oneshot::Sender<Answer>, Answer)>;
+
+/// Runs until the replica thread has ended. `answers` needs no bound, because each caller has one.
+pub(super) async fn run(mut answers: UnboundedReceiver<Answers>) {
+    while let Some(batch) = answers.recv().await {
+        for (caller, answer) in batch {
+            // The caller may no longer wait.
+            let _ = caller.send(answer);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Watches the free space of the data directory. Writes are rejected before the disk is full,
+//! because a store cannot be used after an error of its file.
+//!
+//! While there is space, some is allocated beyond the end of `raft.log`. When another program then
+//! fills the disk, a follower goes on with it, and keeps serving and voting.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use rustix::fs::FallocateFlags;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use crate::engine::replica::Event;
+use crate::server::node::mailbox::Mailbox;
+use crate::server::node::runner::Gauges;
+
+/// Time between two checks of the free space.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Pause after an allocation that failed, or that the file system ignored.
+const ALLOCATE_RETRY: Duration = Duration::from_secs(60);
+
+/// Maximum number of bytes that are allocated ahead for the log: some 30,000 small writes.
+const SPARE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// Returns the free bytes that an unprivileged process may use on the file system of `path`
+/// (statvfs(3), `f_bavail`).
+pub fn free_bytes(path: &Path) -> std::io::Result<u64> {
+    let stat = rustix::fs::statvfs(path)?;
+    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
+/// A threshold with hysteresis: it is reached below `bytes`, and left only when a quarter more is
+/// free. Otherwise its state could alternate quickly.
+struct Threshold {
+    bytes: u64,
+    reached: bool,
+}
+
+impl Threshold {
+    /// Returns whether the threshold is reached now, and whether to report that: it is reached now,
+    /// or was before.
+    fn look(&self, free: u64) -> (bool, bool) {
+        let bound = if self.reached { self.bytes + self.bytes / 4 } else { self.bytes };
+        let reached = free < bound;
+        (reached, reached || self.reached)
+    }
+}
+
+/// Reports the free space until the node stops. Below `reserve` bytes, the node as a leader rejects
+/// writes. Below half of `reserve`, and with less than a quarter of the log's spare space left, the
+/// disk counts as full, and the node also rejects entries from other leaders.
+pub(super) async fn run(
+    data_dir: PathBuf,
+    reserve: u64,
+    gauges: Gauges,
+    mailbox: Mailbox,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let mut low = Threshold { bytes: reserve, reached: false };
+    let mut full = Threshold { bytes: reserve / 2, reached: false };
+    let (log_path, spare_wanted) = (data_dir.join("raft.log"), SPARE_BYTES_MAX.min(reserve / 4));
+    let state_path = data_dir.join("state.redb");
+    let mut allocate_from = Instant::now();
+    let mut ticks = tokio::time::interval(INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            // An error means that the last handle and all threads of the node are gone.
+            _ = stopped.wait_for(|&stopped| stopped) => return,
+        }
+        let Ok(bytes) = free_bytes(&data_dir) else { continue };
+        gauges.free_bytes.store(bytes, Ordering::Relaxed);
+        let (log_bytes, spare) = length_and_spare(&log_path);
+        gauges.raft_bytes.store(log_bytes, Ordering::Relaxed);
+        gauges.state_bytes.store(length_and_spare(&state_path).0, Ordering::Relaxed);
+        // The spare space is a part of the reserve.
+        let (is_low, tell_low) = low.look(bytes + spare.min(spare_wanted));
+        if is_low != low.reached {
+            log(is_low, bytes, reserve);
+        }
+        if !tell_low || mailbox.send_event(Event::DiskLow { low: is_low }) {
+            low.reached = is_low;
+        }
+        if spare < spare_wanted / 2
+            && bytes >= reserve / 2 + 2 * spare_wanted
+            && Instant::now() >= allocate_from
+        {
+            // Without it, as on ZFS, the node only stops earlier on a full disk.
+            let path = log_path.clone();
+            // It waits for the disk, which the callers' tasks on this thread must not.
+            let allocated = spawn_blocking(move || allocate_ahead(&path, spare_wanted)).await;
+            if !matches!(allocated, Ok(Ok(()))) || length_and_spare(&log_path).1 <= spare {
+                allocate_from = Instant::now() + ALLOCATE_RETRY;
+            }
+        }
+        // Repeated while the disk is full, because the writer reports "not full" after each
+        // successful write.
+        let (is_full, tell_full) =
+            full.look(if spare > spare_wanted / 4 { u64::MAX } else { bytes });
+        if !tell_full || mailbox.send_event(Event::Disk { full: is_full }) {
+            full.reached = is_full;
+        }
+    }
+}
+
+fn log(is_low: bool, free_bytes: u64, reserve_bytes: u64) {
+    if is_low {
+        tracing::error!(free_bytes, reserve_bytes, "the disk is nearly full: free some space");
+    } else {
+        tracing::info!(free_bytes, "the disk has space again");
+    }
+}
+
+/// Returns the length of a file, and the bytes that belong to it beyond its end.
+fn length_and_spare(path: &Path) -> (u64, u64) {
+    let Ok(file) = std::fs::metadata(path) else { return (0, 0) };
+    (file.len(), (file.blocks() * 512).saturating_sub(file.len()))
+}
+
+/// Allocates space beyond the end of a file, whose length and content stay as they are.
+fn allocate_ahead(path: &Path, bytes: u64) -> std::io::Result<()> {
+    let file = std::fs::File::options().write(true).open(path)?;
+    Ok(rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, file.metadata()?.len() + bytes)?)
+}

@@ -1,0 +1,383 @@
+//! The handle of a running node, used by the local API. It is cheap to clone, and its futures may
+//! be dropped at any await.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+
+use tokio::sync::{oneshot, watch};
+
+use crate::base::{Index, Instant, LeaseId, Revision, Span, Token, limits};
+use crate::engine::raft::Role;
+use crate::engine::replica::{Event, Promise, RequestError, Ticket, UnavailableReason, View};
+use crate::engine::state::{IdempotencyKey, Operation, Outcome, QueueName, Refusal};
+use crate::engine::watch::{Cursor, MessageCache, WatchError, WatchRequest};
+use crate::engine::wire::{MembersAction, MembersReply};
+use crate::server::node::error::Ended;
+use crate::server::node::introduce::Introducer;
+use crate::server::node::mailbox::{Answer, Mail, Mailbox};
+use crate::server::node::timings::{Timings, observe};
+use crate::server::node::wakeups::Wakeups;
+use crate::server::node::{Clock, NodeStatus, Subscription, Topic, Watcher};
+
+/// The state that a read must see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Consistency {
+    /// Everything that was committed before the read began.
+    Linearizable,
+    /// This node's own state, at `min_revision` or later.
+    Local {
+        /// A revision that the caller has already seen. `None` for any revision.
+        min_revision: Option<Revision>,
+    },
+}
+
+/// A handle of a running node.
+#[derive(Clone, Debug)]
+pub struct Node {
+    pub(super) shared: Arc<Shared>,
+}
+
+/// The data that the handles and the node's threads share.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) mailbox: Mailbox,
+    pub(super) view: Arc<RwLock<View>>,
+    pub(super) wakeups: Wakeups,
+    pub(super) renders: Mutex<MessageCache>,
+    pub(super) status: RwLock<Arc<NodeStatus>>,
+    pub(super) timings: Timings,
+    pub(super) draining: AtomicBool,
+    pub(super) introducer: Introducer,
+    pub(super) tickets: AtomicU64,
+    pub(super) ended: watch::Sender<Option<Arc<Ended>>>,
+    pub(super) stopped: watch::Sender<bool>,
+}
+
+/// Tells the replica, when dropped without an answer, that the caller no longer waits.
+struct Abandon<'a> {
+    mailbox: &'a Mailbox,
+    ticket: Option<Ticket>,
+}
+
+impl Drop for Abandon<'_> {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket {
+            // If the mailbox is full, the request just stays until its deadline.
+            self.mailbox.send_event(Event::Abandon(ticket));
+        }
+    }
+}
+
+impl Node {
+    /// Applies `operation` once. Resolves when this node's own replica has applied it.
+    ///
+    /// If this future is dropped, the write may still be applied. [`RequestError`] says for each
+    /// error whether the operation may have been applied.
+    pub async fn submit(
+        &self,
+        operation: Operation,
+        idempotency: Option<IdempotencyKey>,
+        timeout: Span,
+    ) -> Result<Outcome, RequestError> {
+        self.submit_as(None, operation, idempotency, timeout).await
+    }
+
+    /// Like [`submit`](Self::submit), for a user whom the changed keys remember.
+    pub async fn submit_as(
+        &self,
+        uid: Option<u32>,
+        operation: Operation,
+        idempotency: Option<IdempotencyKey>,
+        timeout: Span,
+    ) -> Result<Outcome, RequestError> {
+        let deadline = self.deadline(timeout);
+        let start = Clock.instant();
+        let event = |ticket| Event::Submit { ticket, operation, idempotency, uid, deadline };
+        let answer = self.ask(event).await;
+        if answer.is_ok() {
+            observe(&self.shared.timings.commit, Clock.instant().since(start));
+        }
+        answer
+    }
+
+    /// Waits until [`view`](Self::view) is as new as `consistency` requires.
+    ///
+    /// A node that has not received any state returns `NotReady`, instead of showing an empty
+    /// store.
+    pub async fn barrier(
+        &self,
+        consistency: Consistency,
+        timeout: Span,
+    ) -> Result<(), RequestError> {
+        let deadline = self.deadline(timeout);
+        match consistency {
+            Consistency::Linearizable => {
+                self.ask(|ticket| Event::Read { ticket, deadline }).await?;
+            }
+            Consistency::Local { min_revision } => {
+                let (applied, revision, removed) = {
+                    let view = self.view();
+                    (view.machine.applied_index(), view.machine.revision(), view.removed)
+                };
+                if let Some(removal) = removed {
+                    let reason = UnavailableReason::Removed(removal);
+                    return Err(RequestError::Unavailable(reason));
+                }
+                if applied == Index(0) {
+                    return Err(RequestError::NotReady);
+                }
+                if let Some(revision) = min_revision.filter(|&wanted| wanted > revision) {
+                    self.ask(|ticket| Event::WaitRevision { ticket, revision, deadline }).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks and returns the applied state, the history and the promises. Never hold the lock over
+    /// an await: the replica waits for it.
+    pub fn view(&self) -> RwLockReadGuard<'_, View> {
+        self.shared.view.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the latest status. It is refreshed with every change of role, leader, members or
+    /// readiness, and otherwise within a tenth of a second while anything happens.
+    pub fn status(&self) -> Arc<NodeStatus> {
+        Arc::clone(&self.shared.status.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns how long things take on this node, for the metrics.
+    pub fn timings(&self) -> &Timings {
+        &self.shared.timings
+    }
+
+    /// Renews a lease that only its caller keeps alive. Returns the new promise, or `Ok(None)` if
+    /// there is no such lease.
+    pub async fn keepalive(
+        &self,
+        lease: LeaseId,
+        timeout: Span,
+    ) -> Result<Option<Promise>, RequestError> {
+        let deadline = self.deadline(timeout);
+        let outcome = self.ask(|ticket| Event::Keepalive { ticket, lease, deadline }).await?;
+        match outcome {
+            Outcome::Refused(Refusal::LeaseNotFound { .. }) => Ok(None),
+            _ => Ok(self.promise(lease)),
+        }
+    }
+
+    /// Asks the leader how long a lease still lives. Returns `Ok(None)` if there is no such lease.
+    pub async fn lease_time(
+        &self,
+        lease: LeaseId,
+        timeout: Span,
+    ) -> Result<Option<Span>, RequestError> {
+        let deadline = self.deadline(timeout);
+        match self.ask(|ticket| Event::LeaseTime { ticket, lease, deadline }).await? {
+            Outcome::TimeLeft(left) => Ok(Some(left)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns until when a holder may rely on this lease, or `None` if this node has no promise
+    /// for it.
+    pub fn promise(&self, lease: LeaseId) -> Option<Promise> {
+        self.view().promises.promise(lease, Clock.instant())
+    }
+
+    /// Sends an order about the members to the leader, and returns the reply. For a leadership
+    /// transfer, the reply arrives after the transfer. If this future is dropped, the order may
+    /// still be carried out.
+    pub async fn order(
+        &self,
+        order: MembersAction,
+        timeout: Span,
+    ) -> Result<MembersReply, RequestError> {
+        let deadline = self.deadline(timeout);
+        let ticket = self.ticket();
+        let unanswered = match order {
+            MembersAction::Cancel { .. } | MembersAction::Change(_) => RequestError::OutcomeUnknown,
+            MembersAction::Report | MembersAction::Transfer { .. } => {
+                RequestError::Unavailable(UnavailableReason::ShuttingDown)
+            }
+        };
+        let (sender, receiver) = oneshot::channel();
+        let event = Event::Members { ticket, order, deadline };
+        let mailbox = &self.shared.mailbox;
+        mailbox.ask(Mail::OrderMembers(event, ticket, sender))?;
+        let mut guard = Abandon { mailbox, ticket: Some(ticket) };
+        let answer = receiver.await;
+        guard.ticket = None;
+        answer.unwrap_or(Err(unanswered))
+    }
+
+    /// Opens a watch stream.
+    pub fn watch(&self, request: WatchRequest) -> Result<Watcher, WatchError> {
+        self.watch_with(|view| Cursor::open(request, &view.history, &view.machine))
+    }
+
+    /// Opens a watch stream with the cursor that `open` returns.
+    pub fn watch_with(
+        &self,
+        open: impl FnOnce(&View) -> Result<Cursor, WatchError>,
+    ) -> Result<Watcher, WatchError> {
+        let view = self.view();
+        let cursor = open(&view)?;
+        let (id, notify) = self.wakeups().add_watcher(&cursor, &view.history);
+        drop(view);
+        Ok(Watcher::new(self.clone(), cursor, id, notify))
+    }
+
+    /// Subscribes to the changes of a topic from now on.
+    pub fn follow(&self, topic: Topic) -> Subscription {
+        Subscription::new(self.clone(), topic)
+    }
+
+    /// Revokes a lease in the background. Retries until the lease has ended, also when the leader
+    /// changes.
+    pub fn end_lease(&self, lease: LeaseId) {
+        self.send_reliably(Event::EndLeases(vec![lease]));
+    }
+
+    /// Revokes several leases with few entries, in the same way as [`end_lease`](Self::end_lease).
+    pub fn end_leases(&self, leases: Vec<LeaseId>) {
+        if !leases.is_empty() {
+            self.send_reliably(Event::EndLeases(leases));
+        }
+    }
+
+    /// Moves leases of earlier boots of this node to the current boot, in the background. Retries
+    /// until that is done. The processes that hold these leases must be alive.
+    pub fn adopt_leases(&self, leases: Vec<LeaseId>) {
+        if !leases.is_empty() {
+            self.send_reliably(Event::AdoptLeases(leases));
+        }
+    }
+
+    /// Never renews a bound lease again, because its holder is told that it is lost.
+    pub fn abandon_lease(&self, lease: LeaseId) {
+        self.send_reliably(Event::AbandonLease(lease));
+    }
+
+    /// Leaves a queue in the background. Retries until that is done.
+    pub fn leave_queue(&self, queue: QueueName, token: Token) {
+        self.send_reliably(Event::LeaveQueue { queue, token });
+    }
+
+    /// Returns the cache of encoded watch messages that several watchers share.
+    pub fn renders(&self) -> std::sync::MutexGuard<'_, MessageCache> {
+        self.shared.renders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Rejects new requests from now on. Requests under way still get their answers.
+    pub fn drain(&self) {
+        self.shared.draining.store(true, Ordering::Relaxed);
+        self.send_reliably(Event::Drain);
+    }
+
+    /// Returns true if [`drain`](Self::drain) was called.
+    pub fn is_draining(&self) -> bool {
+        self.shared.draining.load(Ordering::Relaxed)
+    }
+
+    /// Announces that this daemon stops, and resolves when the holders of short leases know that
+    /// these outlast a restart. Gives up if the cluster does not agree `within` this time.
+    pub async fn announce_restart(&self, within: Span) {
+        let node = self.status().replica.node;
+        let Some(notice) = self.view().restart_notice(node, Clock.instant()) else { return };
+        match self.submit(notice.operation, None, within).await {
+            Ok(_) => tokio::time::sleep(notice.linger.as_duration()).await,
+            Err(error) => tracing::warn!(%error, "short leases may not outlast a restart"),
+        }
+    }
+
+    /// Transfers leadership, if this node leads and another voter can lead. Resolves when this node
+    /// no longer leads, or when `within` has passed. Cancel-safe.
+    pub async fn transfer_leadership(&self, within: Span) {
+        self.send_reliably(Event::TransferLeadership);
+        let mut changes = self.follow(Topic::Status);
+        let gone = async {
+            loop {
+                let status = self.status();
+                let voters = status.replica.members.iter().filter(|member| member.voter).count();
+                if status.replica.role != Role::Leader || voters < 2 {
+                    return;
+                }
+                changes.changed().await;
+            }
+        };
+        // Without a transfer in time, the caller continues anyway.
+        let _ = tokio::time::timeout(within.as_duration(), gone).await;
+    }
+
+    /// Checks that the replica thread and the writer thread respond. Resolves with true once both
+    /// have handled this call, and with false if the node has stopped. While a thread hangs, this
+    /// call waits.
+    ///
+    /// Only one call may wait at a time. Dropping the future has no effect.
+    pub async fn check_threads(&self) -> bool {
+        let (answer, answered) = oneshot::channel();
+        self.shared.mailbox.check_threads(answer);
+        answered.await.is_ok()
+    }
+
+    /// Stops the threads and waits for them. Durable data is kept. Writes that were not
+    /// acknowledged may be lost, as after a crash.
+    pub async fn stop(&self) {
+        self.shared.mailbox.stop();
+        let mut stopped = self.shared.stopped.subscribe();
+        // The sender lives in `self`, so the channel cannot be closed.
+        let _ = stopped.wait_for(|&stopped| stopped).await;
+    }
+
+    /// Resolves with the reason when the node has stopped without being asked to.
+    pub async fn ended(&self) -> Arc<Ended> {
+        let mut ended = self.shared.ended.subscribe();
+        loop {
+            if let Some(reason) = ended.borrow_and_update().clone() {
+                return reason;
+            }
+            if ended.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    pub(super) fn wakeups(&self) -> &Wakeups {
+        &self.shared.wakeups
+    }
+
+    fn ticket(&self) -> Ticket {
+        Ticket(self.shared.tickets.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    fn deadline(&self, timeout: Span) -> Instant {
+        Clock.instant() + timeout.min(limits::TIMEOUT_MAX)
+    }
+
+    async fn ask(&self, event: impl FnOnce(Ticket) -> Event) -> Answer {
+        let ticket = self.ticket();
+        let (sender, receiver) = oneshot::channel();
+        let mailbox = &self.shared.mailbox;
+        let event = event(ticket);
+        // The sender is dropped without an answer only when the node stops. A write may have been
+        // sent by then, so its outcome is unknown. Other requests change nothing.
+        let unanswered = match &event {
+            Event::Submit { .. } => RequestError::OutcomeUnknown,
+            _ => RequestError::Unavailable(UnavailableReason::ShuttingDown),
+        };
+        mailbox.ask(Mail::Request(event, ticket, sender))?;
+        let mut guard = Abandon { mailbox, ticket: Some(ticket) };
+        let answer = receiver.await;
+        guard.ticket = None;
+        answer.unwrap_or(Err(unanswered))
+    }
+
+    /// Sends an event that must not be lost. For example, if the end of a lease were lost, the
+    /// host's own keepalives would renew the lease for ever. There are at most as many such events
+    /// as streams and requests.
+    pub(crate) fn send_reliably(&self, event: Event) {
+        // A stopped node sends no keepalives, so its leases expire without this event.
+        self.shared.mailbox.send_always(event);
+    }
+}

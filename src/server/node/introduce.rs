@@ -1,0 +1,108 @@
+//! Dials a node that an operator wants to add, to learn its incarnation. Also sends single requests
+//! to members: for this node's next certificate, and for their status.
+//!
+//! The leader decides whether a node is added.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::base::NodeId;
+use crate::engine::wire::{
+    Claim, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
+};
+use crate::server::node::Node;
+use crate::server::node::peer_auth::NodePeerAuth;
+use crate::server::peer::{JoinCall, PeerAuth, PeerError, PeerFault, introduce};
+use crate::server::pki::LiveTls;
+
+/// The data with which this node introduces itself to others.
+pub(super) struct Introducer {
+    pub(super) tls: LiveTls,
+    pub(super) cluster_name: String,
+    pub(super) name: String,
+    pub(super) peer_auth: Arc<NodePeerAuth>,
+}
+
+impl fmt::Debug for Introducer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Introducer").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// The node that answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Introduced {
+    /// Its incarnation.
+    pub node: NodeId,
+}
+
+/// The reason why the incarnation of a node is not known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum IntroductionError {
+    /// The node sent an answer that is invalid here.
+    #[error("it did not report its identity: compare the versions of both nodes")]
+    Odd,
+    /// The node could not be reached, or is another one than expected.
+    #[error("{0}")]
+    Peer(PeerError),
+    /// The node rejected this one.
+    #[error("it rejected this node: {0}")]
+    Refused(HelloRefusal),
+}
+
+impl Node {
+    /// Dials `address`, checks that the certificate there carries `name`, and returns the
+    /// incarnation of that node. Takes a few seconds at most.
+    pub async fn introduce(
+        &self,
+        name: &str,
+        address: &str,
+    ) -> Result<Introduced, IntroductionError> {
+        let Introducer { tls, cluster_name, name: own, peer_auth, .. } = &self.shared.introducer;
+        let hello = Hello {
+            class: LinkClass::Bootstrap,
+            cluster_name: cluster_name.clone(),
+            name: own.clone(),
+            to_name: name.to_owned(),
+            to_node: None,
+            claim: peer_auth.claim(),
+        };
+        match introduce(&tls.current(), address, &hello).await.map_err(IntroductionError::Peer)? {
+            HelloAnswer::Accepted { claim } | HelloAnswer::Blank { claim }
+                if claim.format < self.view().machine.format() =>
+            {
+                Err(IntroductionError::Refused(HelloRefusal::Format))
+            }
+            HelloAnswer::Accepted { claim: Claim { node, .. } }
+            | HelloAnswer::Blank { claim: Claim { node, .. } } => Ok(Introduced { node }),
+            HelloAnswer::Genesis(_) => Err(IntroductionError::Odd),
+            HelloAnswer::Refused(refusal) => Err(IntroductionError::Refused(refusal)),
+        }
+    }
+
+    /// Sends a request to the member at `address`, whose certificate must carry `name`, and returns
+    /// the answer. This node authenticates with its current certificate. Takes some seconds at
+    /// most.
+    pub async fn ask_member(
+        &self,
+        name: &str,
+        address: &str,
+        request: &JoinRequest,
+    ) -> Result<JoinAnswer, PeerError> {
+        let Introducer { tls, cluster_name, .. } = &self.shared.introducer;
+        let call = JoinCall::dial(Arc::clone(&tls.current().join_client), address).await?;
+        if call.identity().cluster() != cluster_name {
+            return Err(PeerFault::HelloRefused(HelloRefusal::CertificateCluster).into());
+        }
+        if call.identity().name() != name {
+            return Err(PeerFault::HelloRefused(HelloRefusal::CertificateName).into());
+        }
+        call.ask(request).await
+    }
+
+    /// Returns the current TLS settings, which may be replaced while the node runs.
+    pub fn tls(&self) -> &LiveTls {
+        &self.shared.introducer.tls
+    }
+}

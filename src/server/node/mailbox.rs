@@ -1,0 +1,158 @@
+//! The queue of events for the replica thread.
+//!
+//! Senders are the callers' tasks, the disk task, and the writer and saver threads. The queue is
+//! closed when the node has stopped. It holds at most `limits::MAILBOX_EVENTS_MAX` events. When it
+//! is full:
+//!
+//! - A caller's request is rejected.
+//! - Some events are still accepted, because their number is limited otherwise: reports of the
+//!   writer and saver threads, which have one write or save each under way; the watchdog's check;
+//!   and the ends of leases and places whose connection closed.
+//!
+//! The limit is a counter beside an unbounded channel, because some events must always fit.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::sync::oneshot;
+
+use crate::base::limits;
+use crate::engine::replica::{Event, RequestError, Ticket, UnavailableReason};
+use crate::engine::state::Outcome;
+use crate::engine::wire::MembersReply;
+
+/// The answer to a caller's request.
+pub(super) type Answer = Result<Outcome, RequestError>;
+
+/// The answer to an order about the members.
+pub(super) type MembersAnswered = Result<MembersReply, RequestError>;
+
+/// One item for the replica thread.
+#[derive(Debug)]
+pub(super) enum Mail {
+    /// An event with a ticket, and where to send its answer.
+    Request(Event, Ticket, oneshot::Sender<Answer>),
+    /// An order about the members, and where to send its reply.
+    OrderMembers(Event, Ticket, oneshot::Sender<MembersAnswered>),
+    /// The watchdog's check. The replica thread passes it to the writer thread, which answers.
+    CheckThreads(oneshot::Sender<()>),
+    /// Stop after everything before this item was handled.
+    Stop,
+    /// An event without an answer.
+    OneWay(Event),
+}
+
+/// The sending side of the mailbox. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(super) struct Mailbox {
+    sender: UnboundedSender<Mail>,
+    waiting: Arc<AtomicUsize>,
+}
+
+/// The receiving side of the mailbox.
+#[derive(Debug)]
+pub(super) struct Inbox {
+    receiver: UnboundedReceiver<Mail>,
+    waiting: Arc<AtomicUsize>,
+}
+
+impl Mailbox {
+    /// Creates a mailbox and its receiving side.
+    pub(super) fn new() -> (Self, Inbox) {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let waiting = Arc::new(AtomicUsize::new(0));
+        (Self { sender, waiting: Arc::clone(&waiting) }, Inbox { receiver, waiting })
+    }
+
+    /// Sends a caller's request without waiting. Fails if the mailbox is full or the node has
+    /// stopped.
+    pub(super) fn ask(&self, mail: Mail) -> Result<(), RequestError> {
+        if self.is_full() {
+            return Err(RequestError::TooManyRequests);
+        }
+        let is_taken = self.send(mail);
+        is_taken.then_some(()).ok_or(RequestError::Unavailable(UnavailableReason::ShuttingDown))
+    }
+
+    /// Sends an event without waiting. Returns false if the event was dropped, because the mailbox
+    /// is full or the node has stopped.
+    pub(super) fn send_event(&self, event: Event) -> bool {
+        !self.is_full() && self.send(Mail::OneWay(event))
+    }
+
+    /// Sends an event even if the mailbox is full. Use this only for events whose number is limited
+    /// otherwise. Returns false if the node has stopped.
+    pub(super) fn send_always(&self, event: Event) -> bool {
+        self.send(Mail::OneWay(event))
+    }
+
+    /// Sends the watchdog's check even if the mailbox is full: there is only one at a time.
+    pub(super) fn check_threads(&self, answer: oneshot::Sender<()>) {
+        // If the node has stopped, the answer's sender is dropped, and the watchdog notices that.
+        self.send(Mail::CheckThreads(answer));
+    }
+
+    /// Asks the replica thread to stop.
+    pub(super) fn stop(&self) {
+        // If the node has already stopped, there is nothing to do.
+        self.send(Mail::Stop);
+    }
+
+    /// Returns true if the mailbox is full. Senders that check at the same moment may each add one
+    /// more event. That is harmless, because the limit only protects the memory.
+    fn is_full(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) >= limits::MAILBOX_EVENTS_MAX
+    }
+
+    /// Returns false if the node has stopped.
+    fn send(&self, mail: Mail) -> bool {
+        // Counted before the item can be received, so that the counter never falls below zero.
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        self.sender.send(mail).is_ok()
+    }
+}
+
+impl Inbox {
+    pub(super) fn is_empty(&self) -> bool {
+        self.receiver.is_empty()
+    }
+
+    /// Waits for the next item. Returns `None` if all senders are gone. Nothing is lost if the
+    /// future is dropped.
+    pub(super) async fn receive(&mut self) -> Option<Mail> {
+        let mail = self.receiver.recv().await?;
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        Some(mail)
+    }
+
+    /// Returns the next item, or `None` if the mailbox is empty.
+    pub(super) fn try_receive(&mut self) -> Option<Mail> {
+        let mail = self.receiver.try_recv().ok()?;
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        Some(mail)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Mail, Mailbox};
+    use crate::base::limits;
+    use crate::engine::replica::{Event, RequestError};
+
+    #[test]
+    fn full_mailbox_rejects_callers_but_accepts_disk_reports() {
+        let (mailbox, mut inbox) = Mailbox::new();
+        for _ in 0..limits::MAILBOX_EVENTS_MAX {
+            assert!(mailbox.send_event(Event::Timeout));
+        }
+        assert!(!mailbox.send_event(Event::Timeout));
+        let refused = mailbox.ask(Mail::OneWay(Event::Timeout));
+        assert_eq!(refused, Err(RequestError::TooManyRequests));
+        assert!(mailbox.send_always(Event::Saved));
+        for _ in 0..2 {
+            assert!(inbox.try_receive().is_some());
+        }
+        assert!(mailbox.send_event(Event::Timeout), "each received event makes room for another");
+    }
+}

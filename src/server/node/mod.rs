@@ -1,0 +1,71 @@
+//! The running daemon around one replica: its threads, tasks, files and clocks.
+//!
+//! This folder moves bytes and wakes tasks. It decides nothing that could lose, duplicate or
+//! mislabel a request.
+//!
+//! | thread or task | owns | input | ends |
+//! |---|---|---|---|
+//! | `replica` thread (`runner.rs`) | `Replica`, waiting callers | mailbox, peers | on request |
+//! | tasks of `peer/`, on the same thread | connections | sockets | with the thread |
+//! | `writer` thread (`writer.rs`) | `raft.log` | writes, in order | after the replica thread |
+//! | `saver` thread (`saver.rs`) | `state.redb` | one save at a time | after the replica thread |
+//! | disk task (`disk.rs`) | nothing | a timer | when the node stops |
+//! | courier task (`courier.rs`) | nothing | answers | after the replica thread |
+//! | callers' tasks (`handle.rs`) | nothing | their own requests | at any time |
+//!
+//! Only the replica thread changes the view. All others read it under a read lock, which they never
+//! hold over an await. The replica thread handles all waiting events, polls the replica once, and
+//! carries out the actions in order. It also runs the connections to other members, so that a frame
+//! and the replica need no other thread (`consensus_thread.rs`).
+//!
+//! Writes and saves run in parallel to the replica thread. A fatal error of either ends the process
+//! through [`Ended`]: after a failed sync, the page cache may show data that is not on the disk
+//! (Rebello et al., USENIX ATC 2020).
+
+mod bootstrap;
+mod clock;
+mod consensus_thread;
+mod courier;
+mod disk;
+mod diverged_file;
+mod error;
+#[cfg(test)]
+mod failed_disk_test;
+mod handle;
+mod introduce;
+mod mailbox;
+#[cfg(test)]
+mod node_test;
+mod pauses;
+mod peer_auth;
+mod runner;
+mod saver;
+mod start;
+mod starting;
+mod status;
+mod threads;
+mod timings;
+mod wakeups;
+mod writer;
+
+pub use crate::server::peer::PeerStatus;
+pub use crate::server::pki::{Expiry, ExpiryKind};
+pub use bootstrap::Past;
+pub use clock::Clock;
+pub use disk::free_bytes;
+pub use diverged_file::refuse_diverged;
+pub use error::{Ended, StartError};
+pub use handle::{Consistency, Node};
+pub use introduce::{Introduced, IntroductionError};
+pub use start::Options;
+pub use starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};
+pub use status::{NodeStatus, StorageStatus};
+pub use timings::{PeerHistograms, Timings, duration_histogram, observe};
+pub use wakeups::{Subscription, Topic, Watcher};
+
+/// The types of orders about the members and their replies. The local API and the leader use the
+/// same ones.
+pub use crate::engine::raft::{Goal, Member, Membership};
+pub use crate::engine::wire::{
+    ChangeReport, MembersAction, MembersRefusal, MembersReply, Newcomer, WantedMembers,
+};

@@ -1,0 +1,322 @@
+//! Decides for `peer/` which nodes may connect, based on the replica's `KnownPeers`. Also evaluates
+//! when other nodes reject this one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{Notify, mpsc};
+
+use crate::base::{NodeId, limits};
+use crate::engine::replica::KnownPeers;
+use crate::engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
+use crate::server::node::Past;
+use crate::server::node::error::Ended;
+use crate::server::peer::PeerAuth;
+
+/// Decides about connections of one node, before and after the node belongs to a cluster.
+pub(super) struct NodePeerAuth {
+    known_peers: Mutex<Arc<Mutex<KnownPeers>>>,
+    /// False while the node loads its files. Its members may be outdated until then.
+    has_replica: AtomicBool,
+    /// The last claim of each node that sent a hello while this one was blank.
+    hellos: Mutex<BTreeMap<String, Claim>>,
+    /// Notified only about news, because blank nodes would otherwise wake each other without end.
+    pub(super) hellos_changed: Notify,
+    past: Past,
+    /// The last rejection by each peer that has not accepted this node since. Contains only reasons
+    /// that must be repeated before they count.
+    refusals: Mutex<BTreeMap<String, HelloRefusal>>,
+    /// The voters in the log at the start, to which the data directory gave its last promises.
+    voters_before: BTreeSet<String>,
+    reports: mpsc::UnboundedSender<PeerReport>,
+}
+
+/// A report of other nodes about this node.
+#[derive(Debug)]
+pub(super) enum PeerReport {
+    /// The process must end.
+    Ended(Ended),
+    /// True: so many voters report the removal of this node that the others are no quorum. False:
+    /// one of them accepts this node again.
+    Removed(bool),
+}
+
+impl NodePeerAuth {
+    /// Creates the `PeerAuth` of a node. `voters_before` are the voters in its log.
+    pub(super) fn new(
+        known_peers: KnownPeers,
+        voters_before: BTreeSet<String>,
+        past: &Past,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<PeerReport>) {
+        // Unbounded, because such events are rare, or end the process.
+        let (reports, receiver) = mpsc::unbounded_channel();
+        let peer_auth = Self {
+            known_peers: Mutex::new(Arc::new(Mutex::new(known_peers))),
+            has_replica: AtomicBool::new(false),
+            hellos: Mutex::default(),
+            hellos_changed: Notify::new(),
+            past: past.clone(),
+            refusals: Mutex::default(),
+            voters_before,
+            reports,
+        };
+        (Arc::new(peer_auth), receiver)
+    }
+
+    /// Uses the known peers of the replica, and accepts links from now on.
+    pub(super) fn set_known_peers(&self, known_peers: Arc<Mutex<KnownPeers>>) {
+        *lock(&self.known_peers) = known_peers;
+        self.has_replica.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the nodes that have sent a hello to this blank node: other blank members, and
+    /// members that miss this node or want to add it.
+    pub(super) fn hellos(&self) -> BTreeMap<String, Claim> {
+        lock(&self.hellos).clone()
+    }
+
+    /// Returns the answer of this node while it is blank, and notes who has asked.
+    fn answer_as_blank(&self, hello: &Hello, answer: HelloAnswer) -> HelloAnswer {
+        let from_member = matches!(hello.claim.state, ClaimedState::Member { .. });
+        let not_ready = HelloAnswer::Refused(HelloRefusal::NotReady);
+        let (counts, answer) = match self.past {
+            _ if from_member => (true, answer),
+            Past::New => (matches!(answer, HelloAnswer::Blank { .. }), answer),
+            Past::Member { .. } | Past::Unknown => (false, not_ready),
+            Past::Unrecorded { .. } => (true, not_ready),
+        };
+        let mut hellos = lock(&self.hellos);
+        let has_room = hellos.len() < limits::MEMBERS_MAX || hellos.contains_key(&hello.name);
+        if has_room && counts {
+            let before = hellos.insert(hello.name.clone(), hello.claim.clone());
+            if before.as_ref() != Some(&hello.claim) {
+                self.hellos_changed.notify_one();
+            }
+        }
+        answer
+    }
+
+    fn known_peers(&self) -> Arc<Mutex<KnownPeers>> {
+        Arc::clone(&lock(&self.known_peers))
+    }
+
+    /// Decides what to do after a rejection of this node. Only rejections by voters count, because
+    /// this node gave its votes and acknowledgements to voters.
+    ///
+    /// `RolledBack` ends the process when the same voter answers so twice in a row. One voter must
+    /// be enough: only the leader that received an acknowledgement remembers it. The second answer
+    /// refers to a new claim of this node, so an outdated claim does not end the process. After a
+    /// false alarm, the supervisor restarts the process and the node continues. A node whose disk
+    /// was rolled back is rejected again.
+    ///
+    /// `Removed` and `ClusterIdentity` count when so many voters answer so that the others are no
+    /// quorum. A single voter may lag or belong to another cluster. Nodes of another cluster that
+    /// dial this one count too, because the members that this node knows may be unreachable.
+    ///
+    /// `ClusterIdentity` ends the process for good, and therefore also needs two voters: one voter
+    /// against this node does not show which of them has the wrong directory. The two then exchange
+    /// nothing, and connect again when the wrong one is repaired.
+    fn notice_refusal(&self, by: &str, refusal: HelloRefusal, known: &BTreeSet<String>) {
+        let mut refusals = lock(&self.refusals);
+        let is_certain = match refusal {
+            HelloRefusal::RolledBack => {
+                let is_voter = known.contains(by) || self.voters_before.contains(by);
+                is_voter && refusals.insert(by.to_owned(), refusal) == Some(refusal)
+            }
+            HelloRefusal::ClusterIdentity | HelloRefusal::Removed => {
+                refusals.insert(by.to_owned(), refusal);
+                let saying = known.iter().filter(|name| refusals.get(*name) == Some(&refusal));
+                let at_least = if refusal == HelloRefusal::Removed { 1 } else { 2 };
+                saying.count() >= known.len().div_ceil(2).max(at_least)
+            }
+            _ => false,
+        };
+        drop(refusals);
+        if !is_certain {
+            return;
+        }
+        let reports = match refusal {
+            HelloRefusal::Removed => PeerReport::Removed(true),
+            _ => PeerReport::Ended(Ended::Refused { by: by.to_owned(), refusal }),
+        };
+        // The receiver lives as long as the process.
+        let _ = self.reports.send(reports);
+    }
+
+    /// Forgets the peer's last rejection, because the two nodes have accepted each other.
+    fn forget_refusal(&self, by: &str) {
+        let refusal = lock(&self.refusals).remove(by);
+        if refusal.is_some() {
+            // The receiver lives as long as the process.
+            let _ = self.reports.send(PeerReport::Removed(false));
+        }
+    }
+}
+
+impl PeerAuth for NodePeerAuth {
+    fn claim(&self) -> Claim {
+        lock(&self.known_peers()).claim()
+    }
+
+    fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
+        let known_peers = self.known_peers();
+        let mut known_peers = lock(&known_peers);
+        let answer = known_peers.answer_hello(hello);
+        if known_peers.cluster().is_none() {
+            return self.answer_as_blank(hello, answer);
+        }
+        match &answer {
+            HelloAnswer::Accepted { .. } if hello.class == LinkClass::Consensus => {
+                if !self.has_replica.load(Ordering::Relaxed) {
+                    return HelloAnswer::Refused(HelloRefusal::NotReady);
+                }
+                known_peers.mark_claim(&hello.claim);
+                // A peer that dials this node knows it as a member, but has not checked its log.
+                if lock(&self.refusals).get(&hello.name) != Some(&HelloRefusal::RolledBack) {
+                    self.forget_refusal(&hello.name);
+                }
+            }
+            HelloAnswer::Refused(refusal @ HelloRefusal::ClusterIdentity) => {
+                self.notice_refusal(&hello.name, *refusal, &known_peers.voters());
+            }
+            HelloAnswer::Accepted { .. } | HelloAnswer::Blank { .. } => {}
+            HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) => {}
+        }
+        answer
+    }
+
+    fn accept_answer(&self, peer_name: &str, answer: &HelloAnswer) -> Result<NodeId, HelloRefusal> {
+        let known_peers = self.known_peers();
+        let mut known_peers = lock(&known_peers);
+        let accepted = known_peers.accept_answer(peer_name, answer);
+        match answer {
+            HelloAnswer::Accepted { claim, .. } if accepted.is_ok() => {
+                self.forget_refusal(peer_name);
+                known_peers.mark_claim(claim);
+            }
+            HelloAnswer::Refused(refusal) => {
+                self.notice_refusal(peer_name, *refusal, &known_peers.voters());
+            }
+            _ => {}
+        }
+        accepted
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // No critical section leaves a value half changed, even after a panic.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use tokio::sync::mpsc::UnboundedReceiver;
+
+    use super::{NodePeerAuth, Past, PeerReport};
+    use crate::base::{Boot, ClusterId, Index, NodeId, Term};
+    use crate::engine::raft::{Member, Membership};
+    use crate::engine::replica::KnownPeers;
+    use crate::engine::wire::{Claim, ClaimedState, Genesis, HelloAnswer, HelloRefusal};
+    use crate::server::peer::PeerAuth;
+
+    fn claim(node: u64) -> Claim {
+        let state = ClaimedState::Member {
+            cluster: ClusterId(1),
+            term: Term(1),
+            last_term: Term(1),
+            last_index: Index(1),
+            membership: Index(0),
+        };
+        Claim { node: NodeId(node), boot: Boot(1), format: 1, state }
+    }
+
+    /// Returns the `NodePeerAuth` of the first of `count` voters, and its reports.
+    fn peer_auth(count: u64) -> (std::sync::Arc<NodePeerAuth>, UnboundedReceiver<PeerReport>) {
+        let voters: BTreeSet<NodeId> = (1..=count).map(NodeId).collect();
+        let member = |node: &NodeId| {
+            (*node, Member { name: format!("n{node}"), address: format!("n{node}:1") })
+        };
+        let members: BTreeMap<NodeId, Member> = voters.iter().map(member).collect();
+        let membership = Membership::new(voters, BTreeSet::new(), BTreeSet::new(), members);
+        let membership = membership.expect("all vote");
+        let genesis = Genesis {
+            cluster: ClusterId(1),
+            membership: membership.clone(),
+            index: Index(0),
+            epoch: None,
+            format: None,
+        };
+        let committed = (Index(5), membership);
+        let known_peers = KnownPeers::member(claim(1), genesis, committed, Vec::new());
+        // The node has started when n2 was the only voter.
+        NodePeerAuth::new(known_peers, ["n2".to_owned()].into(), &Past::New)
+    }
+
+    #[test]
+    fn the_only_other_voter_cannot_end_this_node_by_being_of_another_cluster() {
+        let (peer_auth, mut reports) = peer_auth(2);
+        let refusal = HelloRefusal::ClusterIdentity;
+        assert_eq!(peer_auth.accept_answer("n2", &HelloAnswer::Refused(refusal)), Err(refusal));
+        assert!(reports.try_recv().is_err());
+    }
+
+    #[test]
+    fn report_of_a_single_voter_does_not_count() {
+        for refusal in [HelloRefusal::Removed, HelloRefusal::ClusterIdentity] {
+            let (peer_auth, mut reports) = peer_auth(3);
+            for by in ["n2", "n2", "n9"] {
+                let refused = peer_auth.accept_answer(by, &HelloAnswer::Refused(refusal));
+                assert_eq!(refused, Err(refusal));
+                assert!(
+                    reports.try_recv().is_err(),
+                    "{by} is a single voter or no voter: {refusal:?}"
+                );
+            }
+            let _ = peer_auth.accept_answer("n3", &HelloAnswer::Refused(refusal));
+            match (refusal, reports.try_recv()) {
+                (HelloRefusal::Removed, Ok(PeerReport::Removed(true))) => {}
+                (HelloRefusal::ClusterIdentity, Ok(PeerReport::Ended(_))) => {}
+                (refusal, other) => panic!("{refusal:?}: {other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn accepting_peer_withdraws_its_earlier_rejection() {
+        let (peer_auth, mut reports) = peer_auth(3);
+        for by in ["n2", "n3"] {
+            let _ = peer_auth.accept_answer(by, &HelloAnswer::Refused(HelloRefusal::Removed));
+        }
+        assert!(matches!(reports.try_recv(), Ok(PeerReport::Removed(true))));
+        let accepted = HelloAnswer::Accepted { claim: claim(2) };
+        assert_eq!(peer_auth.accept_answer("n2", &accepted), Ok(NodeId(2)));
+        assert!(matches!(reports.try_recv(), Ok(PeerReport::Removed(false))));
+    }
+
+    #[test]
+    fn rollback_counts_when_one_voter_repeats_it() {
+        let (peer_auth, mut reports) = peer_auth(3);
+        let mut has_ended = || {
+            std::iter::from_fn(|| reports.try_recv().ok())
+                .any(|it| matches!(it, PeerReport::Ended(_)))
+        };
+        let refused = HelloAnswer::Refused(HelloRefusal::RolledBack);
+        for by in ["n9", "n9", "n9", "n3", "n2"] {
+            let _ = peer_auth.accept_answer(by, &refused);
+            assert!(!has_ended(), "{by} is no voter, or may have read an old claim");
+        }
+        let accepted = HelloAnswer::Accepted { claim: claim(2) };
+        assert_eq!(
+            peer_auth.accept_answer("n2", &accepted),
+            Ok(NodeId(2)),
+            "the fresh claim is good"
+        );
+        let _ = peer_auth.accept_answer("n2", &refused);
+        assert!(!has_ended(), "n2 has accepted the node since its last rejection");
+        let _ = peer_auth.accept_answer("n3", &refused);
+        assert!(has_ended(), "n3 has rejected the node twice in a row");
+    }
+}

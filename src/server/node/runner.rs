@@ -1,0 +1,329 @@
+//! The thread that owns the replica: handles all waiting events, polls the replica once, and
+//! carries out its actions in order.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, PoisonError};
+
+use tokio::sync::mpsc::{Receiver, UnboundedSender};
+use tokio::sync::oneshot;
+
+use crate::base::{Instant, NodeId, Span};
+use crate::engine::raft::{Member, PersistToken};
+use crate::engine::replica::{Action, Event, Replica, ReplicaStatus, Ticket, View};
+use crate::server::node::courier::Answers;
+use crate::server::node::diverged_file;
+use crate::server::node::error::Ended;
+use crate::server::node::handle::Shared;
+use crate::server::node::mailbox::{Answer, Inbox, Mail, MembersAnswered};
+use crate::server::node::pauses::Pauses;
+use crate::server::node::saver::Work;
+use crate::server::node::timings::RoundTrips;
+use crate::server::node::writer::Write;
+use crate::server::node::{Clock, NodeStatus, PeerStatus, StorageStatus};
+use crate::server::peer::{Inbound, Links, Target};
+
+/// Maximum number of events between two polls of the replica. Large enough that many requests share
+/// one disk write, and small enough that callers do not wait long for each other.
+const BATCH_EVENTS_MAX: usize = 4_096;
+/// Longest time that a stop waits for the last requests. They release the places of the callers
+/// that have just left, which would otherwise block their queues until their leases expire.
+const LAST_REQUESTS_WAIT: Span = Span::from_millis(700);
+/// Maximum age of the published status while anything happens.
+const STATUS_AGE_MAX: Span = Span::from_millis(100);
+
+/// Measurements of the node's disk, updated by other threads and tasks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Gauges {
+    pub(super) raft_bytes: Arc<AtomicU64>,
+    pub(super) state_bytes: Arc<AtomicU64>,
+    pub(super) free_bytes: Arc<AtomicU64>,
+    pub(super) last_write_micros: Arc<AtomicU64>,
+}
+
+/// The parts of a status that never change.
+#[derive(Clone, Debug)]
+pub(super) struct Facts {
+    pub(super) name: String,
+    pub(super) cluster_name: String,
+    pub(super) data_dir: String,
+    pub(super) reserve_bytes: u64,
+    pub(super) store_bytes_max: u64,
+    pub(super) started: Instant,
+}
+
+/// The replica thread and all that it owns.
+pub(super) struct Runner {
+    pub(super) replica: Replica,
+    pub(super) shared: Arc<Shared>,
+    pub(super) inbox: Inbox,
+    /// Messages and events from `peer/`. While this queue is full, nothing is read from members.
+    pub(super) inbound: Receiver<Inbound>,
+    pub(super) courier: UnboundedSender<Answers>,
+    /// The queue of the writer thread. Unbounded, because the replica must never wait for the
+    /// writer, which itself reports to the replica. Raft limits its length by windows and
+    /// uncommitted bytes.
+    pub(super) writes: Sender<Write>,
+    /// The queue of the saver thread. Holds at most one save, and one job for each snapshot in
+    /// transfer.
+    pub(super) saves: Sender<Work>,
+    pub(super) links: Arc<Links>,
+    pub(super) gauges: Gauges,
+    pub(super) facts: Facts,
+    pub(super) contacts: BTreeMap<NodeId, Member>,
+    pub(super) waiting: HashMap<Ticket, oneshot::Sender<Answer>>,
+    pub(super) waiting_orders: HashMap<Ticket, oneshot::Sender<MembersAnswered>>,
+    pub(super) status_at: Instant,
+    pub(super) pauses: Pauses,
+    pub(super) round_trips: RoundTrips,
+}
+
+impl Runner {
+    /// Runs until the node is stopped, or until a fatal error.
+    pub(super) async fn run(mut self) -> Result<(), Ended> {
+        self.update_contacts();
+        self.refresh_status();
+        // One timer for all rounds: tokio would wake this thread once more for each new one.
+        let mut timer = std::pin::pin!(tokio::time::sleep(std::time::Duration::ZERO));
+        let mut stop_by = None;
+        loop {
+            let deadline = self.replica.next_deadline().into_iter().chain(stop_by).min();
+            if let Some(deadline) = deadline {
+                let at =
+                    tokio::time::Instant::now() + deadline.since(Clock.instant()).as_duration();
+                // Most rounds move the deadline, and a round too many costs less than following it.
+                if timer.is_elapsed() || at < timer.deadline() {
+                    timer.as_mut().reset(at);
+                }
+            }
+            let start;
+            let mut stop = tokio::select! {
+                mail = self.inbox.receive() => match mail {
+                    Some(mail) => {
+                        start = Clock.instant();
+                        self.take(mail)
+                    }
+                    None => return Ok(()),
+                },
+                Some(inbound) = self.inbound.recv() => {
+                    start = Clock.instant();
+                    self.receive(inbound);
+                    false
+                }
+                () = timer.as_mut(), if deadline.is_some() => {
+                    start = Clock.instant();
+                    false
+                }
+            };
+            for _ in 1..BATCH_EVENTS_MAX {
+                if let Ok(inbound) = self.inbound.try_recv() {
+                    self.receive(inbound);
+                } else if let Some(mail) = self.inbox.try_receive() {
+                    stop |= self.take(mail);
+                } else {
+                    break;
+                }
+            }
+            let actions = self.replica.poll(Clock.now());
+            self.perform_all(actions)?;
+            if Clock.instant().since(self.status_at) >= STATUS_AGE_MAX {
+                self.refresh_status();
+            }
+            self.pauses.add(start, Clock.instant());
+            stop_by = stop_by.or(stop.then(|| start + LAST_REQUESTS_WAIT));
+            if stop_by.is_some_and(|end| start >= end || self.replica.status().pending == 0) {
+                let last = Box::new(self.replica.last_write());
+                // Closed only if the writer has failed, which itself ends the process.
+                let _ = self.writes.send(Write::Batch(PersistToken::default(), last));
+                return Ok(());
+            }
+            // Without this, the connections would wait for as long as there are events.
+            if !self.inbox.is_empty() || timer.is_elapsed() {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Handles an event or a message of `peer/`.
+    fn receive(&mut self, inbound: Inbound) {
+        let now = Clock.now();
+        let event = match inbound {
+            Inbound::Down { peer, .. } => Event::PeerDown { peer },
+            Inbound::Message { from, message } => {
+                self.round_trips.received(from, &message, now.instant);
+                Event::PeerMessage { from, message }
+            }
+            Inbound::Up { peer, .. } => {
+                self.round_trips.reconnected(peer);
+                Event::PeerUp { peer }
+            }
+        };
+        self.replica.handle(now, event);
+    }
+
+    /// Handles one item of the mailbox. Returns true if the thread must stop.
+    fn take(&mut self, mail: Mail) -> bool {
+        match mail {
+            Mail::Request(event, ticket, sender) => {
+                self.waiting.insert(ticket, sender);
+                self.replica.handle(Clock.now(), event);
+            }
+            Mail::OrderMembers(event, ticket, sender) => {
+                self.waiting_orders.insert(ticket, sender);
+                self.replica.handle(Clock.now(), event);
+            }
+            Mail::CheckThreads(answer) => {
+                // Closed only if the writer has failed, which itself ends the process.
+                let _ = self.writes.send(Write::CheckThreads(answer));
+            }
+            Mail::Stop => return true,
+            Mail::OneWay(event) => {
+                if let Event::Abandon(ticket) = &event {
+                    self.waiting.remove(ticket);
+                    self.waiting_orders.remove(ticket);
+                }
+                self.replica.handle(Clock.now(), event);
+            }
+        }
+        false
+    }
+
+    fn perform_all(&mut self, actions: Vec<Action>) -> Result<(), Ended> {
+        let mut answers = Answers::new();
+        for action in actions {
+            self.perform(action, &mut answers)?;
+        }
+        if !answers.is_empty() {
+            // Closed only if the callers' runtime has ended.
+            let _ = self.courier.send(answers);
+        }
+        Ok(())
+    }
+
+    fn perform(&mut self, action: Action, answers: &mut Answers) -> Result<(), Ended> {
+        match action {
+            Action::Answer { ticket, result } => {
+                answers.extend(self.waiting.remove(&ticket).map(|caller| (caller, result)));
+            }
+            Action::Diverged(divergence) => {
+                if let Err(error) =
+                    diverged_file::write(Path::new(&self.facts.data_dir), &divergence)
+                {
+                    tracing::error!(%error, "the file `diverged` could not be written");
+                }
+                return Err(Ended::Diverged(divergence));
+            }
+            Action::Fatal(reason) => return Err(Ended::Fatal(reason)),
+            Action::MembersReply { ticket, result } => {
+                if let Some(sender) = self.waiting_orders.remove(&ticket) {
+                    // The caller may no longer wait.
+                    let _ = sender.send(result);
+                }
+            }
+            Action::Published(published) => {
+                if published.status {
+                    self.update_contacts();
+                    self.refresh_status();
+                }
+                if let Some(newest) = published.events.last() {
+                    self.shared.timings.published(newest.revision, Clock.instant());
+                }
+                let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
+                self.shared.wakeups.publish(&published, &view.machine);
+            }
+            Action::Save(changes) => {
+                // Closed only if the saver has failed, which itself ends the process.
+                let _ = self.saves.send(Work::Save(changes));
+            }
+            Action::Snapshot(job) => {
+                // Closed only if the saver has failed, which itself ends the process.
+                let _ = self.saves.send(Work::Snapshot(job));
+            }
+            Action::Send { to, message } => {
+                self.round_trips.sent(to, &message, Clock.instant());
+                // A message to a node without a link is dropped.
+                self.links.send(to, message);
+            }
+            Action::Write { token, batch } => {
+                // Closed only if the writer has failed, which itself ends the process.
+                let _ = self.writes.send(Write::Batch(token, Box::new(batch)));
+            }
+        }
+        Ok(())
+    }
+
+    fn refresh_status(&mut self) {
+        let replica = self.replica.status();
+        let status = Arc::new(self.status(replica));
+        *self.shared.status.write().unwrap_or_else(PoisonError::into_inner) = status;
+        self.status_at = Clock.instant();
+    }
+
+    fn update_contacts(&mut self) {
+        let contacts = self.replica.contacts();
+        if contacts == self.contacts {
+            return;
+        }
+        let target = |(&node, member): (&NodeId, &Member)| Target {
+            node,
+            name: member.name.clone(),
+            address: member.address.clone(),
+        };
+        self.links.set_targets(contacts.iter().map(target).collect());
+        self.round_trips.set_members(&contacts, &self.shared.timings.peer_round_trip);
+        self.contacts = contacts;
+    }
+
+    fn status(&mut self, replica: ReplicaStatus) -> NodeStatus {
+        let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
+        let links = self.links.status().peers;
+        let draining = self.shared.draining.load(Ordering::Relaxed);
+        let mut status = collect(&self.facts, &self.gauges, replica, &view, links, draining);
+        status.certificates = self.shared.introducer.tls.expiries();
+        status.longest_pause = self.pauses.longest();
+        status
+    }
+}
+
+/// Builds a status from its parts.
+pub(super) fn collect(
+    facts: &Facts,
+    gauges: &Gauges,
+    replica: ReplicaStatus,
+    view: &View,
+    links: Vec<PeerStatus>,
+    draining: bool,
+) -> NodeStatus {
+    let machine = &view.machine;
+    let gauge = |gauge: &AtomicU64| gauge.load(Ordering::Relaxed);
+    NodeStatus {
+        name: facts.name.clone(),
+        cluster_name: facts.cluster_name.clone(),
+        version: env!("CARGO_PKG_VERSION"),
+        replica,
+        revision: machine.revision(),
+        compact_revision: machine.compact_revision(),
+        epoch: machine.epoch(),
+        live_bytes: machine.live_bytes(),
+        history_bytes: machine.history_bytes(),
+        event_bytes: view.history.bytes(),
+        store_bytes_max: facts.store_bytes_max,
+        leases: machine.lease_count() as u64,
+        digest: machine.digest(),
+        storage: StorageStatus {
+            raft_bytes: gauge(&gauges.raft_bytes),
+            state_bytes: gauge(&gauges.state_bytes),
+            free_bytes: gauge(&gauges.free_bytes),
+            reserve_bytes: facts.reserve_bytes,
+            data_dir: facts.data_dir.clone(),
+            last_write: Span::from_micros(gauge(&gauges.last_write_micros)),
+        },
+        links,
+        certificates: Vec::new(),
+        longest_pause: Span::ZERO,
+        uptime: Clock.instant().since(facts.started),
+        draining,
+    }
+}

@@ -1,0 +1,224 @@
+//! Starts a node, in this order: directory, files, links, identity, replica, threads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::base::{Index, NodeId, Rng};
+use crate::engine::replica::{Bootstrap, Event, KnownPeers, Recovery, Replica, Seed};
+use crate::engine::state::{Row, StateMachine};
+use crate::engine::storage::{
+    Identity, RaftStore, RecoveredLog, StateStore, check, finish_install,
+};
+use crate::engine::wire::{Claim, ClaimedState};
+use crate::server::node::bootstrap::{self, BlankNode};
+use crate::server::node::consensus_thread::ConsensusThread;
+use crate::server::node::diverged_file::refuse_diverged;
+use crate::server::node::error::StartError;
+use crate::server::node::handle::Shared;
+use crate::server::node::introduce::Introducer;
+use crate::server::node::peer_auth::{NodePeerAuth, PeerReport};
+use crate::server::node::threads::{Stores, spawn};
+use crate::server::node::{Clock, Node, Past, StartPhase, Starting};
+use crate::server::peer::{JoinSender, Links};
+use crate::server::pki::LiveTls;
+use crate::support::os::random_u64;
+
+/// The settings of a node.
+#[derive(Debug)]
+pub struct Options {
+    /// The cluster's name.
+    pub cluster_name: String,
+    /// This node's name.
+    pub name: String,
+    /// The members from the configuration file. They count only at the first boot.
+    pub seeds: BTreeMap<String, Seed>,
+    /// The directory of `raft.log` and `state.redb`. Created with mode 0700 if it does not exist.
+    pub data_dir: PathBuf,
+    /// Writes are rejected below this many free bytes.
+    pub reserve_bytes: u64,
+    /// Settings of the replica.
+    pub replica: crate::engine::replica::Options,
+}
+
+/// Capacity of the channel between `peer/` and the replica thread. While it is full, nothing is
+/// read from the peers.
+const INBOUND_MAX: usize = 1_024;
+
+impl Node {
+    /// Starts a node on the current tokio runtime, listening for its peers on `listener`.
+    ///
+    /// With a blank data directory, this waits until all listed members were up together. If their
+    /// cluster already runs, it waits until this node is added. `starting` shows what the node
+    /// waits for.
+    pub async fn start(
+        options: Options,
+        listener: TcpListener,
+        tls: LiveTls,
+        joins: JoinSender,
+        starting: &Starting,
+    ) -> Result<Node, StartError> {
+        make_directory(&options.data_dir)?;
+        refuse_diverged(&options.data_dir)?;
+        let fresh = || Identity {
+            node: NodeId(random_u64() | 1),
+            name: options.name.clone(),
+            cluster_name: options.cluster_name.clone(),
+        };
+        let path = options.data_dir.join("raft.log");
+        let (mut raft_store, mut log) = RaftStore::open_path(&path, fresh)?;
+        check_identity(&options, &log)?;
+        starting.is(log.identity.node);
+        let known_peers = first_known_peers(&options, &starting.past, &log);
+        let (peer_auth, mut reports) = NodePeerAuth::new(known_peers, voters(&log), &starting.past);
+        let (sender, inbound) = tokio::sync::mpsc::channel(INBOUND_MAX);
+        let consensus = ConsensusThread::start().map_err(peer_port)?;
+        let link_options =
+            crate::server::peer::Options::new(&options.cluster_name, &options.name, random_u64());
+        let start_links =
+            || Links::start(listener, link_options, tls.clone(), peer_auth.clone(), sender, joins);
+        let links = consensus.enter(start_links).map_err(peer_port)?;
+        if log.genesis.is_none() {
+            let newcomer = BlankNode {
+                cluster_name: options.cluster_name.clone(),
+                name: options.name.clone(),
+                seeds: options.seeds.clone(),
+                tls: &tls,
+                peer_auth: &peer_auth,
+                starting,
+            };
+            let genesis = bootstrap::run(&newcomer, Rng::new(random_u64())).await;
+            if genesis.is_err() {
+                // Closes the peer port, so that another start can use it.
+                links.shutdown().await;
+            }
+            let genesis = genesis?;
+            raft_store.set_genesis(&genesis)?;
+            tracing::info!(cluster = %genesis.cluster, "this node now belongs to a cluster");
+            log.genesis = Some(genesis);
+        }
+        starting.waits(StartPhase::Loading);
+        let (state_store, machine) = open_state(&options.data_dir, &mut raft_store, &mut log)?;
+        let identity = log.identity.clone();
+        let recovery = Recovery { log, machine };
+        let seed = Rng::new(random_u64());
+        let replica = Replica::recover(recovery, options.replica.clone(), seed, Clock.instant())?;
+        peer_auth.set_known_peers(replica.shared_known_peers());
+        let stores = Stores { raft: raft_store, state: state_store, identity };
+        let introducer = Introducer {
+            tls,
+            cluster_name: options.cluster_name.clone(),
+            name: options.name.clone(),
+            peer_auth,
+        };
+        let node = spawn(options, replica, stores, links, introducer, (consensus, inbound));
+        let shared = Arc::clone(&node.shared);
+        tokio::spawn(async move {
+            while let Some(reports) = reports.recv().await {
+                forward_report(&shared, reports);
+            }
+        });
+        Ok(node)
+    }
+}
+
+fn peer_port(source: std::io::Error) -> StartError {
+    StartError::Io { what: "the peer port cannot be used".to_owned(), source }
+}
+
+/// Forwards what other nodes report about this node.
+fn forward_report(shared: &Shared, reports: PeerReport) {
+    match reports {
+        PeerReport::Ended(reason) => drop(shared.ended.send_replace(Some(Arc::new(reason)))),
+        PeerReport::Removed(removed) => {
+            // A stopped node does not need the report.
+            shared.mailbox.send_always(Event::RemovalReported { removed });
+        }
+    }
+}
+
+fn make_directory(path: &Path) -> Result<(), StartError> {
+    use std::os::unix::fs::DirBuilderExt;
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|source| {
+        StartError::Io {
+            what: format!("the data directory {} cannot be made", path.display()),
+            source,
+        }
+    })
+}
+
+/// Checks that the data directory belongs to this node and cluster.
+fn check_identity(options: &Options, log: &RecoveredLog) -> Result<(), StartError> {
+    let identity = &log.identity;
+    if identity.name == options.name && identity.cluster_name == options.cluster_name {
+        return Ok(());
+    }
+    Err(StartError::Directory {
+        path: options.data_dir.display().to_string(),
+        node: identity.name.clone(),
+        cluster: identity.cluster_name.clone(),
+    })
+}
+
+/// Returns the names of the voters in the newest configuration of the log.
+fn voters(log: &RecoveredLog) -> BTreeSet<String> {
+    log.membership().map(|membership| membership.voter_names()).unwrap_or_default()
+}
+
+fn first_known_peers(options: &Options, past: &Past, log: &RecoveredLog) -> KnownPeers {
+    let members_digest = match past {
+        // No configuration has an empty list, so no founder counts this node as one of its own.
+        Past::Member { .. } => Bootstrap::members_digest(&BTreeMap::new()),
+        Past::New | Past::Unknown | Past::Unrecorded { .. } => {
+            Bootstrap::members_digest(&options.seeds)
+        }
+    };
+    let claim = |state| Claim {
+        node: log.identity.node,
+        boot: log.boot,
+        format: options.replica.format,
+        state,
+    };
+    match &log.genesis {
+        None => KnownPeers::blank(claim(ClaimedState::Blank { members_digest })),
+        Some(genesis) => {
+            let last = log.entries.last();
+            let (last_term, last_index) =
+                last.map_or((log.cut.term, log.cut.index), |entry| (entry.term, entry.index));
+            let state = ClaimedState::Member {
+                cluster: genesis.cluster,
+                term: log.hard_state.term,
+                last_term,
+                last_index,
+                // The replica soon sets the correct index.
+                membership: Index(0),
+            };
+            let membership =
+                log.cut.membership.clone().unwrap_or_else(|| genesis.membership.clone());
+            KnownPeers::member(
+                claim(state),
+                genesis.clone(),
+                (Index(0), membership),
+                log.marks.clone(),
+            )
+        }
+    }
+}
+
+fn open_state(
+    data_dir: &Path,
+    raft_store: &mut RaftStore,
+    log: &mut RecoveredLog,
+) -> Result<(StateStore, Option<StateMachine>), StartError> {
+    let path = data_dir.join("state.redb");
+    let (store, rows) = StateStore::open_path(&path, &log.identity)?;
+    finish_install(raft_store, log, &store)?;
+    let meta = rows.iter().find_map(|(_, row)| match row {
+        Row::Meta(meta) => Some(meta),
+        _ => None,
+    });
+    check(log, meta)?;
+    let machine = if rows.is_empty() { None } else { Some(StateMachine::restore(rows)?) };
+    Ok((store, machine))
+}

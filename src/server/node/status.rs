@@ -1,0 +1,68 @@
+//! The status of a node: a copy that is refreshed regularly.
+
+use crate::base::{Epoch, Revision, Span};
+use crate::engine::replica::ReplicaStatus;
+use crate::server::peer::PeerStatus;
+use crate::server::pki::Expiry;
+
+/// A copy of a node's most important values.
+#[derive(Clone, Debug)]
+pub struct NodeStatus {
+    /// The node's name.
+    pub name: String,
+    /// The name of the node's cluster.
+    pub cluster_name: String,
+    /// The version of this program.
+    pub version: &'static str,
+    /// The status of the replica.
+    pub replica: ReplicaStatus,
+    /// The revision of the store on this node.
+    pub revision: Revision,
+    /// The oldest revision that can still be read on this node.
+    pub compact_revision: Revision,
+    /// The epoch of the revisions. It changes when `quorumd recover` starts a new history.
+    pub epoch: Epoch,
+    /// Memory used by the current keys and values, in bytes.
+    pub live_bytes: u64,
+    /// Memory used by all retained versions, in bytes.
+    pub history_bytes: u64,
+    /// Memory used by the events that are kept for watches, in bytes.
+    pub event_bytes: u64,
+    /// Bytes above which writes that add to the store are rejected.
+    pub store_bytes_max: u64,
+    /// Number of leases.
+    pub leases: u64,
+    /// The digest of the state at the applied index.
+    pub digest: u64,
+    /// The status of the disk.
+    pub storage: StorageStatus,
+    /// The links to the other members.
+    pub links: Vec<PeerStatus>,
+    /// The expiry of the certificates in use: first this node's own, then those of trusted
+    /// authorities.
+    pub certificates: Vec<Expiry>,
+    /// The longest time in the last one to two minutes in which the replica was busy without taking
+    /// events.
+    pub longest_pause: Span,
+    /// Time since the start of this process.
+    pub uptime: Span,
+    /// True if the node is about to stop.
+    pub draining: bool,
+}
+
+/// The status of a node's disk.
+#[derive(Clone, Debug)]
+pub struct StorageStatus {
+    /// Size of `raft.log` in bytes.
+    pub raft_bytes: u64,
+    /// Size of `state.redb` in bytes.
+    pub state_bytes: u64,
+    /// Free bytes on the file system of the data directory.
+    pub free_bytes: u64,
+    /// Writes are rejected below this many free bytes.
+    pub reserve_bytes: u64,
+    /// The path of the data directory.
+    pub data_dir: String,
+    /// Duration of the last write of the log, including its sync.
+    pub last_write: Span,
+}

@@ -1,0 +1,196 @@
+//! Starts the threads and tasks of a node, and handles the end of each thread.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::mpsc;
+use std::sync::{Arc, Mutex, RwLock};
+use std::thread;
+
+use tokio::sync::mpsc::{Receiver, unbounded_channel};
+use tokio::sync::watch;
+
+use crate::engine::replica::{OpenSnapshots, Replica};
+use crate::engine::storage::{Identity, RaftStore, StateStore};
+use crate::engine::watch::MessageCache;
+use crate::server::node::consensus_thread::ConsensusThread;
+use crate::server::node::error::Ended;
+use crate::server::node::handle::Shared;
+use crate::server::node::introduce::Introducer;
+use crate::server::node::mailbox::Mailbox;
+use crate::server::node::pauses::Pauses;
+use crate::server::node::runner::{Facts, Gauges, Runner, collect};
+use crate::server::node::saver::Saver;
+use crate::server::node::timings::{RoundTrips, Timings};
+use crate::server::node::wakeups::Wakeups;
+use crate::server::node::writer::Writer;
+use crate::server::node::{Clock, Node, Options, courier, disk};
+use crate::server::peer::{Inbound, Links};
+
+/// The two open files, and the identity of the node that they belong to.
+pub(super) struct Stores {
+    pub(super) raft: RaftStore,
+    pub(super) state: StateStore,
+    pub(super) identity: Identity,
+}
+
+/// Starts the threads and tasks around `replica`; see the table in `mod.rs`.
+pub(super) fn spawn(
+    options: Options,
+    replica: Replica,
+    stores: Stores,
+    links: Links,
+    introducer: Introducer,
+    (consensus, inbound): (ConsensusThread, Receiver<Inbound>),
+) -> Node {
+    let (raft_path, state_path) =
+        (options.data_dir.join("raft.log"), options.data_dir.join("state.redb"));
+    let (mailbox, inbox) = Mailbox::new();
+    let gauges = measure(&options.data_dir);
+    let facts = facts(&options);
+    let shared = share(&mailbox, (&facts, &gauges), &replica, introducer);
+    tokio::spawn(disk::run(
+        options.data_dir,
+        options.reserve_bytes,
+        gauges.clone(),
+        mailbox.clone(),
+        shared.stopped.subscribe(),
+    ));
+    let (courier, answers) = unbounded_channel();
+    tokio::spawn(courier::run(answers));
+    let (writes, write_queue) = mpsc::channel();
+    let (saves, save_queue) = mpsc::channel();
+    let writer = Writer {
+        store: stores.raft,
+        path: raft_path,
+        identity: stores.identity.clone(),
+        queue: write_queue,
+        next: VecDeque::new(),
+        mailbox: mailbox.clone(),
+        last_write: Arc::clone(&gauges.last_write_micros),
+        durations: shared.timings.log_write.clone(),
+    };
+    let writer = supervise("writer", &shared, move || writer.run());
+    let saver = Saver {
+        store: stores.state,
+        path: state_path,
+        identity: stores.identity,
+        queue: save_queue,
+        open_snapshots: OpenSnapshots::beside(replica.shared_view()),
+        mailbox,
+    };
+    let saver = supervise("saver", &shared, move || saver.run());
+    let runner = Runner {
+        replica,
+        shared: Arc::clone(&shared),
+        inbox,
+        inbound,
+        courier,
+        writes,
+        saves,
+        links: Arc::new(links),
+        gauges,
+        facts,
+        contacts: BTreeMap::new(),
+        waiting: HashMap::new(),
+        waiting_orders: HashMap::new(),
+        status_at: Clock.instant(),
+        pauses: Pauses::default(),
+        round_trips: RoundTrips::default(),
+    };
+    finish_when_stopped(vec![consensus.run(runner), writer, saver], &shared);
+    Node { shared }
+}
+
+fn facts(options: &Options) -> Facts {
+    Facts {
+        name: options.name.clone(),
+        cluster_name: options.cluster_name.clone(),
+        data_dir: options.data_dir.display().to_string(),
+        reserve_bytes: options.reserve_bytes,
+        store_bytes_max: options.replica.store_bytes_max,
+        started: Clock.instant(),
+    }
+}
+
+fn measure(data_dir: &std::path::Path) -> Gauges {
+    let gauges = Gauges::default();
+    let free = disk::free_bytes(data_dir).unwrap_or(u64::MAX);
+    gauges.free_bytes.store(free, std::sync::atomic::Ordering::Relaxed);
+    gauges
+}
+
+fn share(
+    mailbox: &Mailbox,
+    (facts, gauges): (&Facts, &Gauges),
+    replica: &Replica,
+    introducer: Introducer,
+) -> Arc<Shared> {
+    let first = {
+        let view = replica.shared_view();
+        let view = view.read().expect("no other thread uses this view yet");
+        collect(facts, gauges, replica.status(), &view, Vec::new(), false)
+    };
+    Arc::new(Shared {
+        mailbox: mailbox.clone(),
+        view: replica.shared_view(),
+        wakeups: Wakeups::default(),
+        renders: Mutex::new(MessageCache::default()),
+        status: RwLock::new(Arc::new(first)),
+        timings: Timings::default(),
+        draining: AtomicBool::new(false),
+        introducer,
+        tickets: AtomicU64::new(0),
+        ended: watch::Sender::new(None),
+        stopped: watch::Sender::new(false),
+    })
+}
+
+/// Starts a thread. If the thread fails or panics, the node ends with that reason.
+fn supervise(
+    name: &'static str,
+    shared: &Arc<Shared>,
+    body: impl FnOnce() -> Result<(), Ended> + Send + 'static,
+) -> thread::JoinHandle<()> {
+    let shared = Arc::clone(shared);
+    thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(move || report_end(name, &shared, body))
+        .expect("a thread can be started unless the system is out of resources")
+}
+
+/// Runs the body of a thread. If it fails or panics, the node ends with that reason.
+pub(super) fn report_end(
+    name: &'static str,
+    shared: &Shared,
+    body: impl FnOnce() -> Result<(), Ended>,
+) {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(body));
+    let reason = match result {
+        Ok(Ok(())) => return,
+        Ok(Err(reason)) => reason,
+        Err(_) => Ended::Thread(name),
+    };
+    shared.ended.send_if_modified(|current| {
+        let is_first = current.is_none();
+        if is_first {
+            *current = Some(Arc::new(reason));
+        }
+        is_first
+    });
+}
+
+/// Waits for all threads, then reports the end. The replica thread ends first. That closes the
+/// queues of the other two, which then end too.
+fn finish_when_stopped(threads: Vec<thread::JoinHandle<()>>, shared: &Arc<Shared>) {
+    let stopped = shared.stopped.clone();
+    thread::Builder::new()
+        .name("finish".to_owned())
+        .spawn(move || {
+            for thread in threads {
+                // `report_end` has already reported a panic.
+                let _ = thread.join();
+            }
+            stopped.send_replace(true);
+        })
+        .expect("a thread can be started unless the system is out of resources");
+}

@@ -1,0 +1,242 @@
+//! Wakes tasks when the view has changed: watchers by key, followers by topic.
+//!
+//! This file only wakes them: the tasks read the changes from the view. A wake-up is stored until
+//! its task waits, so none is lost between reading and waiting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+use crate::base::{LeaseId, Token, limits};
+use crate::engine::replica::Published;
+use crate::engine::state::{LeaseChange, QueueName, StateMachine};
+use crate::engine::watch::{Cursor, Delivery, History, Registry, WatcherId};
+use crate::server::node::Node;
+
+/// Something other than keys whose changes a task can follow.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// A lease: it began or ended, or this node's promise for it changed.
+    Lease(LeaseId),
+    /// The queue of a lock or election: a place was added, removed or changed.
+    Queue(QueueName),
+    /// The node's status: role, leader, members, readiness.
+    Status,
+    /// The end of a place's wait: it holds, its barrier is open, or it is gone.
+    Turn(QueueName, Token),
+}
+
+/// All tasks that wait for changes on one node.
+#[derive(Debug)]
+pub(super) struct Wakeups {
+    waiting: Mutex<Waiting>,
+}
+
+impl Default for Wakeups {
+    fn default() -> Self {
+        let registry = Registry::new(limits::WATCH_UNREAD_BYTES);
+        Self { waiting: Mutex::new(Waiting { registry, ..Waiting::default() }) }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    ids_used: u64,
+    registry: Registry,
+    watchers: BTreeMap<WatcherId, Arc<Notify>>,
+    subscriptions: BTreeMap<Topic, BTreeMap<u64, Arc<Notify>>>,
+    woken: Vec<WatcherId>,
+}
+
+impl Waiting {
+    fn next_id(&mut self) -> u64 {
+        self.ids_used += 1;
+        self.ids_used
+    }
+
+    fn wake_turns(&self, queue: &QueueName, machine: &StateMachine) {
+        let turn = |token| Topic::Turn(queue.clone(), Token(token));
+        for (topic, _) in self.subscriptions.range(turn(0)..=turn(u64::MAX)) {
+            if let Topic::Turn(_, token) = topic
+                && !machine.is_waiting(queue, *token)
+            {
+                self.wake(topic);
+            }
+        }
+    }
+
+    fn wake(&self, topic: &Topic) {
+        for notify in self.subscriptions.get(topic).into_iter().flat_map(BTreeMap::values) {
+            notify.notify_one();
+        }
+    }
+}
+
+impl Wakeups {
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        // A panic leaves nothing half changed here, because the entries are independent.
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Wakes all tasks that these changes affect.
+    pub(super) fn publish(&self, published: &Published, machine: &StateMachine) {
+        let mut waiting = self.waiting();
+        let mut woken = std::mem::take(&mut waiting.woken);
+        for events in &published.events {
+            waiting.registry.find_watchers(events, &mut woken);
+            for id in &woken {
+                if let Some(notify) = waiting.watchers.get(id) {
+                    notify.notify_one();
+                }
+            }
+        }
+        if let Some(revision) = published.installed {
+            waiting.registry.find_all_watchers(revision, &mut woken);
+            for id in &woken {
+                if let Some(notify) = waiting.watchers.get(id) {
+                    notify.notify_one();
+                }
+            }
+            for notify in waiting.subscriptions.values().flat_map(BTreeMap::values) {
+                notify.notify_one();
+            }
+        }
+        waiting.woken = woken;
+        if waiting.subscriptions.is_empty() {
+            return;
+        }
+        for change in &published.leases {
+            let (LeaseChange::Began(lease) | LeaseChange::Ended(lease)) = *change;
+            waiting.wake(&Topic::Lease(lease));
+        }
+        for &lease in &published.promises {
+            waiting.wake(&Topic::Lease(lease));
+        }
+        for queue in BTreeSet::from_iter(&published.queues) {
+            waiting.wake(&Topic::Queue(queue.clone()));
+            waiting.wake_turns(queue, machine);
+        }
+        if published.status {
+            waiting.wake(&Topic::Status);
+        }
+    }
+
+    /// Registers a watcher. Called under the view's read lock, so that the watcher misses no
+    /// change.
+    pub(super) fn add_watcher(
+        &self,
+        cursor: &Cursor,
+        history: &History,
+    ) -> (WatcherId, Arc<Notify>) {
+        let mut waiting = self.waiting();
+        let id = WatcherId(waiting.next_id());
+        waiting.registry.add(id, cursor, history);
+        let notify = Arc::new(Notify::new());
+        waiting.watchers.insert(id, Arc::clone(&notify));
+        (id, notify)
+    }
+
+    fn remove_watcher(&self, id: WatcherId) {
+        let mut waiting = self.waiting();
+        waiting.registry.remove(id);
+        waiting.watchers.remove(&id);
+    }
+
+    fn add_subscription(&self, topic: &Topic) -> (u64, Arc<Notify>) {
+        let mut waiting = self.waiting();
+        let id = waiting.next_id();
+        let notify = Arc::new(Notify::new());
+        let subscriptions = waiting.subscriptions.entry(topic.clone()).or_default();
+        subscriptions.insert(id, Arc::clone(&notify));
+        (id, notify)
+    }
+
+    fn remove_subscription(&self, topic: &Topic, id: u64) {
+        let mut waiting = self.waiting();
+        if let Some(subscriptions) = waiting.subscriptions.get_mut(topic) {
+            subscriptions.remove(&id);
+            if subscriptions.is_empty() {
+                waiting.subscriptions.remove(topic);
+            }
+        }
+    }
+}
+
+/// One watch stream, with its position in the shared history. It uses no time while nobody reads
+/// it.
+#[derive(Debug)]
+pub struct Watcher {
+    node: Node,
+    cursor: Cursor,
+    id: WatcherId,
+    notify: Arc<Notify>,
+}
+
+impl Watcher {
+    pub(super) fn new(node: Node, cursor: Cursor, id: WatcherId, notify: Arc<Notify>) -> Self {
+        Self { node, cursor, id, notify }
+    }
+
+    /// Returns the next delivery that is not `Idle`. `budget_bytes` limits the size of one part of
+    /// a snapshot.
+    ///
+    /// Cancel-safe: a delivery is consumed only when this returns.
+    pub async fn next(&mut self, budget_bytes: usize) -> Delivery {
+        loop {
+            if let Some(delivery) = self.try_next(budget_bytes) {
+                return delivery;
+            }
+            self.notify.notified().await;
+        }
+    }
+
+    /// Returns the next delivery if there is one, without waiting.
+    pub fn try_next(&mut self, budget_bytes: usize) -> Option<Delivery> {
+        let view = self.node.view();
+        let wakeups = self.node.wakeups();
+        let unread = wakeups.waiting().registry.unread(self.id);
+        let delivery = self.cursor.next(unread, &view.history, &view.machine, budget_bytes);
+        wakeups.waiting().registry.has_read(self.id, &self.cursor);
+        (!matches!(delivery, Delivery::Idle)).then_some(delivery)
+    }
+
+    /// Returns the position in the history.
+    pub fn cursor(&self) -> &Cursor {
+        &self.cursor
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.node.wakeups().remove_watcher(self.id);
+    }
+}
+
+/// A subscription to the changes of one topic.
+#[derive(Debug)]
+pub struct Subscription {
+    node: Node,
+    topic: Topic,
+    id: u64,
+    notify: Arc<Notify>,
+}
+
+impl Subscription {
+    pub(super) fn new(node: Node, topic: Topic) -> Self {
+        let (id, notify) = node.wakeups().add_subscription(&topic);
+        Self { node, topic, id, notify }
+    }
+
+    /// Resolves when the topic has changed since the last call, or since the subscription began.
+    /// Several changes may be reported as one. Cancel-safe.
+    pub async fn changed(&mut self) {
+        self.notify.notified().await;
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.node.wakeups().remove_subscription(&self.topic, self.id);
+    }
+}

@@ -1,0 +1,170 @@
+//! The thread that writes `raft.log`. It uses group commit: one sync for all writes that wait.
+//!
+//! Writes come from the replica thread, in a queue whose length is limited by raft. The writer
+//! reports the token of a write once this write and all before it are durable.
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+
+use prometheus_client::metrics::histogram::Histogram;
+use tokio::sync::oneshot;
+
+use crate::base::Span;
+use crate::engine::raft::PersistToken;
+use crate::engine::replica::Event;
+use crate::engine::storage::{Identity, LogBatch, RaftStore, StorageError};
+use crate::server::node::Clock;
+use crate::server::node::error::Ended;
+use crate::server::node::mailbox::Mailbox;
+use crate::server::node::timings::observe;
+
+/// One item of work for the writer thread.
+pub(super) enum Write {
+    /// Write the batch, then report its token.
+    Batch(PersistToken, Box<LogBatch>),
+    /// Answer the watchdog's check.
+    CheckThreads(oneshot::Sender<()>),
+}
+
+/// One batch for the log, with the token to report.
+type Batch = (PersistToken, LogBatch);
+
+/// Time between two attempts to write on a full disk.
+const FULL_DISK_RETRY: Span = Span::from_millis(200);
+
+/// The writer thread and all that it owns.
+pub(super) struct Writer {
+    pub(super) store: RaftStore,
+    pub(super) path: PathBuf,
+    pub(super) identity: Identity,
+    pub(super) queue: Receiver<Write>,
+    /// Batches that were received but must be written separately from the ones before them.
+    pub(super) next: VecDeque<Batch>,
+    pub(super) mailbox: Mailbox,
+    /// Duration of the last write, in microseconds.
+    pub(super) last_write: Arc<AtomicU64>,
+    /// The durations of all writes.
+    pub(super) durations: Histogram,
+}
+
+impl Writer {
+    /// Runs until the queue is closed. If it returns an error, the process ends.
+    pub(super) fn run(mut self) -> Result<(), Ended> {
+        while let Some((mut token, mut batch)) = self.wait() {
+            while self.next.is_empty()
+                && let Ok(write) = self.queue.try_recv()
+            {
+                self.next.extend(join(&mut token, &mut batch, write));
+            }
+            let started = Clock.instant();
+            match self.store.write(&batch) {
+                Ok(()) => {}
+                Err(StorageError::Full { .. }) => {
+                    self = self.write_when_space_is_free(&mut token, &mut batch)?;
+                }
+                Err(error) => return Err(Ended::Storage(error)),
+            }
+            let took = Clock.instant().since(started);
+            self.last_write.store(took.as_micros(), Ordering::Relaxed);
+            observe(&self.durations, took);
+            // A replica that has stopped needs no report, but its last writes still count.
+            self.mailbox.send_always(Event::Written(token));
+        }
+        match self.store.flush() {
+            // The next start learns the commit index from the leader.
+            Ok(()) | Err(StorageError::Full { .. }) => Ok(()),
+            Err(error) => Err(Ended::Storage(error)),
+        }
+    }
+
+    /// Waits for the next batch. Returns `None` if the queue is closed.
+    fn wait(&mut self) -> Option<Batch> {
+        if let Some(batch) = self.next.pop_front() {
+            return Some(batch);
+        }
+        loop {
+            match self.queue.recv().ok()? {
+                Write::Batch(token, batch) => return Some((token, *batch)),
+                Write::CheckThreads(answer) => answer_check(answer),
+            }
+        }
+    }
+
+    /// Opens the store again and repeats the batch, until there is space on the disk. After an
+    /// error of its file, a store rejects everything. Parts of the batch that are already durable
+    /// are replaced by the same entries. Batches that arrive meanwhile are added.
+    fn write_when_space_is_free(
+        self,
+        token: &mut PersistToken,
+        batch: &mut LogBatch,
+    ) -> Result<Self, Ended> {
+        tracing::error!("the disk is full: raft.log cannot grow; writes wait until space is freed");
+        let Self { store, path, identity, queue, mut next, mailbox, last_write, durations } = self;
+        drop(store);
+        mailbox.send_always(Event::Disk { full: true });
+        loop {
+            match queue.recv_timeout(FULL_DISK_RETRY.as_duration()) {
+                Ok(Write::Batch(later, more)) if !next.is_empty() => {
+                    next.push_back((later, *more));
+                    continue;
+                }
+                Ok(write) => {
+                    next.extend(join(token, batch, write));
+                    continue;
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Err(Ended::StoppedOnFullDisk),
+            }
+            let written = RaftStore::open_path(&path, || identity.clone())
+                .and_then(|(mut store, _)| store.write(batch).map(|()| store));
+            match written {
+                Ok(store) => {
+                    tracing::info!("the disk has space again: writes continue");
+                    mailbox.send_always(Event::Disk { full: false });
+                    return Ok(Self {
+                        store,
+                        path,
+                        identity,
+                        queue,
+                        next,
+                        mailbox,
+                        last_write,
+                        durations,
+                    });
+                }
+                Err(StorageError::Full { .. }) => {
+                    // Repeated, because the saver reports "not full" after each successful save.
+                    if !mailbox.send_always(Event::Disk { full: true }) {
+                        return Err(Ended::StoppedOnFullDisk);
+                    }
+                }
+                Err(error) => return Err(Ended::Storage(error)),
+            }
+        }
+    }
+}
+
+/// Adds the second write to the first, or returns it if it must be written separately.
+fn join(token: &mut PersistToken, batch: &mut LogBatch, write: Write) -> Option<Batch> {
+    let (later, more) = match write {
+        Write::Batch(later, more) => (later, *more),
+        Write::CheckThreads(answer) => {
+            answer_check(answer);
+            return None;
+        }
+    };
+    if !batch.can_merge(&more) {
+        return Some((later, more));
+    }
+    *token = later;
+    batch.merge(more);
+    None
+}
+
+/// Answers the watchdog's check. The caller may no longer wait.
+fn answer_check(answer: oneshot::Sender<()>) {
+    let _ = answer.send(());
+}

@@ -1,0 +1,63 @@
+//! The second connection to a peer, which carries the parts of snapshots.
+//!
+//! A large snapshot must not delay other messages, so it has a connection of its own, which is
+//! dialed for the first part. It exists only beside a link, which has already proved that both
+//! nodes are members. Its start and end are not reported: the sender of a snapshot waits for
+//! acknowledgements, and sends again if none arrive.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::engine::wire::{LinkClass, PeerMessage, SnapshotMessage};
+use crate::server::peer::hello::{self, Accepted};
+use crate::server::peer::links::{Peer, Shared};
+use crate::server::peer::outbox::Outbox;
+use crate::server::peer::{PeerError, link};
+
+/// Wait after the connection failed.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Returns true if the message is sent on the second connection.
+pub(super) fn is_bulk(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Snapshot(SnapshotMessage::Chunk(_)))
+}
+
+/// Sends queued messages on a connection of their own. The link drops this future when it ends.
+pub(super) async fn send(shared: &Shared, peer: &Peer) -> Infallible {
+    loop {
+        peer.bulk.filled().await;
+        if let Err(error) = dial_and_send(shared, peer).await {
+            link::record_failure(shared, peer, error);
+        }
+        peer.bulk.clear();
+        sleep(RETRY_AFTER).await;
+    }
+}
+
+async fn dial_and_send(shared: &Shared, peer: &Peer) -> Result<(), PeerError> {
+    let opened = hello::open_connection(shared, peer).await?;
+    let mut dialed = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk).await?;
+    tracing::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
+    dialed.connection.carry(&peer.bulk, shared).await
+}
+
+/// Receives on a connection that the peer has dialed for snapshots. Ends it with the link, and when
+/// the certificate must be checked again. The peer then dials again.
+pub(super) async fn receive(shared: &Shared, peer: &Peer, accepted: Accepted) {
+    let Accepted { mut connection, mut verified } = accepted;
+    let link_ended = peer.link_ended.notified();
+    if !peer.is_linked() {
+        return;
+    }
+    // Nothing is sent but the answer to the hello, and receipts.
+    let empty = Outbox::new(0);
+    tokio::select! {
+        // The dialer reports why the connection ended.
+        _ = connection.carry(&empty, shared) => {}
+        () = link_ended => {}
+        () = verified.tls.changed() => {}
+        () = sleep(shared.options.connection_age_max) => {}
+    }
+}

@@ -1,0 +1,191 @@
+//! [`Connection`]: a TLS connection that carries frames in both directions.
+//!
+//! `link.rs` decides which connection is used, and `framer.rs` what is written next.
+
+use std::io;
+use std::sync::Mutex;
+use std::time::Instant;
+
+use bytes::BytesMut;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, mpsc};
+use tokio_rustls::TlsStream;
+
+use crate::base::NodeId;
+use crate::engine::wire::{LinkDecoder, LinkFrame};
+use crate::server::peer::framer::Framer;
+use crate::server::peer::links::{Shared, lock};
+use crate::server::peer::outbox::Outbox;
+use crate::server::peer::{Inbound, PeerError, PeerFault};
+
+/// A write buffer that has grown beyond this size is freed after use.
+const WRITE_BUFFER_BYTES_KEPT: usize = 512 * 1024;
+/// Bytes that are read at once.
+const READ_BYTES: usize = 64 * 1024;
+/// If less space than this is left in a read buffer, a new buffer is allocated. Received entries
+/// stay in the log as slices of their buffer, so a new buffer for each read would keep 64 KiB in
+/// memory for a small entry.
+const READ_BYTES_MIN: usize = 8 * 1024;
+
+/// A connection after the hello.
+///
+/// - A message leaves the outbox when it enters `unsent`, so its last byte is written on one
+///   connection only.
+/// - Dropping the future of [`Connection::carry`] loses nothing: partly read and partly written
+///   frames stay in the two buffers.
+pub(super) struct Connection {
+    receiving: Receiving,
+    writer: WriteHalf<TlsStream<TcpStream>>,
+    /// Encoded frames that are not written yet.
+    unsent: BytesMut,
+    flow: Flow,
+}
+
+/// The receiving half of a connection.
+struct Receiving {
+    node: NodeId,
+    reader: ReadHalf<TlsStream<TcpStream>>,
+    decoder: LinkDecoder,
+    /// Received bytes that are not decoded yet.
+    received: BytesMut,
+}
+
+/// What the two halves of a connection share.
+struct Flow {
+    framer: Mutex<Framer>,
+    /// Holds a permit if a receipt, or a request for one, has arrived since the writer last looked.
+    changed: Notify,
+}
+
+impl Connection {
+    /// Creates a connection with `node`. `format` is the newest one that both nodes can read.
+    /// `received` are the bytes after the hello or its answer, and `unsent` is written before
+    /// anything else.
+    pub(super) fn new(
+        node: NodeId,
+        format: u32,
+        stream: TlsStream<TcpStream>,
+        received: BytesMut,
+        unsent: BytesMut,
+    ) -> Self {
+        let (reader, writer) = split(stream);
+        let receiving = Receiving { node, reader, decoder: LinkDecoder::default(), received };
+        let framer = Mutex::new(Framer::new(format, Instant::now()));
+        Self { receiving, writer, unsent, flow: Flow { framer, changed: Notify::new() } }
+    }
+
+    /// Sends the messages of `outbox`, and passes received messages to the node. Returns `Ok` when
+    /// the outbox is closed and everything was written.
+    pub(super) async fn carry(
+        &mut self,
+        outbox: &Outbox,
+        shared: &Shared,
+    ) -> Result<(), PeerError> {
+        let Self { receiving, writer, unsent, flow } = self;
+        tokio::select! {
+            biased;
+            ended = receiving.run(flow, &shared.inbound) => ended.and(Err(PeerError::Closed)),
+            written = write(writer, unsent, flow, outbox, shared) => Ok(written?),
+        }
+    }
+
+    /// Leaves the message of which only some fragments were sent to the next connection.
+    pub(super) fn put_back_unfinished(&mut self, outbox: &Outbox) {
+        if let Some(message) = lock(&self.flow.framer).take_unfinished() {
+            outbox.put_back(message);
+        }
+    }
+
+    /// Writes the rest, closes the connection, and receives until the peer has closed it too.
+    /// Returns `Ok` if no frame was lost in either direction.
+    pub(super) async fn finish(mut self, inbound: &mpsc::Sender<Inbound>) -> Result<(), PeerError> {
+        let Self { receiving, writer, unsent, flow } = &mut self;
+        let closing = async {
+            writer.write_all_buf(unsent).await?;
+            Ok(writer.shutdown().await?)
+        };
+        tokio::try_join!(closing, receiving.run(flow, inbound)).map(|_| ())
+    }
+}
+
+/// Writes `unsent`, and then the messages of the outbox until it is closed. All frames that may be
+/// sent are written at once.
+async fn write(
+    writer: &mut WriteHalf<TlsStream<TcpStream>>,
+    unsent: &mut BytesMut,
+    flow: &Flow,
+    outbox: &Outbox,
+    shared: &Shared,
+) -> io::Result<()> {
+    loop {
+        // The capacity shrinks with each written byte.
+        let is_large = unsent.capacity() > WRITE_BUFFER_BYTES_KEPT;
+        writer.write_all_buf(unsent).await?;
+        writer.flush().await?;
+        if is_large {
+            *unsent = BytesMut::new();
+        }
+        loop {
+            let (is_closed, share) = (outbox.is_closed(), shared.window_share());
+            lock(&flow.framer).fill(unsent, outbox, share, Instant::now());
+            if !unsent.is_empty() {
+                break;
+            }
+            if is_closed {
+                return Ok(());
+            }
+            tokio::select! {
+                () = outbox.changed() => {}
+                () = flow.changed.notified() => {}
+            }
+        }
+    }
+}
+
+impl Receiving {
+    /// Passes received messages to `inbound`. Returns `Ok` when the peer has closed the connection
+    /// properly.
+    ///
+    /// Waits while the channel is full, which slows down this peer and no other. Discards messages
+    /// after the node has stopped, so that its last messages can still be written.
+    async fn run(&mut self, flow: &Flow, inbound: &mpsc::Sender<Inbound>) -> Result<(), PeerError> {
+        loop {
+            // The place is reserved first, so that no decoded message can be lost.
+            let place = inbound.reserve().await.ok();
+            match self.decoder.next(&mut self.received).map_err(PeerFault::Frame)? {
+                Some(LinkFrame::Message(message)) => {
+                    if let Some(inner) = message.raft()
+                        && inner.from != self.node
+                    {
+                        return Err(PeerFault::SenderForged.into());
+                    }
+                    if let Some(place) = place {
+                        place.send(Inbound::Message { from: self.node, message });
+                    }
+                }
+                Some(LinkFrame::Receipt { share }) => {
+                    lock(&flow.framer).receipt(share, Instant::now()).map_err(PeerFault::Frame)?;
+                    flow.changed.notify_one();
+                }
+                Some(LinkFrame::ReceiptRequest) => {
+                    lock(&flow.framer).receipt_requested();
+                    flow.changed.notify_one();
+                }
+                None => {
+                    drop(place);
+                    if self.read().await? == 0 {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+    }
+
+    async fn read(&mut self) -> io::Result<usize> {
+        if self.received.capacity() - self.received.len() < READ_BYTES_MIN {
+            self.received.reserve(READ_BYTES);
+        }
+        self.reader.read_buf(&mut self.received).await
+    }
+}

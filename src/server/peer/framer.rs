@@ -1,0 +1,163 @@
+//! [`Framer`]: chooses the next bytes of one connection. Urgent messages go first, and bulky ones
+//! follow in fragments, as far as the window allows (`window.rs`).
+
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::engine::wire::{
+    FRAGMENTS_FORMAT, PeerMessage, WireError, encode_fragment_into, encode_frame_into,
+    encode_receipt_into, encode_receipt_request_into,
+};
+use crate::server::peer::outbox::Outbox;
+use crate::server::peer::window::Window;
+
+/// Frames are gathered up to this many bytes before they are written.
+const WRITE_BYTES: usize = 256 * 1024;
+
+/// What one connection still has to send, apart from the messages in the outbox.
+pub(super) struct Framer {
+    /// `None` if the peer can read only whole messages, and sends no receipts.
+    window: Option<Window>,
+    /// The message whose first fragments were sent, and the rest of its frame.
+    unfinished: Option<(PeerMessage, Bytes)>,
+    receipts_owed: u64,
+}
+
+impl Framer {
+    /// `format` is the newest one that both nodes can read.
+    pub(super) fn new(format: u32, now: Instant) -> Self {
+        let window = (format >= FRAGMENTS_FORMAT).then(|| Window::new(now));
+        Self { window, unfinished: None, receipts_owed: 0 }
+    }
+
+    /// Appends the frames that may be sent now, up to the size of one write. `share` is this node's
+    /// smallest window.
+    pub(super) fn fill(
+        &mut self,
+        buffer: &mut BytesMut,
+        outbox: &Outbox,
+        share: usize,
+        now: Instant,
+    ) {
+        while buffer.len() < WRITE_BYTES && self.receipts_owed > 0 {
+            self.receipts_owed -= 1;
+            encode_receipt_into(u32::try_from(share).unwrap_or(u32::MAX), buffer);
+        }
+        while buffer.len() < WRITE_BYTES
+            && let Some(message) = outbox.take_urgent()
+        {
+            encode_frame_into(&message, buffer);
+        }
+        if let Some(window) = &mut self.window {
+            window.adjust(share, now);
+        }
+        // The last messages must not wait for receipts of a peer that hangs.
+        let is_unlimited = outbox.is_closed();
+        while buffer.len() < WRITE_BYTES {
+            if self.window.as_mut().is_some_and(|window| window.take_request(now)) {
+                encode_receipt_request_into(buffer);
+            }
+            let window = self.window.as_ref().filter(|_| !is_unlimited);
+            let Some(allowance) = window.map_or(Some(usize::MAX), Window::allowance) else { break };
+            let Some(bytes) = self.append_bulky(buffer, outbox, allowance) else { break };
+            if let Some(window) = &mut self.window {
+                window.sent(bytes, now);
+            }
+        }
+    }
+
+    /// Appends the next bulky message, or the next `allowance` bytes of it. Returns the number of
+    /// these bytes, or `None` if there is no bulky message.
+    fn append_bulky(
+        &mut self,
+        buffer: &mut BytesMut,
+        outbox: &Outbox,
+        allowance: usize,
+    ) -> Option<usize> {
+        let (message, mut rest) = match self.unfinished.take() {
+            Some(unfinished) => unfinished,
+            None => {
+                let (message, start) = (outbox.take_bulky()?, buffer.len());
+                encode_frame_into(&message, buffer);
+                if buffer.len() - start <= allowance {
+                    return Some(buffer.len() - start);
+                }
+                (message, buffer.split_off(start).freeze())
+            }
+        };
+        let fragment = rest.split_to(allowance.min(rest.len()));
+        encode_fragment_into(&fragment, buffer);
+        self.unfinished = (!rest.is_empty()).then_some((message, rest));
+        Some(fragment.len())
+    }
+
+    /// Gives up the message whose last fragment was not sent, and returns it. The peer never
+    /// delivers a part of a message, so another connection may send the message from its start.
+    pub(super) fn take_unfinished(&mut self) -> Option<PeerMessage> {
+        self.unfinished.take().map(|(message, _)| message)
+    }
+
+    /// Handles the peer's request for a receipt.
+    pub(super) fn receipt_requested(&mut self) {
+        self.receipts_owed += 1;
+    }
+
+    /// Handles a receipt of the peer.
+    pub(super) fn receipt(&mut self, share: u32, now: Instant) -> Result<(), WireError> {
+        let window = self.window.as_mut().ok_or(WireError::UnknownKind("frame"))?;
+        window.receipt(share as usize, now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::wire::{FrameDecoder, LinkDecoder, LinkFrame};
+    use crate::server::peer::harness::{append, message};
+
+    const SHARE: usize = 64 * 1024;
+
+    /// Returns what the peer decodes from the next write.
+    fn written(framer: &mut Framer, outbox: &Outbox, decoder: &mut LinkDecoder) -> Vec<LinkFrame> {
+        let mut buffer = BytesMut::new();
+        framer.fill(&mut buffer, outbox, SHARE, Instant::now());
+        std::iter::from_fn(|| decoder.next(&mut buffer).unwrap()).collect()
+    }
+
+    #[test]
+    fn an_urgent_message_overtakes_an_append_that_waits_for_receipts() {
+        let (outbox, mut decoder) = (Outbox::new(8), LinkDecoder::default());
+        let mut framer = Framer::new(FRAGMENTS_FORMAT, Instant::now());
+        assert!(outbox.push(append(0, 1 << 20)));
+        let first = written(&mut framer, &outbox, &mut decoder);
+        assert!(first.iter().all(|frame| *frame == LinkFrame::ReceiptRequest), "{first:?}");
+        assert!(outbox.push(message(1, 7)));
+        let second = written(&mut framer, &outbox, &mut decoder);
+        assert_eq!(second, [LinkFrame::Message(message(1, 7))]);
+        outbox.close();
+        let last = written(&mut framer, &outbox, &mut decoder);
+        assert!(last == [LinkFrame::Message(append(0, 1 << 20))], "closing waits for no receipt");
+    }
+
+    #[test]
+    fn a_small_append_is_one_frame_and_waits_for_nothing() {
+        let (outbox, mut decoder) = (Outbox::new(8), LinkDecoder::default());
+        let mut framer = Framer::new(FRAGMENTS_FORMAT, Instant::now());
+        assert_eq!(written(&mut framer, &outbox, &mut decoder), [LinkFrame::ReceiptRequest]);
+        assert!(outbox.push(append(0, 100)));
+        let mut buffer = BytesMut::new();
+        framer.fill(&mut buffer, &outbox, SHARE, Instant::now());
+        assert_eq!(buffer, crate::engine::wire::encode_frame(&append(0, 100)));
+    }
+
+    #[test]
+    fn a_released_daemon_gets_only_whole_messages() {
+        let (outbox, mut buffer) = (Outbox::new(8), BytesMut::new());
+        assert!(outbox.push(append(0, 1 << 20)) && outbox.push(message(1, 7)));
+        Framer::new(2, Instant::now()).fill(&mut buffer, &outbox, SHARE, Instant::now());
+        let mut decoder = FrameDecoder::new();
+        let all: Vec<_> = std::iter::from_fn(|| decoder.next(&mut buffer)).take(3).collect();
+        assert!(all == [Ok(message(1, 7)), Ok(append(0, 1 << 20))]);
+    }
+}

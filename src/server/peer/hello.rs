@@ -1,0 +1,329 @@
+//! The handshake of a connection, on both sides: TLS, then one hello and its answer.
+//!
+//! This file compares the certificate with the names, the names with the configuration, and the
+//! protocol versions. [`PeerAuth`] decides whether a node with a proven name is a member. A
+//! connection that fails leaves no state behind.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use rustls::pki_types::{CertificateDer, DnsName, ServerName};
+use rustls::server::Acceptor;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
+
+use crate::base::{NodeId, limits};
+use crate::engine::wire::{
+    Hello, HelloAnswer, HelloRefusal, LinkClass, WireError, encode_hello, encode_hello_answer,
+    read_hello, read_hello_answer,
+};
+use crate::server::peer::connection::Connection;
+use crate::server::peer::links::{Peer, Shared};
+use crate::server::peer::{Options, PeerAuth, PeerError, PeerFault, join, socket};
+use crate::server::pki::{ALPN, ALPN_JOIN, Identity, TlsConfigs, TlsFollower, peer_identity};
+
+/// Timeout of the handshake with hello and answer, on both sides.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = limits::HANDSHAKE_TIMEOUT.as_duration();
+/// Timeout for closing the connection of an introduction.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bytes that are read at once before the peer is authenticated.
+const HELLO_READ_BYTES: usize = 4 * 1024;
+
+/// The certificates and TLS settings with which a connection was made.
+pub(super) struct VerifiedChain {
+    /// The verified certificate chain of the other side.
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    /// Reports when the TLS settings differ from those that verified the chain.
+    pub(super) tls: TlsFollower,
+}
+
+/// A connection on which both sides have accepted each other.
+pub(super) struct Accepted {
+    pub(super) connection: Connection,
+    pub(super) verified: VerifiedChain,
+}
+
+/// The purpose of a connection that another host has dialed.
+pub(super) enum Received {
+    /// A second connection, for the parts of snapshots.
+    Bulk { node: NodeId, name: String, accepted: Accepted },
+    /// A link with a member.
+    Link { node: NodeId, name: String, accepted: Accepted },
+    /// A request for a certificate.
+    Request(Box<join::ReceivedJoinRequest>),
+}
+
+/// An outgoing TLS connection to a node that has proved its name. The hello has not been sent yet.
+pub(super) struct OpenedConnection {
+    verified: VerifiedChain,
+    stream: TlsStream<TcpStream>,
+}
+
+/// A connection that was not accepted.
+pub(super) struct Rejected {
+    /// The node that the certificate names. `None` if the certificate was not verified.
+    pub(super) identity: Option<Identity>,
+    pub(super) error: PeerError,
+}
+
+impl<E: Into<PeerError>> From<E> for Rejected {
+    fn from(error: E) -> Self {
+        Rejected { identity: None, error: error.into() }
+    }
+}
+
+/// Dials an address, sends one hello, returns the answer, and closes the connection. Used to find
+/// out the cluster's identity, or who a new node is.
+///
+/// `hello` contains the link class, this node, and the node to dial. The certificate of that node
+/// must carry the hello's `cluster_name` and `to_name`. Takes at most some seconds.
+pub async fn introduce(
+    tls: &TlsConfigs,
+    address: &str,
+    hello: &Hello,
+) -> Result<HelloAnswer, PeerError> {
+    let socket = socket::connect(address).await?;
+    let asking = async {
+        let mut stream = tls_handshake(tls, socket, &hello.cluster_name, &hello.to_name).await?;
+        let (answer, _) = ask(&mut stream, hello).await?;
+        Ok::<_, PeerError>((answer, stream))
+    };
+    let (answer, mut stream) =
+        timeout(HANDSHAKE_TIMEOUT, asking).await.map_err(|_| PeerError::TimedOut)??;
+    // The answer has been received, so an error while closing does not matter.
+    let _ = timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
+    Ok(answer)
+}
+
+/// The first half of dialing: opens a TLS connection to a node that proves the peer's name. Sends
+/// no hello yet.
+pub(super) async fn open_connection(
+    shared: &Shared,
+    peer: &Peer,
+) -> Result<OpenedConnection, PeerError> {
+    let address = peer.address().ok_or(PeerError::Unreachable(io::ErrorKind::AddrNotAvailable))?;
+    let socket = socket::connect(&address).await?;
+    let mut tls = shared.tls.follow();
+    let current = tls.current();
+    let securing = tls_handshake(&current, socket, &shared.options.cluster_name, &peer.name);
+    let stream = timeout(HANDSHAKE_TIMEOUT, securing).await.map_err(|_| PeerError::TimedOut)??;
+    Ok(OpenedConnection { verified: VerifiedChain { chain: chain(&stream), tls }, stream })
+}
+
+/// The second half of dialing: exchanges hello and answer. Fails if one side refuses the other.
+pub(super) async fn exchange_hello(
+    shared: &Shared,
+    peer: &Peer,
+    opened: OpenedConnection,
+    class: LinkClass,
+) -> Result<Accepted, PeerError> {
+    let OpenedConnection { verified, mut stream } = opened;
+    let hello = Hello {
+        class,
+        cluster_name: shared.options.cluster_name.clone(),
+        name: shared.options.name.clone(),
+        to_name: peer.name.clone(),
+        to_node: Some(peer.node),
+        claim: shared.peer_auth.claim(),
+    };
+    let answer = timeout(HANDSHAKE_TIMEOUT, ask(&mut stream, &hello));
+    let (answer, received) = answer.await.map_err(|_| PeerError::TimedOut)??;
+    let node = match &answer {
+        // The link has proved that the peer is a member. Its acknowledgements there may overtake
+        // this answer, so the claim in the answer says nothing.
+        HelloAnswer::Accepted { claim, .. } if class == LinkClass::Bulk => claim.node,
+        answer => {
+            let verdict = shared.peer_auth.accept_answer(&peer.name, answer);
+            if let HelloAnswer::Refused(refusal) = answer {
+                return Err(PeerError::Refused(*refusal));
+            }
+            verdict.map_err(PeerFault::HelloRefused)?
+        }
+    };
+    if node != peer.node {
+        // This is another incarnation with the same name. It must not receive messages for the
+        // first one.
+        return Err(PeerFault::HelloRefused(HelloRefusal::Incarnation).into());
+    }
+    let connection =
+        Connection::new(node, format(&hello, &answer), stream, received, BytesMut::new());
+    Ok(Accepted { connection, verified })
+}
+
+/// Returns the newest format that both sides of a connection can read.
+fn format(hello: &Hello, answer: &HelloAnswer) -> u32 {
+    match answer {
+        HelloAnswer::Accepted { claim } => claim.format.min(hello.claim.format),
+        _ => 1,
+    }
+}
+
+/// The dialer's side: performs the TLS handshake and checks the server's identity.
+async fn tls_handshake(
+    tls: &TlsConfigs,
+    socket: TcpStream,
+    cluster_name: &str,
+    to_name: &str,
+) -> Result<TlsStream<TcpStream>, PeerError> {
+    // The DNS name is neither sent nor compared (see `pki/tls.rs`), but rustls requires one.
+    let unused = DnsName::try_from("quorumd.invalid").expect("a constant that is a DNS name");
+    let connector = TlsConnector::from(Arc::clone(&tls.client));
+    let stream = connector.connect(ServerName::DnsName(unused), socket).await?;
+    let stream = TlsStream::from(stream);
+    let identity = proven_identity(&stream)?;
+    if identity.cluster() != cluster_name {
+        return Err(PeerFault::HelloRefused(HelloRefusal::CertificateCluster).into());
+    }
+    if identity.name() != to_name {
+        return Err(PeerFault::HelloRefused(HelloRefusal::CertificateName).into());
+    }
+    Ok(stream)
+}
+
+/// The dialer's side: sends the hello and returns the answer, and the bytes after it.
+async fn ask(
+    stream: &mut TlsStream<TcpStream>,
+    hello: &Hello,
+) -> Result<(HelloAnswer, BytesMut), PeerError> {
+    stream.write_all(&encode_hello(hello)).await?;
+    stream.flush().await?;
+    let mut buffer = BytesMut::new();
+    let answer = first_frame(stream, &mut buffer, read_hello_answer).await?;
+    Ok((answer, buffer))
+}
+
+/// The listener's side: performs the TLS handshake, and checks the dialer's identity and hello.
+///
+/// The answer to an accepted link is the first frame in its write buffer. Returns `None` if the
+/// connection ended with the answer: the dialer asked for nothing more, or is not a member yet.
+pub(super) async fn receive(
+    shared: &Shared,
+    socket: TcpStream,
+) -> Result<Option<Received>, Rejected> {
+    socket::prepare(&socket)?;
+    let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+    // A dialer that offers both protocols wants a link, and must present a certificate.
+    let joins = {
+        let hello = start.client_hello();
+        let mut offered = hello.alpn().into_iter().flatten();
+        offered.next() == Some(ALPN_JOIN) && offered.next().is_none()
+    };
+    let mut tls = shared.tls.follow();
+    if joins {
+        let config = Arc::clone(&tls.current().join_server);
+        let stream = TlsStream::from(start.into_stream(config).await?);
+        return Ok(Some(Received::Request(Box::new(join::receive(shared, stream).await?))));
+    }
+    let config = Arc::clone(&tls.current().server);
+    let stream = TlsStream::from(start.into_stream(config).await?);
+    let identity = proven_identity(&stream)?;
+    let verified = VerifiedChain { chain: chain(&stream), tls };
+    let received = receive_hello(shared, &identity, verified, stream).await;
+    received.map_err(|error| Rejected { identity: Some(identity), error })
+}
+
+async fn receive_hello(
+    shared: &Shared,
+    identity: &Identity,
+    verified: VerifiedChain,
+    mut stream: TlsStream<TcpStream>,
+) -> Result<Option<Received>, PeerError> {
+    let mut buffer = BytesMut::new();
+    let hello = first_frame(&mut stream, &mut buffer, read_hello).await?;
+    let answer = match check_names(&shared.options, identity, &hello) {
+        Ok(()) => ask_peer_auth(&*shared.peer_auth, &hello),
+        Err(refusal) => HelloAnswer::Refused(refusal),
+    };
+    let encoded = encode_hello_answer(&answer);
+    if matches!(answer, HelloAnswer::Accepted { .. }) && hello.class != LinkClass::Bootstrap {
+        let format = format(&hello, &answer);
+        let (node, name) = (hello.claim.node, hello.name);
+        let connection = Connection::new(node, format, stream, buffer, encoded.into());
+        let accepted = Accepted { connection, verified };
+        return Ok(Some(match hello.class {
+            LinkClass::Bulk => Received::Bulk { node, name, accepted },
+            _ => Received::Link { node, name, accepted },
+        }));
+    }
+    stream.write_all(&encoded).await?;
+    stream.shutdown().await?;
+    match answer {
+        HelloAnswer::Refused(refusal) => Err(PeerFault::HelloRefused(refusal).into()),
+        _ => Ok(None),
+    }
+}
+
+/// Compares the names, before the membership is looked at.
+fn check_names(options: &Options, identity: &Identity, hello: &Hello) -> Result<(), HelloRefusal> {
+    if identity.cluster() != options.cluster_name {
+        return Err(HelloRefusal::CertificateCluster);
+    }
+    if identity.name() != hello.name {
+        return Err(HelloRefusal::CertificateName);
+    }
+    if hello.cluster_name != options.cluster_name {
+        return Err(HelloRefusal::ClusterName);
+    }
+    if hello.to_name != options.name {
+        return Err(HelloRefusal::WrongNode);
+    }
+    Ok(())
+}
+
+fn ask_peer_auth(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
+    let answer = match hello.class {
+        // Used only while there is a link, which has proved that the dialer is a member.
+        LinkClass::Bulk => HelloAnswer::Accepted { claim: peer_auth.claim() },
+        LinkClass::Bootstrap | LinkClass::Consensus => peer_auth.answer_hello(hello),
+    };
+    match answer {
+        // The hello is for another incarnation of this node. If this link were accepted, it would
+        // replace the dialer's link to this incarnation.
+        HelloAnswer::Accepted { claim, .. }
+            if hello.to_node.is_some_and(|node| node != claim.node) =>
+        {
+            HelloAnswer::Refused(HelloRefusal::WrongNode)
+        }
+        answer => answer,
+    }
+}
+
+/// Returns the identity in the verified certificate of the other side. Fails if the other side did
+/// not agree on the protocol of links.
+fn proven_identity(stream: &TlsStream<TcpStream>) -> Result<Identity, PeerError> {
+    let (_, connection) = stream.get_ref();
+    if connection.alpn_protocol() != Some(ALPN) {
+        return Err(PeerFault::Alpn.into());
+    }
+    let certificates: &[CertificateDer<'_>] = connection.peer_certificates().unwrap_or_default();
+    peer_identity(certificates).map_err(|fault| PeerFault::Identity(fault).into())
+}
+
+/// Returns the certificate chain of the other side.
+fn chain(stream: &TlsStream<TcpStream>) -> Vec<CertificateDer<'static>> {
+    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    certificates.iter().map(|certificate| certificate.clone().into_owned()).collect()
+}
+
+/// Reads until one whole frame has arrived. Bytes after the frame stay in `buffer`. `read` enforces
+/// the limit: it refuses a frame by its announced length, so that the buffer never outgrows one
+/// frame and one read.
+pub(super) async fn first_frame<T>(
+    stream: &mut (impl AsyncRead + Unpin),
+    buffer: &mut BytesMut,
+    read: fn(&mut BytesMut) -> Result<Option<T>, WireError>,
+) -> Result<T, PeerError> {
+    loop {
+        if let Some(frame) = read(buffer).map_err(PeerFault::Hello)? {
+            return Ok(frame);
+        }
+        buffer.reserve(HELLO_READ_BYTES);
+        if stream.read_buf(buffer).await? == 0 {
+            return Err(PeerError::Closed);
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Keeps the link with one peer: dials it, accepts its connections, and replaces the connection
+//! when it is too old.
+//!
+//! `hello.rs` checks who the peer is. `connection.rs` carries the frames.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::base::Rng;
+use crate::engine::wire::{HelloRefusal, LinkClass};
+use crate::server::peer::connection::Connection;
+use crate::server::peer::hello::{self, Accepted, OpenedConnection};
+use crate::server::peer::jitter::upper_half;
+use crate::server::peer::links::{FLUSH_TIMEOUT, Peer, Shared};
+use crate::server::peer::renewal::Renewal;
+use crate::server::peer::{Inbound, PeerError, bulk};
+use crate::support::os::Backoff;
+
+/// A link that lasted this long counts as healthy. After it ends, the peer is dialed again without
+/// waiting.
+const HEALTHY_AFTER: Duration = Duration::from_secs(1);
+/// Timeout of the wait for the other connection, if both nodes have dialed at the same time.
+const CROSSING_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout of the hello on a connection that replaces another one. Meanwhile, the peer receives
+/// nothing from this node.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for writing and reading the rest on a connection that was replaced.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest waits between failed attempts to dial.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+
+/// Keeps a link with `peer` until its outbox is closed. `accepted` receives the connections that
+/// the peer has dialed.
+pub(super) async fn run(
+    shared: Arc<Shared>,
+    peer: Arc<Peer>,
+    mut accepted: mpsc::Receiver<Accepted>,
+) {
+    let mut rng = Rng::new(shared.options.seed ^ peer.node.get());
+    // `None` if the next attempt is the first one, which does not wait.
+    let mut pauses: Option<Backoff> = None;
+    // True if a link has ended since the peer was last reported as down.
+    let mut lost = false;
+    while !shared.forget_unneeded(&peer, &accepted) {
+        let pause = pauses.as_mut().map_or(Duration::ZERO, Backoff::pause);
+        pauses.get_or_insert(PAUSES);
+        let connected = tokio::select! {
+            biased;
+            () = peer.outbox.closed() => return,
+            Some(newest) = accepted.recv() => Ok(newest),
+            opened = open_after(upper_half(&mut rng, pause), &shared, &peer) => match opened {
+                Ok(opened) => exchange_hello(&shared, &peer, opened, &mut accepted).await,
+                Err(error) => Err(error),
+            },
+        };
+        let error = match connected {
+            Ok(first) => {
+                let since = Instant::now();
+                peer.linked(since);
+                tracing::info!(peer = %peer.name, node = %peer.node, "connected to peer");
+                report_up(&shared, &peer).await;
+                let ended = carry_frames(&shared, &peer, first, &mut accepted, &mut rng).await;
+                peer.unlinked();
+                if since.elapsed() >= HEALTHY_AFTER {
+                    pauses = None;
+                    shared.refusals.forget(&peer.name);
+                }
+                let Err(error) = ended else { return };
+                lost = true;
+                error
+            }
+            Err(error) => {
+                if std::mem::take(&mut lost) {
+                    tracing::info!(peer = %peer.name, node = %peer.node, "a peer is down");
+                    let down = Inbound::Down { peer: peer.node, name: peer.name.clone() };
+                    // A closed channel means that the node has stopped, and shutdown follows.
+                    let _ = shared.inbound.send(down).await;
+                }
+                error
+            }
+        };
+        record_failure(&shared, &peer, error);
+    }
+}
+
+async fn open_after(
+    delay: Duration,
+    shared: &Shared,
+    peer: &Peer,
+) -> Result<OpenedConnection, PeerError> {
+    sleep(delay).await;
+    hello::open_connection(shared, peer).await
+}
+
+/// Exchanges the hello on a connection that this node has dialed.
+///
+/// Both nodes may do this at the same time. Then the connection that the node with the smaller id
+/// has dialed is used: this node closes the other one, and the peer, which waits here, finds the
+/// first one in `accepted`.
+///
+/// The caller sends and receives nothing else meanwhile. So no acknowledgement overtakes the hello
+/// or its answer, which would make a node look rolled back.
+async fn exchange_hello(
+    shared: &Shared,
+    peer: &Peer,
+    opened: OpenedConnection,
+    accepted: &mut mpsc::Receiver<Accepted>,
+) -> Result<Accepted, PeerError> {
+    let is_smaller = shared.peer_auth.claim().node < peer.node;
+    let answer = hello::exchange_hello(shared, peer, opened, LinkClass::Consensus);
+    tokio::pin!(answer);
+    loop {
+        tokio::select! {
+            answer = &mut answer => match answer {
+                Err(PeerError::Closed) if !is_smaller => break,
+                answer => return answer,
+            },
+            Some(crossing) = accepted.recv(), if is_smaller => drop(crossing),
+        }
+    }
+    timeout(CROSSING_TIMEOUT, accepted.recv()).await.ok().flatten().ok_or(PeerError::Closed)
+}
+
+/// Sends and receives on `newest`, and on each connection that replaces it. Returns `Ok` after the
+/// outbox was closed, and an error if the link was lost.
+async fn carry_frames(
+    shared: &Arc<Shared>,
+    peer: &Arc<Peer>,
+    mut newest: Accepted,
+    accepted: &mut mpsc::Receiver<Accepted>,
+    rng: &mut Rng,
+) -> Result<(), PeerError> {
+    let sending_bulk = bulk::send(shared, peer);
+    tokio::pin!(sending_bulk);
+    loop {
+        let Accepted { mut connection, verified } = newest;
+        let mut renewal = Renewal::new(shared, peer, verified, rng);
+        newest = loop {
+            tokio::select! {
+                biased;
+                ended = connection.carry(&peer.outbox, shared) => {
+                    ended?;
+                    // The outbox is closed. Nobody needs to know whether the peer received the
+                    // last messages.
+                    let _ = timeout(FLUSH_TIMEOUT, connection.finish(&shared.inbound)).await;
+                    return Ok(());
+                }
+                Some(newer) = accepted.recv() => break newer,
+                opened = renewal.open_connection() => {
+                    let newer = exchange_hello(shared, peer, opened?, accepted);
+                    match timeout(RENEWAL_TIMEOUT, newer).await {
+                        Ok(Ok(newer)) => break newer,
+                        Ok(Err(error @ PeerError::Refused(HelloRefusal::Removed))) => {
+                            return Err(error);
+                        }
+                        // The peer has processed the hello, or never will. So this connection can
+                        // be used again.
+                        Ok(Err(
+                            error @ (PeerError::Alert(_)
+                            | PeerError::Closed
+                            | PeerError::Fault(_)
+                            | PeerError::Refused(_)),
+                        )) => renewal.failed(error),
+                        Ok(Err(error)) => return Err(error),
+                        Err(_) => return Err(PeerError::TimedOut),
+                    }
+                }
+                never = &mut sending_bulk => match never {},
+            }
+        };
+        tracing::debug!(peer = %peer.name, "a new connection replaces the old one");
+        connection.put_back_unfinished(&peer.outbox);
+        shared.spawn(finish_replaced(Arc::clone(shared), Arc::clone(peer), connection));
+    }
+}
+
+/// Writes and reads the rest of a connection that was replaced. If messages may have been lost,
+/// reports the link again, so that their senders repeat them.
+async fn finish_replaced(shared: Arc<Shared>, peer: Arc<Peer>, connection: Connection) {
+    let finished = timeout(FINISH_TIMEOUT, connection.finish(&shared.inbound)).await;
+    if !matches!(finished, Ok(Ok(()))) {
+        report_up(&shared, &peer).await;
+    }
+}
+
+async fn report_up(shared: &Shared, peer: &Peer) {
+    let up = Inbound::Up { peer: peer.node, name: peer.name.clone() };
+    // A closed channel means that the node has stopped, and shutdown follows.
+    let _ = shared.inbound.send(up).await;
+}
+
+/// Records a failed attempt or a lost link for the status, and logs the reason if it is new.
+pub(super) fn record_failure(shared: &Shared, peer: &Peer, error: PeerError) {
+    peer.failed(error);
+    if !shared.refusals.record(error, &peer.name, Instant::now()) {
+        return;
+    }
+    let address = peer.address();
+    if error.is_ordinary() {
+        tracing::info!(peer = %peer.name, address, reason = %error, "no link to peer; retrying");
+    } else {
+        tracing::warn!(peer = %peer.name, address, reason = %error, "no link to peer; retrying");
+    }
+}

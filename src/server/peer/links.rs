@@ -1,0 +1,418 @@
+//! [`Links`]: starts and stops the links of one node, and holds the state that their tasks share.
+//!
+//! The tasks themselves are in `link.rs` and `listener.rs`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
+
+use crate::base::{NodeId, limits};
+use crate::engine::wire::PeerMessage;
+use crate::server::peer::hello::Accepted;
+use crate::server::peer::outbox::Outbox;
+use crate::server::peer::refusals::RefusalLog;
+use crate::server::peer::{
+    JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener, window,
+};
+use crate::server::pki::LiveTls;
+
+/// Timeout for writing the queued messages of a link after its outbox was closed.
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Capacity of the channel of accepted connections to one peer's task; see `mod.rs`.
+const ACCEPTED_MAX: usize = 4;
+/// Maximum number of peers: as many nodes as can be members, and as many that this node does not
+/// know yet.
+const PEERS_MAX: usize = 2 * limits::MEMBERS_MAX;
+
+/// The settings of all links of a node.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The cluster's name, as in the certificates.
+    pub cluster_name: String,
+    /// This node's name, as in its certificate.
+    pub name: String,
+    /// Age at which a connection is replaced by a new one. Default
+    /// [`limits::PEER_CONNECTION_AGE_MAX`].
+    pub connection_age_max: Duration,
+    /// How long a connection may continue after its certificate is no longer trusted. Default
+    /// [`limits::PEER_DISTRUSTED_AGE_MAX`].
+    pub distrusted_age_max: Duration,
+    /// Seed of the random waits. Must differ from node to node.
+    pub seed: u64,
+}
+
+impl Options {
+    /// Returns the default settings for the node `name` of `cluster_name`.
+    pub fn new(cluster_name: &str, name: &str, seed: u64) -> Options {
+        Options {
+            cluster_name: cluster_name.to_owned(),
+            name: name.to_owned(),
+            connection_age_max: limits::PEER_CONNECTION_AGE_MAX.as_duration(),
+            distrusted_age_max: limits::PEER_DISTRUSTED_AGE_MAX.as_duration(),
+            seed,
+        }
+    }
+}
+
+/// A peer that this node keeps a link to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    /// The peer's incarnation. While a member is replaced, two incarnations have the same name, and
+    /// messages must reach the right one.
+    pub node: NodeId,
+    /// The peer's name. The peer's certificate must carry this name.
+    pub name: String,
+    /// The peer's address, "host:port". It is resolved at each attempt to dial.
+    pub address: String,
+}
+
+/// An event that links report to the node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Inbound {
+    /// The link with a peer has ended, and dialing the peer failed: its process or host is down, or
+    /// refuses this node.
+    Down {
+        /// The peer's incarnation.
+        peer: NodeId,
+        /// The peer's name.
+        name: String,
+    },
+    /// A message from a peer. The sender named in a consensus message is always `from`.
+    Message {
+        /// The node at the other end of the connection, as proved by certificate and hello.
+        from: NodeId,
+        /// The received message.
+        message: PeerMessage,
+    },
+    /// There is a new link with a peer. Messages that were sent to this peer before may be lost.
+    Up {
+        /// The peer's incarnation.
+        peer: NodeId,
+        /// The peer's name.
+        name: String,
+    },
+}
+
+/// The state of all links at one moment.
+#[derive(Clone, Debug)]
+pub struct LinksStatus {
+    /// One entry for each target and each other node with a link, ordered by node.
+    pub peers: Vec<PeerStatus>,
+    /// Failed connections in both directions, counted by reason and source. The oldest comes first.
+    pub refusals: Vec<Refusal>,
+}
+
+/// The state of the link with one peer.
+#[derive(Clone, Debug)]
+pub struct PeerStatus {
+    /// The peer's incarnation.
+    pub node: NodeId,
+    /// The peer's name.
+    pub name: String,
+    /// The age of the link. `None` if there is no link.
+    pub connected: Option<Duration>,
+    /// The reason why the last attempt to dial failed, or why the last link ended.
+    pub last_error: Option<PeerError>,
+    /// Failed attempts and lost links since the target was added.
+    pub failures: u64,
+    /// Messages in the queue, which have not been written yet.
+    pub queued: usize,
+    /// Messages that found the queue full, or were in it when the link ended.
+    pub dropped: u64,
+}
+
+/// All links of one node. Dropping it aborts all tasks at once; [`Links::shutdown`] writes the
+/// queued messages first.
+pub struct Links {
+    shared: Arc<Shared>,
+    local_addr: SocketAddr,
+    listener: AbortHandle,
+}
+
+/// The state that the tasks of all links share.
+pub(super) struct Shared {
+    pub(super) options: Options,
+    pub(super) tls: LiveTls,
+    pub(super) peer_auth: Arc<dyn PeerAuth>,
+    pub(super) inbound: mpsc::Sender<Inbound>,
+    pub(super) refusals: RefusalLog,
+    /// The addresses of all unfinished handshakes.
+    pub(super) handshakes: Mutex<Vec<IpAddr>>,
+    pub(super) join_queue: JoinSender,
+    /// Limits how many requests for certificates are answered at once.
+    pub(super) joins: Semaphore,
+    /// The targets, and other nodes that have dialed this node.
+    peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+/// The state of one peer, which its task, its senders and the status share.
+pub(super) struct Peer {
+    pub(super) node: NodeId,
+    pub(super) name: String,
+    pub(super) outbox: Outbox,
+    /// The queue of the second connection; see `bulk.rs`.
+    pub(super) bulk: Outbox,
+    /// Notifies the tasks that receive on second connections.
+    pub(super) link_ended: Notify,
+    accepted: mpsc::Sender<Accepted>,
+    state: Mutex<PeerState>,
+}
+
+struct PeerState {
+    /// The address to dial, "host:port". `None` if the peer is no target.
+    address: Option<String>,
+    connected: Option<Instant>,
+    last_error: Option<PeerError>,
+    failures: u64,
+}
+
+impl Links {
+    /// Starts listening on a bound socket, on the current tokio runtime. There are no targets yet.
+    ///
+    /// `inbound` is the bounded channel for messages and link events. While the channel is full,
+    /// nothing more is read from peers. Fails if the socket cannot be used, or if the options name
+    /// another node than the certificate.
+    pub fn start(
+        socket: TcpListener,
+        options: Options,
+        tls: LiveTls,
+        peer_auth: Arc<dyn PeerAuth>,
+        inbound: mpsc::Sender<Inbound>,
+        join_queue: JoinSender,
+    ) -> io::Result<Links> {
+        let identity = tls.identity();
+        if identity.cluster() != options.cluster_name || identity.name() != options.name {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!(
+                    "this is node {} of cluster {}, but its certificate names {identity}; use the \
+                    certificate that was issued for this node, or correct the names",
+                    options.name, options.cluster_name
+                ),
+            ));
+        }
+        socket.set_nonblocking(true)?;
+        let socket = tokio::net::TcpListener::from_std(socket)?;
+        let local_addr = socket.local_addr()?;
+        let shared = Arc::new(Shared {
+            options,
+            tls,
+            peer_auth,
+            inbound,
+            refusals: RefusalLog::default(),
+            handshakes: Mutex::default(),
+            join_queue,
+            joins: Semaphore::new(join::AT_ONCE_MAX),
+            peers: Mutex::default(),
+            tasks: Mutex::default(),
+        });
+        let listener = shared.spawn(listener::run(Arc::clone(&shared), socket));
+        Ok(Links { shared, local_addr, listener })
+    }
+
+    /// The address on which this node listens.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.local_addr
+    }
+
+    /// Replaces the set of peers that this node dials while it has no link with them. `targets`
+    /// must not contain this node itself. Must be called on the runtime of the links.
+    ///
+    /// For a removed target, the queued messages are still written, and then the link is closed. If
+    /// an address has changed, it is dialed when the present link ends. Links with nodes that were
+    /// never a target stay.
+    pub fn set_targets(&self, targets: Vec<Target>) {
+        let targets: BTreeMap<NodeId, Target> =
+            targets.into_iter().map(|target| (target.node, target)).collect();
+        let mut peers = lock(&self.shared.peers);
+        peers.retain(|node, peer| {
+            let is_kept = match targets.get(node) {
+                Some(target) => target.name == peer.name,
+                None => peer.address().is_none(),
+            };
+            if !is_kept {
+                peer.outbox.close();
+            }
+            is_kept
+        });
+        for Target { node, name, address } in targets.into_values() {
+            match peers.get(&node) {
+                Some(peer) => lock(&peer.state).address = Some(address),
+                None => drop(self.shared.start_peer(&mut peers, node, name, Some(address))),
+            }
+        }
+    }
+
+    /// Queues a message for `to`. Never blocks; may be called from any thread.
+    ///
+    /// Returns false if the message was dropped, because there is no link with `to`, or
+    /// because the queue is full. True does not mean that the message will arrive: queued messages
+    /// are lost with the link, and consensus sends again.
+    pub fn send(&self, to: NodeId, message: PeerMessage) -> bool {
+        lock(&self.shared.peers).get(&to).is_some_and(|peer| {
+            let outbox = if bulk::is_bulk(&message) { &peer.bulk } else { &peer.outbox };
+            // The lock keeps a message from entering the queue just after its link has ended.
+            let state = lock(&peer.state);
+            state.connected.is_some() && outbox.push(message)
+        })
+    }
+
+    /// Returns the state of all links.
+    pub fn status(&self) -> LinksStatus {
+        let now = Instant::now();
+        let peers = lock(&self.shared.peers).values().map(|peer| peer.status(now)).collect();
+        LinksStatus { peers, refusals: self.shared.refusals.list() }
+    }
+
+    /// Stops accepting, writes what is queued for at most a second, and closes all links.
+    ///
+    /// If the future is dropped, the links still close. This must be the last call: targets that
+    /// are set later are dialed again.
+    pub async fn shutdown(&self) {
+        self.listener.abort();
+        for peer in lock(&self.shared.peers).values() {
+            peer.outbox.close();
+        }
+        let mut tasks = std::mem::take(&mut *lock(&self.shared.tasks));
+        // The port is free only after the listener's task has ended.
+        let ended = async { while tasks.join_next().await.is_some() {} };
+        if timeout(FLUSH_TIMEOUT, ended).await.is_err() {
+            tasks.shutdown().await;
+        }
+    }
+}
+
+impl Drop for Links {
+    fn drop(&mut self) {
+        lock(&self.shared.tasks).abort_all();
+    }
+}
+
+impl Shared {
+    /// Starts a task that ends with the links.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        let mut tasks = lock(&self.tasks);
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(task)
+    }
+
+    /// Starts the task of a new peer.
+    fn start_peer(
+        self: &Arc<Self>,
+        peers: &mut BTreeMap<NodeId, Arc<Peer>>,
+        node: NodeId,
+        name: String,
+        address: Option<String>,
+    ) -> Arc<Peer> {
+        let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
+        let state = PeerState { address, connected: None, last_error: None, failures: 0 };
+        let peer = Arc::new(Peer {
+            node,
+            name,
+            outbox: Outbox::new(limits::PEER_QUEUE_FRAMES_MAX),
+            bulk: Outbox::new(limits::PEER_BULK_QUEUE_FRAMES_MAX),
+            link_ended: Notify::new(),
+            accepted: sender,
+            state: Mutex::new(state),
+        });
+        peers.insert(node, Arc::clone(&peer));
+        self.spawn(link::run(Arc::clone(self), Arc::clone(&peer), accepted));
+        peer
+    }
+
+    /// Passes a connection that `node` has dialed to the task of this peer. The node may be unknown
+    /// here: it may have been added, and even lead, while this node missed the change.
+    pub(super) fn accept(self: &Arc<Self>, node: NodeId, name: String, connection: Accepted) {
+        let mut peers = lock(&self.peers);
+        let peer = match peers.get(&node) {
+            Some(peer) if peer.name == name => Arc::clone(peer),
+            None if peers.len() < PEERS_MAX => self.start_peer(&mut peers, node, name, None),
+            _ => return,
+        };
+        // If the channel is full, the connection is closed, and the peer dials again.
+        let _ = peer.accepted.try_send(connection);
+    }
+
+    /// Returns the smallest window of each connection of this node.
+    pub(super) fn window_share(&self) -> usize {
+        window::share_among(lock(&self.peers).len())
+    }
+
+    /// Returns the peer with this id and name.
+    pub(super) fn peer(&self, node: NodeId, name: &str) -> Option<Arc<Peer>> {
+        lock(&self.peers).get(&node).filter(|peer| peer.name == name).cloned()
+    }
+
+    /// Forgets a peer without a link, if it is no target and no connection of it waits in
+    /// `accepted`. Returns false if the peer is still needed.
+    pub(super) fn forget_unneeded(
+        &self,
+        peer: &Arc<Peer>,
+        accepted: &mpsc::Receiver<Accepted>,
+    ) -> bool {
+        let mut peers = lock(&self.peers);
+        if peer.address().is_some() || !accepted.is_empty() {
+            return false;
+        }
+        peers.retain(|_, other| !Arc::ptr_eq(other, peer));
+        true
+    }
+}
+
+impl Peer {
+    /// The address to dial, "host:port". `None` if the peer is no target.
+    pub(super) fn address(&self) -> Option<String> {
+        lock(&self.state).address.clone()
+    }
+
+    /// Returns true if there is a link.
+    pub(super) fn is_linked(&self) -> bool {
+        lock(&self.state).connected.is_some()
+    }
+
+    /// Records that the link exists since `since`.
+    pub(super) fn linked(&self, since: Instant) {
+        lock(&self.state).connected = Some(since);
+    }
+
+    /// Records that the link has ended.
+    pub(super) fn unlinked(&self) {
+        lock(&self.state).connected = None;
+        self.outbox.clear();
+        self.bulk.clear();
+        self.link_ended.notify_waiters();
+    }
+
+    /// Records that an attempt to dial failed, or that a link was lost.
+    pub(super) fn failed(&self, error: PeerError) {
+        let mut state = lock(&self.state);
+        state.last_error = Some(error);
+        state.failures += 1;
+    }
+
+    fn status(&self, now: Instant) -> PeerStatus {
+        let (queued, dropped) = self.outbox.counts();
+        let state = lock(&self.state);
+        PeerStatus {
+            node: self.node,
+            name: self.name.clone(),
+            connected: state.connected.map(|since| now - since),
+            last_error: state.last_error,
+            failures: state.failures,
+            queued,
+            dropped,
+        }
+    }
+}
+
+/// Locks a mutex. A panic elsewhere cannot damage the value, so a poisoned lock is used as it is.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,161 @@
+//! The queues of messages to one peer: one for urgent messages, and one for bulky ones. A full
+//! queue drops messages.
+//!
+//! `framer.rs` decides when the messages are written. Consensus sends lost messages again.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+use crate::engine::wire::PeerMessage;
+
+/// The queues between [`super::Links::send`], which any thread may call, and one connection, the
+/// only reader.
+///
+/// - A closed outbox is never opened again.
+/// - Each queue has its own bound, so bulky messages never take the space of urgent ones.
+pub(super) struct Outbox {
+    state: Mutex<State>,
+    frames_max: usize,
+    /// Holds a permit if something has changed since the reader last looked.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    urgent: VecDeque<PeerMessage>,
+    bulky: VecDeque<PeerMessage>,
+    is_closed: bool,
+    dropped: u64,
+}
+
+impl State {
+    fn len(&self) -> usize {
+        self.urgent.len() + self.bulky.len()
+    }
+}
+
+impl Outbox {
+    /// Returns an empty outbox that accepts at most `frames_max` messages into each queue.
+    pub(super) fn new(frames_max: usize) -> Self {
+        Self { state: Mutex::default(), frames_max, changed: Notify::new() }
+    }
+
+    /// Queues a message. Returns false if the message was dropped.
+    pub(super) fn push(&self, message: PeerMessage) -> bool {
+        let mut state = self.lock();
+        let State { urgent, bulky, is_closed, dropped } = &mut *state;
+        let queue = if message.is_bulky() { bulky } else { urgent };
+        if *is_closed || queue.len() >= self.frames_max {
+            *dropped += 1;
+            return false;
+        }
+        queue.push_back(message);
+        drop(state);
+        self.changed.notify_one();
+        true
+    }
+
+    /// Removes the oldest urgent message.
+    pub(super) fn take_urgent(&self) -> Option<PeerMessage> {
+        self.lock().urgent.pop_front()
+    }
+
+    /// Removes the oldest bulky message.
+    pub(super) fn take_bulky(&self) -> Option<PeerMessage> {
+        self.lock().bulky.pop_front()
+    }
+
+    /// Returns the bulky message that was taken last to the front of its queue.
+    pub(super) fn put_back(&self, message: PeerMessage) {
+        self.lock().bulky.push_front(message);
+    }
+
+    /// Waits until a message was queued or the outbox was closed. May return early.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Waits until there are messages, or until the outbox is closed.
+    pub(super) async fn filled(&self) {
+        self.wait_until(|state| state.len() > 0 || state.is_closed).await;
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
+    /// Waits until the outbox is closed.
+    pub(super) async fn closed(&self) {
+        self.wait_until(|state| state.is_closed).await;
+    }
+
+    /// Only one task may wait at a time.
+    async fn wait_until(&self, is_reached: fn(&State) -> bool) {
+        while !is_reached(&self.lock()) {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Drops the queued messages, because their connection has ended.
+    pub(super) fn clear(&self) {
+        let mut state = self.lock();
+        state.dropped += state.len() as u64;
+        state.urgent.clear();
+        state.bulky.clear();
+    }
+
+    /// Accepts no more messages. The queued ones can still be taken.
+    pub(super) fn close(&self) {
+        self.lock().is_closed = true;
+        self.changed.notify_one();
+    }
+
+    /// Returns the number of queued messages, and the number of messages dropped so far.
+    pub(super) fn counts(&self) -> (usize, u64) {
+        let state = self.lock();
+        (state.len(), state.dropped)
+    }
+
+    /// Locks the state. A panic elsewhere cannot damage it, so a poisoned lock is used as it is.
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Outbox;
+    use crate::base::limits::PEER_QUEUE_FRAMES_MAX;
+    use crate::engine::wire::{KeepaliveRequest, PeerMessage};
+    use crate::server::peer::harness::append;
+
+    fn message(context: u64) -> PeerMessage {
+        PeerMessage::Keepalive(KeepaliveRequest { context, ..Default::default() })
+    }
+
+    #[tokio::test]
+    async fn a_full_or_closed_queue_refuses_messages() {
+        let outbox = Outbox::new(PEER_QUEUE_FRAMES_MAX);
+        for context in 0..PEER_QUEUE_FRAMES_MAX as u64 {
+            assert!(outbox.push(message(context)));
+        }
+        assert!(!outbox.push(message(0)), "a full queue must refuse messages");
+        outbox.clear();
+        assert_eq!(outbox.counts().0, 0, "the queued messages must be dropped with the link");
+
+        assert!(outbox.push(message(7)));
+        outbox.close();
+        assert!(!outbox.push(message(8)), "a closed queue must refuse messages");
+        outbox.closed().await;
+        assert_eq!([outbox.take_urgent(), outbox.take_urgent()], [Some(message(7)), None]);
+    }
+
+    #[test]
+    fn bulky_messages_leave_space_for_urgent_ones() {
+        let outbox = Outbox::new(1);
+        assert!(outbox.push(append(0, 10)) && !outbox.push(append(1, 10)));
+        assert!(outbox.push(message(7)));
+    }
+}

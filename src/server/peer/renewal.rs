@@ -1,0 +1,102 @@
+//! Decides when a connection must be replaced by a new one, because it is too old or its
+//! certificate is no longer trusted.
+//!
+//! `link.rs` moves the link to its new connection.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use tokio::time::sleep_until;
+
+use crate::base::Rng;
+use crate::server::peer::PeerError;
+use crate::server::peer::hello::{self, OpenedConnection, VerifiedChain};
+use crate::server::peer::jitter::{between, upper_half};
+use crate::server::peer::links::{Peer, Shared};
+use crate::support::os::Backoff;
+
+/// Longest random wait after the TLS settings changed, so that members do not all dial each other
+/// at the same moment.
+const SPREAD_MAX: Duration = Duration::from_millis(200);
+/// The longest waits between attempts to renew.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
+
+/// The renewal of one connection.
+pub(super) struct Renewal<'a> {
+    shared: &'a Shared,
+    peer: &'a Peer,
+    verified: VerifiedChain,
+    rng: &'a mut Rng,
+    /// The time of the next attempt to replace the connection.
+    due: Instant,
+    pauses: Backoff,
+    /// Set while the peer's certificate is not trusted: when the connection must end, and why.
+    distrusted: Option<(Instant, PeerError)>,
+}
+
+impl<'a> Renewal<'a> {
+    pub(super) fn new(
+        shared: &'a Shared,
+        peer: &'a Peer,
+        verified: VerifiedChain,
+        rng: &'a mut Rng,
+    ) -> Self {
+        let age_max = shared.options.connection_age_max;
+        let due = Instant::now() + between(rng, age_max / 4 * 3, age_max);
+        Self { shared, peer, verified, rng, due, pauses: PAUSES, distrusted: None }
+    }
+
+    /// Waits until the connection must be renewed, and returns a new connection. The new one may
+    /// replace the old one after the peer has accepted its hello.
+    ///
+    /// Fails only if the peer's certificate is no longer trusted, and the peer could not be reached
+    /// with another one in time. If the future is dropped, the attempt starts again at the next
+    /// call.
+    pub(super) async fn open_connection(&mut self) -> Result<OpenedConnection, PeerError> {
+        loop {
+            let next = self.distrusted.map_or(self.due, |(end, _)| self.due.min(end));
+            tokio::select! {
+                () = sleep_until(next.into()) => {}
+                () = self.verified.tls.changed() => {
+                    self.due = Instant::now() + between(self.rng, Duration::ZERO, SPREAD_MAX);
+                }
+            }
+            self.check_certificate();
+            let now = Instant::now();
+            if let Some((end, error)) = self.distrusted
+                && now >= end
+            {
+                return Err(error);
+            }
+            if now < self.due {
+                continue;
+            }
+            match hello::open_connection(self.shared, self.peer).await {
+                Ok(opened) => return Ok(opened),
+                Err(error) => self.failed(error),
+            }
+        }
+    }
+
+    fn check_certificate(&mut self) {
+        let current = self.verified.tls.current();
+        let checked = current.verify(&self.verified.chain, SystemTime::now());
+        self.distrusted = checked.err().map(|error| {
+            let end = Instant::now() + self.shared.options.distrusted_age_max;
+            (self.distrusted.map_or(end, |(end, _)| end), PeerError::from(&error))
+        });
+    }
+
+    /// Records that an attempt to renew the connection failed, and chooses the time of the next
+    /// one.
+    pub(super) fn failed(&mut self, error: PeerError) {
+        let Peer { name, .. } = self.peer;
+        self.peer.failed(error);
+        if self.shared.refusals.record(error, name, Instant::now()) {
+            tracing::warn!(
+                peer = %name, address = self.peer.address(), reason = %error,
+                "cannot renew the link to a peer; still using the old one"
+            );
+        }
+        self.due = Instant::now() + upper_half(self.rng, self.pauses.pause());
+    }
+}

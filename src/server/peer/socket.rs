@@ -1,0 +1,144 @@
+//! Listens for peers, dials them, and sets the options of their TCP sockets.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::server::peer::PeerError;
+
+/// Idle time after which the kernel sends the first keepalive probe.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
+/// Time between two keepalive probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of unanswered probes after which the connection ends: five seconds with the values above.
+const KEEPALIVE_COUNT: u32 = 3;
+/// How long sent data may stay unacknowledged, in milliseconds (tcp(7), TCP_USER_TIMEOUT).
+const USER_TIMEOUT_MILLIS: u32 = 5_000;
+
+/// Timeout for resolving a name. The resolver waits five seconds for a name server before it asks
+/// the next of up to three (resolv.conf(5)).
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long an address may be silent before the next one is tried beside it (RFC 8305).
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
+/// Number of connections that may wait to be accepted.
+const BACKLOG: u32 = 1_024;
+/// Timeout for opening a connection to one address.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Sets the options with which small frames are sent at once, and a peer that vanished without
+/// closing is detected.
+pub(super) fn prepare(socket: &TcpStream) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    sockopt::set_socket_keepalive(socket, true)?;
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(socket, KEEPALIVE_COUNT)?;
+    sockopt::set_tcp_user_timeout(socket, USER_TIMEOUT_MILLIS)?;
+    Ok(())
+}
+
+/// Listens on a TCP port. `[::]` means all addresses of IPv4 and IPv6, whatever `bindv6only` says,
+/// and also on a host without IPv6. Needs a running tokio runtime.
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let lacks_family = |error: &io::Error| {
+        matches!(Errno::from_io_error(error), Some(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL))
+    };
+    match bind(address) {
+        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && lacks_family(&error) => {
+            bind((Ipv4Addr::UNSPECIFIED, address.port()).into())
+        }
+        bound => bound,
+    }
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv6() { TcpSocket::new_v6()? } else { TcpSocket::new_v4()? };
+    if address.is_ipv6() {
+        sockopt::set_ipv6_v6only(&socket, false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Resolves `address` ("host:port") and connects to the first IP address that answers.
+pub(super) async fn connect(address: &str) -> Result<TcpStream, PeerError> {
+    let addresses = reach(RESOLVE_TIMEOUT, lookup_host(address)).await?;
+    let socket = connect_to_any(addresses.collect()).await?;
+    prepare(&socket)?;
+    Ok(socket)
+}
+
+/// Tries the addresses in order, without waiting for the end of a silent attempt.
+async fn connect_to_any(addresses: Vec<SocketAddr>) -> Result<TcpStream, PeerError> {
+    let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
+    let mut failure = PeerError::Unreachable(io::ErrorKind::NotFound);
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.spawn(reach(CONNECT_TIMEOUT, TcpStream::connect(address)));
+        }
+        tokio::select! {
+            ended = attempts.join_next() => match ended {
+                Some(Ok(Ok(socket))) => return Ok(socket),
+                Some(Ok(Err(error))) => failure = error,
+                Some(Err(_)) | None => return Err(failure),
+            },
+            () = sleep(NEXT_ADDRESS_AFTER), if untried.len() > 0 => {}
+        }
+    }
+}
+
+/// Runs a step before a connection exists. A reset then counts as unreachable, and not as closed.
+async fn reach<T>(
+    limit: Duration,
+    step: impl Future<Output = io::Result<T>>,
+) -> Result<T, PeerError> {
+    let result = timeout(limit, step).await.map_err(|_| PeerError::TimedOut)?;
+    result.map_err(|error| PeerError::Unreachable(error.kind()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustix::net::sockopt;
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+    use super::{connect, connect_to_any};
+
+    #[tokio::test]
+    async fn an_address_is_reached_behind_silent_and_refusing_ones() {
+        let sockets = [(); 3].map(|()| TcpSocket::new_v4().unwrap());
+        let addresses = sockets.each_ref().map(|socket| {
+            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+            socket.local_addr().unwrap()
+        });
+        let [silent, _refusing, good] = sockets;
+        // The kernel drops the packets for a listener whose backlog is full.
+        let _listeners = (silent.listen(0).unwrap(), good.listen(1).unwrap());
+        let _in_the_backlog = TcpStream::connect(addresses[0]).await.unwrap();
+        let socket = connect_to_any(addresses.to_vec()).await.unwrap();
+        assert_eq!(socket.peer_addr().unwrap(), addresses[2]);
+        assert!(connect_to_any(vec![addresses[1]; 2]).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_vanished_peer_is_noticed_within_some_five_seconds() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let socket = connect(&address).await.unwrap();
+        assert!(socket.nodelay().unwrap());
+        assert!(sockopt::socket_keepalive(&socket).unwrap());
+        let idle = sockopt::tcp_keepidle(&socket).unwrap();
+        let interval = sockopt::tcp_keepintvl(&socket).unwrap();
+        let silence = idle + interval * sockopt::tcp_keepcnt(&socket).unwrap();
+        assert!(silence <= Duration::from_secs(5), "{silence:?}");
+        assert!(sockopt::tcp_user_timeout(&socket).unwrap() <= 5_000);
+    }
+}

@@ -1,0 +1,96 @@
+//! TLS settings for a host that has no certificate yet, and knows only the pin of the authority.
+//!
+//! The member that it dials sends the authority's certificate together with its own chain. That
+//! certificate is accepted as a root only if its key has the pin. An attacker in between has no
+//! certificate of that authority, so the handshake fails before the host sends anything. The caller
+//! compares the cluster and node in the member's certificate.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::crypto::ring::default_provider;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::version::TLS13;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, PeerIncompatible, RootCertStore,
+    SignatureScheme,
+};
+
+use crate::base::limits;
+use crate::server::pki::{ALPN_JOIN, Pin, PkiError};
+
+/// Returns the TLS settings for dialing a member without a certificate. The member's authority must
+/// have `pin`.
+pub fn pinned_client(pin: Pin) -> Result<Arc<ClientConfig>, PkiError> {
+    let provider = Arc::new(default_provider());
+    let algorithms = provider.signature_verification_algorithms;
+    let verifier = Arc::new(PinnedVerifier { pin, algorithms });
+    let mut client = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&TLS13])
+        .map_err(|source| PkiError::Usage { path: "(pinned)".into(), source })?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth();
+    client.alpn_protocols = vec![ALPN_JOIN.to_vec()];
+    client.resumption = Resumption::disabled();
+    client.enable_early_data = false;
+    client.enable_sni = false;
+    Ok(Arc::new(client))
+}
+
+/// Verifies a chain against the certificate in it whose key has the pin.
+#[derive(Debug)]
+struct PinnedVerifier {
+    pin: Pin,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for PinnedVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let bytes_max = limits::CERTIFICATE_BYTES_MAX;
+        let mut all = intermediates.iter().chain([end_entity]);
+        if intermediates.len() > limits::JOIN_CHAIN_MAX || all.any(|one| one.len() > bytes_max) {
+            return Err(CertificateError::ApplicationVerificationFailure.into());
+        }
+        let root = intermediates.iter().find(|it| Pin::of(it) == Some(self.pin));
+        let root = root.ok_or(CertificateError::UnknownIssuer)?;
+        let mut roots = RootCertStore::empty();
+        roots.add(root.clone().into_owned())?;
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let algorithms = self.algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, algorithms)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(PeerIncompatible::Tls12NotOfferedOrEnabled.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,106 @@
+//! Priorities of candidates, and who gives way to whom.
+//!
+//! The cluster serves a queue in the order of arrival. Each candidate writes its priority at the
+//! start of the description of its place, and goes to the end of the queue when it sees a better
+//! one behind it. The queue is thus sorted before its holder fails, and a wrong priority can never
+//! make two hold.
+
+use std::cmp::Reverse;
+
+use super::queue::Places;
+use crate::client::{HexId, Place};
+
+/// How much a candidate is wanted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Preference {
+    pub(crate) priority: u16,
+    /// True if running work with a lower priority stops for this candidate.
+    pub(crate) preempts: bool,
+}
+
+impl Preference {
+    /// Returns the description of a place, such as `[priority 100, preempts] the user's text`.
+    pub(crate) fn describe(self, info: Option<String>) -> Option<String> {
+        if self == Self::default() && info.as_deref().and_then(Self::read).is_none() {
+            return info;
+        }
+        let preempts = if self.preempts { ", preempts" } else { "" };
+        let info = info.map(|info| format!(" {info}")).unwrap_or_default();
+        Some(format!("[priority {}{preempts}]{info}", self.priority))
+    }
+
+    fn read(info: &str) -> Option<Self> {
+        let (text, _) = info.strip_prefix("[priority ")?.split_once(']')?;
+        let number = text.strip_suffix(", preempts");
+        Some(Self { priority: number.unwrap_or(text).parse().ok()?, preempts: number.is_some() })
+    }
+
+    fn of(place: &Place) -> Self {
+        Self::read(&place.info).unwrap_or_default()
+    }
+}
+
+fn priority(place: &Place) -> u16 {
+    Preference::of(place).priority
+}
+
+/// Returns a better candidate that waits behind the place of `lease`.
+pub(crate) fn better_behind(places: &Places, lease: HexId) -> Option<&Place> {
+    let own = places.holders.iter().chain(&places.waiters).find(|place| place.lease == lease)?;
+    places.waiters.iter().find(|place| place.token > own.token && priority(place) > priority(own))
+}
+
+/// Returns the candidate for which the work under `lease` stops. Of several holders only the worst
+/// one stops, and only when no worse candidate would get its slot.
+pub(crate) fn preempting(places: &Places, lease: HexId) -> Option<&Place> {
+    let worst = places.holders.iter().min_by_key(|place| (priority(place), Reverse(place.token)));
+    let own = worst.filter(|place| place.lease == lease)?;
+    let mut better = places.waiters.iter().take_while(|place| priority(place) > priority(own));
+    better.find(|place| Preference::of(place).preempts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `queue`: priorities, with `!` for one that preempts. Leases count from 1.
+    fn places(slots: usize, queue: &str) -> Places {
+        let place = |(text, token): (&str, u64)| {
+            let info = format!("[priority {}]", text.replace('!', ", preempts"));
+            let place = serde_json::json!({"token": token, "lease": HexId(token), "info": info});
+            serde_json::from_str(&place.to_string()).unwrap()
+        };
+        let mut holders: Vec<Place> = queue.split(' ').zip(1..).map(place).collect();
+        Places { waiters: holders.split_off(slots), holders }
+    }
+
+    #[test]
+    fn only_a_better_candidate_behind_sends_one_to_the_end() {
+        let places = places(1, "9 1 5 5 1");
+        let leaving = (1..=6).filter(|lease| better_behind(&places, HexId(*lease)).is_some());
+        assert_eq!(leaving.collect::<Vec<_>>(), [2]);
+    }
+
+    #[test]
+    fn at_most_one_holder_stops_and_only_for_a_better_one() {
+        for (slots, queue, wanted) in [
+            (1, "1 9", &[][..]),
+            (1, "1 9!", &[1]),
+            (1, "9 9!", &[]),
+            (1, "1 0 9!", &[]),
+            (1, "1 9 5!", &[1]),
+            (3, "1 1 5 9!", &[2]),
+        ] {
+            let places = places(slots, queue);
+            let stopping = (1..=4).filter(|lease| preempting(&places, HexId(*lease)).is_some());
+            assert_eq!(stopping.collect::<Vec<_>>(), wanted, "{queue}");
+        }
+    }
+
+    #[test]
+    fn the_text_of_a_user_is_no_priority() {
+        let describe = |text: &str| Preference::default().describe(Some(text.into())).unwrap();
+        assert_eq!(describe("[urgent]"), "[urgent]");
+        assert_eq!(Preference::read(&describe("[priority 7]")), Some(Preference::default()));
+    }
+}

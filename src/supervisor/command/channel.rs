@@ -1,0 +1,291 @@
+//! The orders that `quorumctl` sends to a guard: when to start a command, and when to take over.
+//!
+//! Each guard has one end of a socket pair as its standard input:
+//!
+//! - `lease` names the lease with which `quorumctl` waits, and the socket of its daemon.
+//! - `begin` starts the command. It contains the command's standard input, and the environment
+//!   variables that are known only when the lock is held.
+//! - `hold` describes the hold, and `until` sets the time at which the guard takes it over.
+//!   `quorumctl` sends both with `begin`, and each time the daemon has confirmed the lease.
+//! - `terminating` says that `quorumctl` sends SIGTERM, so that the guard sends no second one.
+//! - The end of the stream means that `quorumctl` has ended.
+//!
+//! A `quorumctl` that has waited during an upgrade starts the guard of the new version, so orders
+//! keep their form, and unknown ones are ignored.
+
+use std::ffi::{OsStr, OsString};
+use std::io::{self, IoSlice, IoSliceMut, Write as _};
+use std::mem::MaybeUninit;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
+use tokio::io::Interest;
+
+use crate::client::{BootInstant, HexId, Hold, HoldNote};
+use crate::supervisor::stopping::{StopTime, Stopping};
+
+/// Longest order in bytes. It has room for a name of 4 KiB and two paths, in hexadecimal.
+const ORDER_BYTES_MAX: usize = 64 * 1024;
+
+/// The end of the socket pair that `quorumctl` has.
+pub(crate) struct OrderSender(UnixStream);
+
+/// The end of the socket pair that a guard has.
+pub(crate) struct OrderReceiver {
+    stream: tokio::net::UnixStream,
+    buffer: Vec<u8>,
+    /// The two parts of the order to begin, until the guard takes them.
+    environment: Option<Vec<(OsString, OsString)>>,
+    input: Option<OwnedFd>,
+    /// The lease of `quorumctl`, and the socket of its daemon.
+    pub(crate) lease: Option<(HexId, PathBuf)>,
+    /// When to take over. `None`: only when `quorumctl` ends.
+    pub(crate) until: Option<BootInstant>,
+    /// `None` if the command runs under no hold.
+    pub(crate) hold: Option<HoldNote>,
+    /// True if `quorumctl` has sent SIGTERM to the command.
+    pub(crate) is_terminating: bool,
+    /// True if `quorumctl` has ended.
+    pub(crate) is_closed: bool,
+}
+
+/// The order to start the command.
+pub(crate) struct StartOrder {
+    /// Variables to add to the environment of the command.
+    pub(crate) environment: Vec<(OsString, OsString)>,
+    /// The standard input of the command.
+    pub(crate) input: OwnedFd,
+}
+
+impl OrderSender {
+    /// Creates a socket pair. The returned descriptor becomes the standard input of a guard.
+    pub(crate) fn pair() -> io::Result<(Self, OwnedFd)> {
+        let (ours, theirs) = UnixStream::pair()?;
+        // If the guard is stopped (SIGSTOP), writing to it must not block this process, which must
+        // still stop the command in time.
+        ours.set_nonblocking(true)?;
+        Ok((Self(ours), theirs.into()))
+    }
+
+    /// Sends the order to start the command.
+    pub(crate) fn begin(
+        &self,
+        environment: &[(&str, &OsStr)],
+        input: BorrowedFd<'_>,
+        hold: Option<&Hold>,
+    ) -> io::Result<()> {
+        let mut order = "begin".to_owned();
+        for (name, value) in environment {
+            order.push_str(&format!(" {name}={}", hex(value.as_bytes())));
+        }
+        order.push('\n');
+        order.extend(hold.map(hold_orders));
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut ancillary = SendAncillaryBuffer::new(&mut space);
+        let input = [input];
+        ancillary.push(SendAncillaryMessage::ScmRights(&input));
+        let data = [IoSlice::new(order.as_bytes())];
+        let sent = sendmsg(&self.0, &data, &mut ancillary, SendFlags::NOSIGNAL)?;
+        if sent < order.len() {
+            return Err(io::Error::other("the guard's socket is full: the order was cut"));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn lease(&self, socket: &Path, lease: HexId) {
+        self.send(&format!("lease {} {}\n", lease.0, hex(socket.as_os_str().as_bytes())));
+    }
+
+    pub(crate) fn confirm(&self, hold: &Hold) {
+        self.send(&hold_orders(hold));
+    }
+
+    pub(crate) fn terminating(&self) {
+        self.send("terminating\n");
+    }
+
+    fn send(&self, orders: &str) {
+        // This fails if the guard has ended or is stopped. Such a guard kills nothing, and the next
+        // confirmation of the lease sends a new deadline.
+        let _ = (&self.0).write(orders.as_bytes());
+    }
+}
+
+fn hold_orders(hold: &Hold) -> String {
+    let note = serde_json::to_string(&hold.note()).expect("a note has only text and numbers");
+    let until = Stopping::new(hold.ttl(), hold.valid_until(), StopTime::Command).take_over_at();
+    format!("hold {note}\nuntil {}\n", until.since_boot().as_nanos())
+}
+
+impl OrderReceiver {
+    /// Waits for the order to begin. Returns `None` if `quorumctl` ends first.
+    pub(crate) async fn begin(&mut self) -> Option<StartOrder> {
+        while self.environment.is_none() && !self.is_closed {
+            self.next().await;
+        }
+        Some(StartOrder { environment: self.environment.take()?, input: self.input.take()? })
+    }
+
+    pub(crate) fn new(socket: UnixStream) -> io::Result<Self> {
+        socket.set_nonblocking(true)?;
+        let stream = tokio::net::UnixStream::from_std(socket)?;
+        Ok(Self {
+            stream,
+            buffer: Vec::new(),
+            environment: None,
+            input: None,
+            lease: None,
+            until: None,
+            hold: None,
+            is_terminating: false,
+            is_closed: false,
+        })
+    }
+
+    /// Waits for the next orders, or for the end of `quorumctl`. This future may be dropped at any
+    /// time.
+    pub(crate) async fn next(&mut self) {
+        let (stream, buffer, input) = (&self.stream, &mut self.buffer, &mut self.input);
+        let got = stream.async_io(Interest::READABLE, || receive(stream, buffer, input)).await;
+        self.is_closed |= !matches!(got, Ok(1..));
+        self.apply_orders();
+    }
+
+    /// Returns true if `quorumctl` has ended, or has let its latest deadline pass.
+    pub(crate) fn is_abandoned(&mut self) -> bool {
+        // If this process was stopped for a while, there may be orders that it has not read yet.
+        while !self.is_closed {
+            match receive(&self.stream, &mut self.buffer, &mut self.input) {
+                Ok(1..) => self.apply_orders(),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Ok(0) | Err(_) => self.is_closed = true,
+            }
+        }
+        self.is_closed || self.until.is_some_and(|at| at <= BootInstant::now())
+    }
+
+    fn apply_orders(&mut self) {
+        while let Some(line) = self.pop_line() {
+            match line.split_once(' ').unwrap_or((&line, "")) {
+                ("begin", _) => self.environment = parse_begin(&line),
+                ("lease", words) => self.lease = parse_lease(words),
+                ("hold", note) => self.hold = serde_json::from_str(note).ok().or(self.hold.take()),
+                ("terminating", _) => self.is_terminating = true,
+                ("until", nanos) => {
+                    let since_boot = nanos.parse().ok().map(Duration::from_nanos);
+                    self.until = self.until.max(since_boot.map(BootInstant::from_since_boot));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn pop_line(&mut self) -> Option<String> {
+        let end = self.buffer.iter().position(|byte| *byte == b'\n')?;
+        let line: Vec<u8> = self.buffer.drain(..=end).collect();
+        String::from_utf8(line).ok().map(|line| line.trim_end().to_owned())
+    }
+}
+
+/// Reads once without waiting. Also receives a file descriptor, if one was sent.
+fn receive(
+    socket: &tokio::net::UnixStream,
+    buffer: &mut Vec<u8>,
+    input: &mut Option<OwnedFd>,
+) -> io::Result<usize> {
+    let mut chunk = [0; 4096];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+    let mut slices = [IoSliceMut::new(&mut chunk)];
+    let got = loop {
+        match recvmsg(socket, &mut slices, &mut ancillary, RecvFlags::CMSG_CLOEXEC) {
+            Err(rustix::io::Errno::INTR) => {}
+            got => break got?.bytes,
+        }
+    };
+    for message in ancillary.drain() {
+        if let RecvAncillaryMessage::ScmRights(mut descriptors) = message {
+            *input = descriptors.next().or(input.take());
+        }
+    }
+    append(buffer, &chunk[..got])?;
+    Ok(got)
+}
+
+fn append(buffer: &mut Vec<u8>, chunk: &[u8]) -> io::Result<()> {
+    if buffer.len() + chunk.len() > ORDER_BYTES_MAX {
+        return Err(io::Error::other("an order is too long"));
+    }
+    buffer.extend_from_slice(chunk);
+    Ok(())
+}
+
+fn parse_begin(line: &str) -> Option<Vec<(OsString, OsString)>> {
+    let mut words = line.split(' ');
+    if words.next() != Some("begin") {
+        return None;
+    }
+    words
+        .map(|word| {
+            let (name, value) = word.split_once('=')?;
+            Some((name.into(), OsString::from_vec(unhex(value)?)))
+        })
+        .collect()
+}
+
+fn parse_lease(words: &str) -> Option<(HexId, PathBuf)> {
+    let (lease, socket) = words.split_once(' ')?;
+    Some((HexId(lease.parse().ok()?), OsString::from_vec(unhex(socket)?).into()))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn unhex(text: &str) -> Option<Vec<u8>> {
+    let pairs = (0..text.len()).step_by(2);
+    pairs.map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn environment_is_encoded_and_decoded() {
+        let line = format!("begin A={} B=", hex(b"x =\n\xff"));
+        let environment = parse_begin(&line).unwrap();
+        assert_eq!(environment[0], ("A".into(), OsString::from_vec(b"x =\n\xff".to_vec())));
+        assert_eq!(environment[1], ("B".into(), OsString::new()));
+        assert_eq!(parse_begin("begin"), Some(Vec::new()));
+        for bad in ["", "until 5", "begin A", "begin A=f", "begin A=xy"] {
+            assert_eq!(parse_begin(bad), None, "{bad:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_later_deadlines_count() {
+        let (orders, theirs) = OrderSender::pair().unwrap();
+        let mut receiver = OrderReceiver::new(theirs.into()).unwrap();
+        let until = |at: BootInstant| format!("until {}\n", at.since_boot().as_nanos());
+        let now = BootInstant::now();
+        orders.send(&until(now));
+        receiver.next().await;
+        assert!(receiver.is_abandoned());
+        // The guard reads these orders only after the earlier deadline.
+        orders.send(&until(now + Duration::from_secs(3_600)));
+        orders.send("of a later version\n");
+        orders.send(&until(now));
+        assert!(!receiver.is_abandoned());
+        drop(orders);
+        receiver.next().await;
+        assert!(receiver.is_closed && receiver.is_abandoned());
+    }
+}

@@ -1,0 +1,284 @@
+//! Stops a command and then releases its hold, if the `quorumctl` that runs it ends or hangs.
+//!
+//! There are two hidden commands. `__guard` is the process between `quorumctl` and the command. It
+//! passes signals on and reaps descendants. `__exec` replaces itself with the command. As long as
+//! `quorumctl` works, `command.rs` stops the command.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+
+use clap::Args;
+use rustix::process::{
+    Pid, Signal, getpid, getppid, kill_process, kill_process_group, set_child_subreaper,
+    set_parent_process_death_signal, setpgid, setsid,
+};
+use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use super::channel::{OrderReceiver, StartOrder};
+use super::guarded::OwnProgram;
+use super::processes::{Descendants, group_of, is_stopped, reap};
+use crate::client::{BootInstant, Client, Hold};
+use crate::ctl::output::print_note;
+use crate::supervisor::exit::{CANNOT_RUN, COMMAND_NOT_FOUND, Failure, HOLD_LOST};
+use crate::supervisor::keep::{Keeper, Work, revoke};
+use crate::supervisor::notices::Notices;
+use crate::supervisor::signals::Signals;
+use crate::supervisor::stopping::{KILL_AGAIN_AFTER, StopTime};
+use crate::support::os::script_fault;
+
+/// The arguments of `__guard`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct GuardArgs {
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+/// The arguments of `__exec`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ExecArgs {
+    /// Process id of the guard. If the guard is no longer the parent, the command is not run.
+    #[arg(long)]
+    parent: i32,
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+impl GuardArgs {
+    /// Waits for the order to begin, and runs the command. Returns the exit status of the command
+    /// after all its descendants have ended too.
+    pub(crate) async fn guard(self, own: &OwnProgram) -> Result<u8, Failure> {
+        set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
+        leave_terminal();
+        let mut orders = OrderReceiver::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
+        let begin = orders.begin().await;
+        let (lease, socket) = orders.lease.take().unzip();
+        let client = &socket.map_or_else(Client::from_env, Client::new);
+        let Some(begin) = begin else {
+            if let Some(lease) = lease {
+                revoke(client, lease).await;
+            }
+            return Ok(CANNOT_RUN);
+        };
+        let notices = &Notices::start();
+        let keeper = Keeper { client, notices, signals: Signals::listen()? };
+        let children = signal(SignalKind::child())?;
+        let command = match orders.is_abandoned() {
+            true => CommandState::Ended(HOLD_LOST),
+            false => CommandState::Running(Pid::from_child(&self.start(own, begin)?)),
+        };
+        let mut guarded = Guarded {
+            command,
+            children,
+            orders,
+            notices,
+            sweep_at: None,
+            search: None,
+            found: Descendants::default(),
+        };
+        guarded.watch(keeper).await.or_else(|error| {
+            // An exit status would tell `quorumctl` that no descendant is left.
+            print_note(&format!("cannot guard the command: {error}"));
+            kill_process(getpid(), Signal::KILL).map_err(io::Error::from)?;
+            Err(error.into())
+        })
+    }
+
+    fn start(&self, own: &OwnProgram, begin: StartOrder) -> Result<Child, Failure> {
+        let mut exec = own.command("__exec");
+        exec.arg("--parent").arg(getpid().as_raw_pid().to_string()).arg("--").args(&self.command);
+        exec.stdin(Stdio::from(begin.input)).envs(begin.environment);
+        exec.spawn().map_err(|error| {
+            Failure::new(CANNOT_RUN, format!("cannot start {:?}: {error}", self.command[0]))
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+enum CommandState {
+    Running(Pid),
+    /// The exit status. The id of the command may belong to another process by now.
+    Ended(u8),
+}
+
+/// A command and its descendants, as their guard sees them.
+struct Guarded<'a> {
+    command: CommandState,
+    children: Arrivals,
+    orders: OrderReceiver,
+    notices: &'a Notices,
+    /// When to search for descendants and kill them. `None` until killing has begun.
+    sweep_at: Option<BootInstant>,
+    /// A search has its own thread, so that it delays neither a renewal nor SIGKILL.
+    search: Option<JoinHandle<io::Result<Descendants>>>,
+    /// The result of the last search.
+    found: Descendants,
+}
+
+impl Guarded<'_> {
+    /// Returns the exit status when all have ended. Takes over if `quorumctl` fails before.
+    async fn watch(&mut self, mut keeper: Keeper<'_>) -> io::Result<u8> {
+        loop {
+            let status = self.reap()?;
+            if self.orders.is_abandoned() {
+                break;
+            }
+            match status {
+                Some(_) if getppid().is_some_and(is_stopped) => break,
+                Some(status) => return Ok(status),
+                None => {}
+            }
+            let until = self.orders.until;
+            tokio::select! {
+                _ = self.children.recv() => {}
+                signal = keeper.signals.next() => self.signal(signal)?,
+                () = self.orders.next() => {}
+                () = reached(until) => {}
+            }
+        }
+        let Some(note) = self.orders.hold.take() else {
+            self.kill()?;
+            return self.ended().await;
+        };
+        let ended = keeper.keep(keeper.client.adopt_hold(note), self).await?;
+        Ok(if ended.is_lost { HOLD_LOST } else { ended.status })
+    }
+
+    /// Sends the signal that is due to the processes that a search has found.
+    fn stop(&mut self, found: Descendants) {
+        if self.sweep_at.is_some() {
+            found.signal(&[Signal::KILL]);
+            self.sweep_at = Some(BootInstant::now() + KILL_AGAIN_AFTER);
+        } else if !self.orders.is_terminating {
+            self.notices.print_note("the lease is not renewed: stopping the command with SIGTERM");
+            found.terminate();
+        }
+        (self.search, self.found) = (None, found);
+    }
+
+    /// Returns the exit status of the command, once all its descendants have ended too.
+    fn reap(&mut self) -> io::Result<Option<u8>> {
+        let reaped = reap()?;
+        if let CommandState::Running(pid) = self.command
+            && let Some(ended) = reaped.ended.iter().find(|ended| ended.pid == pid)
+        {
+            self.command = CommandState::Ended(ended.status);
+            if !reaped.no_child_left && self.sweep_at.is_none() {
+                let line = "the command has ended; waiting until its descendants have ended";
+                self.notices.print_note(line);
+            }
+        }
+        Ok(match self.command {
+            CommandState::Ended(status) if reaped.no_child_left => Some(status),
+            _ => None,
+        })
+    }
+}
+
+impl Work for Guarded<'_> {
+    fn stop_time(&self) -> StopTime {
+        StopTime::Command
+    }
+
+    /// A guard has no heir.
+    fn inform_heir(&mut self, _: &Hold) {}
+
+    fn signal(&mut self, signal: Signal) -> io::Result<()> {
+        match self.command {
+            CommandState::Running(pid) => forward_signal(signal, pid),
+            CommandState::Ended(_) => Descendants::of(getpid())?.signal(&[signal]),
+        }
+        Ok(())
+    }
+
+    fn terminate(&mut self) -> io::Result<()> {
+        self.search = Some(spawn_blocking(|| Descendants::of(getpid())));
+        Ok(())
+    }
+
+    /// Kills all that it can without a search, which usually leaves nothing to search for.
+    fn kill(&mut self) -> io::Result<bool> {
+        if self.sweep_at.is_none() {
+            if let CommandState::Running(pid) = self.command {
+                forward_signal(Signal::KILL, pid);
+            }
+            self.found.signal(&[Signal::KILL]);
+            self.sweep_at = Some(BootInstant::now() + KILL_AGAIN_AFTER);
+        }
+        Ok(true)
+    }
+
+    async fn ended(&mut self) -> io::Result<u8> {
+        loop {
+            if let Some(status) = self.reap()? {
+                return Ok(status);
+            }
+            if self.orders.is_closed {
+                self.kill()?;
+            }
+            let is_searching = self.search.is_some();
+            tokio::select! {
+                _ = self.children.recv() => {}
+                () = self.orders.next(), if !self.orders.is_closed => {}
+                () = reached(self.sweep_at), if !is_searching => {
+                    self.search = Some(spawn_blocking(|| Descendants::of(getpid())));
+                }
+                Some(found) = async { Some(self.search.as_mut()?.await) } => self.stop(found??),
+            }
+        }
+    }
+}
+
+/// Moves this process into its own session. With `stty tostop`, the terminal would stop it at its
+/// first message, just when it must take over.
+fn leave_terminal() {
+    // The leader of a process group cannot create a session, so it leaves its group first.
+    if setpgid(None, getppid().and_then(group_of)).is_ok() {
+        // This fails if the parent has ended, or its group is outside of the pid namespace.
+        let _ = setsid();
+    }
+}
+
+async fn reached(deadline: Option<BootInstant>) {
+    match deadline {
+        Some(deadline) => deadline.reached().await,
+        None => std::future::pending().await,
+    }
+}
+
+impl ExecArgs {
+    /// Replaces this process with the command. Returns only if that fails.
+    pub(crate) fn exec(self) -> Failure {
+        // The kernel forgets this when a set-user-ID program is executed (prctl(2)).
+        if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
+            return Failure::new(CANNOT_RUN, format!("cannot tie CMD to its guard: {error}"));
+        }
+        if getppid().map(Pid::as_raw_pid) != Some(self.parent) {
+            return Failure::new(CANNOT_RUN, "cannot run CMD: its guard process has ended");
+        }
+        // The command gets its own session, not only its own process group. The terminal stops a
+        // background group that reads from it, but not a process that has no controlling terminal.
+        if let Err(error) = setsid() {
+            return Failure::new(CANNOT_RUN, format!("cannot create a session: {error}"));
+        }
+        let (program, arguments) = self.command.split_first().expect("clap requires a command");
+        let error = Command::new(program).args(arguments).exec();
+        let status = match error.kind() {
+            io::ErrorKind::NotFound => COMMAND_NOT_FOUND,
+            _ => CANNOT_RUN,
+        };
+        let reason = script_fault(program).unwrap_or_else(|| error.to_string());
+        Failure::new(status, format!("cannot run {}: {reason}", program.to_string_lossy()))
+    }
+}
+
+fn forward_signal(signal: Signal, command: Pid) {
+    // The command has no process group until it has created its session. Then only the process can
+    // be signalled. If that fails too, the command has ended.
+    if kill_process_group(command, signal).is_err() {
+        let _ = kill_process(command, signal);
+    }
+}

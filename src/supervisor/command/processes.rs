@@ -1,0 +1,244 @@
+//! Finds, signals and reaps all descendants of a process, even those that left its process group or
+//! session.
+//!
+//! The callers, `guard.rs` and `supervise.rs`, are subreapers (PR_SET_CHILD_SUBREAPER). So a
+//! process whose parent has ended is still their descendant.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Read as _};
+
+use rustix::process::{
+    Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, pidfd_open, pidfd_send_signal, wait,
+};
+
+/// The properties of a process in /proc/PID/stat (proc_pid_stat(5)).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ProcessStat {
+    parent: i32,
+    group: i32,
+    /// Start time in clock ticks since boot. It distinguishes processes that had the same id.
+    start_ticks: u64,
+    /// True if the process has ended but was not reaped yet.
+    ended: bool,
+    /// True if a signal has stopped the process.
+    stopped: bool,
+}
+
+fn parse_stat(text: &str) -> Option<ProcessStat> {
+    // The second field is the name in brackets, which may contain spaces and brackets itself.
+    let (_, rest) = text.rsplit_once(')')?;
+    let mut fields = rest.split_ascii_whitespace();
+    let state = fields.next()?;
+    let parent = fields.next()?.parse().ok()?;
+    let group = fields.next()?.parse().ok()?;
+    // `starttime` is field 22; after the name come `state` (3), `ppid` (4) and `pgrp` (5).
+    let start_ticks = fields.nth(16)?.parse().ok()?;
+    Some(ProcessStat {
+        parent,
+        group,
+        start_ticks,
+        ended: matches!(state, "Z" | "X" | "x"),
+        stopped: state == "T",
+    })
+}
+
+fn read_stat(pid: i32) -> Option<ProcessStat> {
+    // One read has all that is needed. This runs for each process of the host.
+    let mut bytes = [0; 1024];
+    let length = fs::File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut bytes).ok()?;
+    parse_stat(&String::from_utf8_lossy(&bytes[..length]))
+}
+
+/// Returns true if a signal has stopped the process.
+pub(crate) fn is_stopped(pid: Pid) -> bool {
+    read_stat(pid.as_raw_pid()).is_some_and(|stat| stat.stopped)
+}
+
+/// Returns the process group of a process, unless it has no id in this pid namespace.
+pub(crate) fn group_of(pid: Pid) -> Option<Pid> {
+    Pid::from_raw(read_stat(pid.as_raw_pid())?.group.max(0))
+}
+
+fn all_processes() -> io::Result<BTreeMap<i32, ProcessStat>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir("/proc")? {
+        let name = entry?.file_name();
+        let Some(pid) = name.to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
+        // The process may have ended since the directory was read.
+        if let Some(stat) = read_stat(pid) {
+            found.insert(pid, stat);
+        }
+    }
+    Ok(found)
+}
+
+fn descendants_of(root: i32, processes: &BTreeMap<i32, ProcessStat>) -> Vec<(i32, ProcessStat)> {
+    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for (pid, stat) in processes {
+        children.entry(stat.parent).or_default().push(*pid);
+    }
+    let mut found = Vec::new();
+    let mut open = vec![root];
+    while let Some(parent) = open.pop() {
+        // An id may have been reused while /proc was read, so that parents form a cycle. Removing
+        // the entry ends the loop even then.
+        for child in children.remove(&parent).unwrap_or_default() {
+            if let Some(stat) = processes.get(&child) {
+                found.push((child, *stat));
+                open.push(child);
+            }
+        }
+    }
+    found
+}
+
+/// Returns the living descendants of `root`, without `root` itself.
+#[cfg(test)]
+pub(crate) fn descendants(root: Pid) -> io::Result<Vec<Pid>> {
+    let processes = all_processes()?;
+    let found = descendants_of(root.as_raw_pid(), &processes);
+    Ok(found
+        .into_iter()
+        .filter(|(_, stat)| !stat.ended)
+        .filter_map(|(p, _)| Pid::from_raw(p))
+        .collect())
+}
+
+/// The descendants of a process at one time. Those that are forked later are missing, so callers
+/// search again until none is left.
+#[derive(Debug, Default)]
+pub(crate) struct Descendants(Vec<(i32, ProcessStat)>);
+
+impl Descendants {
+    /// Reads all processes of the host, which can take a second if it is busy.
+    pub(crate) fn of(root: Pid) -> io::Result<Self> {
+        let mut found = descendants_of(root.as_raw_pid(), &all_processes()?);
+        // Those that have left the command's process group come first, because the guard kills
+        // that group with one call. Their groups are younger, and so usually have greater ids.
+        found.sort_by_key(|(_, stat)| std::cmp::Reverse(stat.group));
+        Ok(Self(found))
+    }
+
+    pub(crate) fn have_ended(&self) -> bool {
+        self.0.iter().all(|(_, stat)| stat.ended)
+    }
+
+    pub(crate) fn terminate(&self) {
+        // Stopped processes handle SIGTERM only after they continue.
+        self.signal(&[Signal::TERM, Signal::CONT]);
+    }
+
+    /// Also signals those that look ended, as a process does whose first thread has ended.
+    pub(crate) fn signal(&self, signals: &[Signal]) {
+        for (raw, stat) in &self.0 {
+            let Some(pid) = Pid::from_raw(*raw) else { continue };
+            // The id may belong to another process by now. The descriptor always refers to the same
+            // process, and if the start time is still the same, it is the right one.
+            let Ok(descriptor) = pidfd_open(pid, PidfdFlags::empty()) else { continue };
+            if read_stat(*raw).is_some_and(|now| now.start_ticks == stat.start_ticks) {
+                for signal in signals {
+                    // This fails if the process has ended, or belongs to another user. Neither can
+                    // be changed here.
+                    let _ = pidfd_send_signal(&descriptor, *signal);
+                }
+            }
+        }
+    }
+}
+
+/// A child that has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EndedChild {
+    pub(crate) pid: Pid,
+    /// The exit status as a shell reports it.
+    pub(crate) status: u8,
+    /// True if a signal ended the process.
+    pub(crate) killed: bool,
+}
+
+/// The result of [`reap`].
+#[derive(Debug, Default)]
+pub(crate) struct Reaped {
+    /// The children that have ended since the last call.
+    pub(crate) ended: Vec<EndedChild>,
+    /// True if no child is left. A subreaper then has no descendants left either.
+    pub(crate) no_child_left: bool,
+}
+
+/// Reaps all children that have ended, including adopted orphans. Does not wait.
+pub(crate) fn reap() -> io::Result<Reaped> {
+    let mut reaped = Reaped::default();
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some((pid, status))) => {
+                let killed = status.signaled();
+                reaped.ended.push(EndedChild { pid, status: shell_status(status), killed });
+            }
+            Ok(None) => return Ok(reaped),
+            Err(rustix::io::Errno::CHILD) => {
+                reaped.no_child_left = true;
+                return Ok(reaped);
+            }
+            Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Returns the exit status as a shell reports it: the code, or 128 plus the number of the signal.
+pub(crate) fn shell_status(status: WaitStatus) -> u8 {
+    let code = match (status.exit_status(), status.terminating_signal()) {
+        (Some(code), _) => code & 0xff,
+        (None, Some(signal)) => 128 + signal,
+        (None, None) => 1,
+    };
+    u8::try_from(code).unwrap_or(u8::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_with_brackets_and_spaces_does_not_shift_the_fields() {
+        let text = "7 (a) S 3 (b)) R 42 7 7 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 999 1 2 3";
+        assert_eq!(
+            parse_stat(text),
+            Some(ProcessStat {
+                parent: 42,
+                group: 7,
+                start_ticks: 999,
+                ended: false,
+                stopped: false
+            })
+        );
+        assert_eq!(parse_stat("7 (a) Z 42"), None);
+        assert_eq!(parse_stat(""), None);
+    }
+
+    #[test]
+    fn descendants_are_found_at_any_depth_and_strangers_are_not() {
+        let stat =
+            |parent| ProcessStat { parent, group: 1, start_ticks: 1, ended: false, stopped: false };
+        let processes =
+            BTreeMap::from([(2, stat(1)), (3, stat(2)), (4, stat(3)), (5, stat(1)), (6, stat(6))]);
+        let mut found: Vec<i32> =
+            descendants_of(2, &processes).into_iter().map(|(pid, _)| pid).collect();
+        found.sort_unstable();
+        assert_eq!(found, [3, 4]);
+        assert!(descendants_of(4, &processes).is_empty());
+        assert_eq!(descendants_of(6, &processes).len(), 1, "a cycle does not loop forever");
+    }
+
+    #[test]
+    fn a_real_child_is_seen() {
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let me = rustix::process::getpid();
+        let pid = Pid::from_child(&child);
+        assert!(descendants(me).unwrap().contains(&pid));
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(!descendants(me).unwrap().contains(&pid));
+    }
+}

@@ -1,0 +1,269 @@
+//! Waits for a hold, runs some work under it, and begins again if that is wanted.
+
+use std::convert::Infallible;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tokio::time::{sleep, timeout};
+
+use super::candidate::Candidate;
+use super::candidate::need::Need;
+use super::candidate::queue::RETRY_PAUSE;
+use super::hold::next_turn;
+use super::keep::{Ended, Keeper, Work};
+use super::stopping::Stopping;
+use crate::client::{Acquiring, BootInstant, Condition, HexId, Hold, Place, Turn};
+use crate::supervisor::exit::{CONDITION_FAILED, Failure, OUTCOME_UNKNOWN, UNAVAILABLE};
+
+/// After a pause all candidates return at once. The first one waits this long for a better one.
+const GATHER_FOR: Duration = Duration::from_secs(1);
+
+/// Work that this process starts itself, each time it holds.
+pub(super) trait Task: Work {
+    /// Does what is needed while nothing is held. This future may be dropped at any time.
+    async fn idle(&mut self) -> io::Result<Infallible>;
+
+    /// Returns the exit status if `signal` ends this process while nothing is held.
+    fn exit_status_for(&self, signal: Signal) -> Option<u8>;
+
+    /// Returns the time to live of a service that names none. `None`: that of the daemon.
+    async fn service_ttl(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Gets ready for a place with this lease, which may begin to hold at any moment.
+    fn prepare(&mut self, _lease: HexId) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn report_waiting(&mut self, position: u64, holders: &[Place]);
+
+    /// Reports why this host is no candidate.
+    fn report_obstacle(&mut self, _reason: &str) {}
+
+    /// Informs the heir, and starts the work. After a failure, nothing runs.
+    fn start(&mut self, hold: &Hold) -> Result<(), Failure>;
+
+    /// Decides what follows a round.
+    fn after(&mut self, round: Result<Ended, Failure>) -> Result<Next, Failure>;
+}
+
+/// What follows a round.
+pub(super) enum Next {
+    /// Another round, after this pause.
+    Again(Duration),
+    Exit(u8),
+}
+
+/// Why a round ended before its work had run.
+enum Interruption {
+    Failed(Failure),
+    /// A signal ends this process with this status.
+    Signalled(u8),
+}
+
+impl<E: Into<Failure>> From<E> for Interruption {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// One wait for a hold, during which a candidate may leave the queue and enter it again.
+struct Wait<'a> {
+    candidate: &'a Candidate,
+    since: BootInstant,
+    /// The work does not start before this time.
+    gather_until: BootInstant,
+    /// True once the daemon has answered. From then on, the wait outlasts its absence.
+    has_begun: bool,
+}
+
+impl Wait<'_> {
+    /// Returns the time so far in whole milliseconds, as the API takes it.
+    fn waited(&self) -> Duration {
+        let waited = BootInstant::now().since(self.since);
+        Duration::new(waited.as_secs(), waited.subsec_millis() * 1_000_000)
+    }
+
+    fn left(&self) -> Duration {
+        self.candidate.request.wait().unwrap_or(Duration::MAX).saturating_sub(self.waited())
+    }
+
+    fn outlasts(&self, failure: &Failure) -> bool {
+        let is_away = matches!(failure.status, UNAVAILABLE | OUTCOME_UNKNOWN);
+        is_away && self.has_begun && !self.left().is_zero()
+    }
+}
+
+impl Keeper<'_> {
+    /// Runs rounds until `task` or a signal ends them. Returns the exit status.
+    pub(super) async fn run_rounds(
+        &mut self,
+        mut candidate: Candidate,
+        task: &mut impl Task,
+    ) -> Result<u8, Failure> {
+        loop {
+            let round = match self.start(&candidate, task).await {
+                Ok(hold) => {
+                    let must_stop = candidate.must_stop(self.client, hold.lease());
+                    Ok(self.keep_until(must_stop, hold, task).await?)
+                }
+                Err(Interruption::Failed(failure)) => Err(failure),
+                Err(Interruption::Signalled(status)) => return Ok(status),
+            };
+            if let Ok(Ended { is_lost: false, gave_way: false, .. }) = round
+                && let Some(preference) = &mut candidate.preference
+            {
+                // Work that fails on this host must not interrupt a healthy one again and again.
+                preference.preempts = false;
+            }
+            let pause = match task.after(round)? {
+                Next::Again(pause) => pause,
+                Next::Exit(status) => return Ok(status),
+            };
+            match self.idle_until(sleep(pause), task).await {
+                Ok(()) => {}
+                Err(Interruption::Failed(failure)) => return Err(failure),
+                Err(Interruption::Signalled(status)) => return Ok(status),
+            }
+        }
+    }
+
+    /// Waits for the hold, and starts the work.
+    async fn start(
+        &mut self,
+        candidate: &Candidate,
+        task: &mut impl Task,
+    ) -> Result<Hold, Interruption> {
+        let since = BootInstant::now();
+        let mut wait = Wait { candidate, since, gather_until: since, has_begun: false };
+        loop {
+            let mut acquiring = match self.qualify(&mut wait, task).await {
+                Err(Interruption::Failed(failure)) if wait.outlasts(&failure) => {
+                    self.idle_until(sleep(RETRY_PAUSE), task).await?;
+                    continue;
+                }
+                qualified => qualified?,
+            };
+            wait.has_begun = true;
+            let held = self.wait_in_queue(candidate, &mut acquiring, task).await;
+            // An interrupted wait gives its lease back, because its place may have begun to hold,
+            // and would keep others waiting for its whole time to live.
+            acquiring.leave().await;
+            let Some(hold) = held? else { continue };
+            let started = self.start_under(&hold, &wait, task).await;
+            if let Ok(true) = started {
+                return Ok(hold);
+            }
+            self.release(hold).await;
+            started?;
+        }
+    }
+
+    /// Waits until all needs are met. Returns a place that has a lease, but is not in the queue.
+    async fn qualify(
+        &mut self,
+        wait: &mut Wait<'_>,
+        task: &mut impl Task,
+    ) -> Result<Acquiring, Interruption> {
+        let (client, candidate) = (self.client, wait.candidate);
+        loop {
+            let obstacle = self.idle_until(candidate.obstacle(client), task).await?;
+            let obstacle = obstacle.map_err(|error| Failure::from(error).into_read_failure())?;
+            let Some((need, reason)) = obstacle else { break };
+            wait.has_begun = true;
+            task.report_obstacle(&reason);
+            let changed = timeout(wait.left(), need.changed(client, Some(&reason)));
+            if self.idle_until(changed, task).await?.is_err() {
+                return Err(Failure::new(CONDITION_FAILED, reason).into());
+            }
+            if let Need::NotPaused(_) = need {
+                wait.gather_until = BootInstant::now() + GATHER_FOR;
+            }
+        }
+        let ttl = match (candidate.request.ttl(), candidate.preference) {
+            (None, Some(_)) => task.service_ttl().await,
+            _ => None,
+        };
+        let waited = if wait.has_begun { wait.waited() } else { Duration::ZERO };
+        let request = candidate.request.for_work(candidate.preference, ttl, waited);
+        let mut acquiring = request.place(client, candidate.queue.name());
+        self.idle_until(acquiring.lease(), task).await??;
+        Ok(acquiring)
+    }
+
+    /// Returns the hold, or `None` if the candidate gives way.
+    async fn wait_in_queue(
+        &mut self,
+        candidate: &Candidate,
+        acquiring: &mut Acquiring,
+        task: &mut impl Task,
+    ) -> Result<Option<Hold>, Interruption> {
+        let (client, notices) = (self.client, self.notices);
+        let mut lease = acquiring.lease().await?;
+        task.prepare(lease)?;
+        self.idle_until(acquiring.enter(), task).await??;
+        loop {
+            let turn = async {
+                tokio::select! {
+                    biased;
+                    turn = next_turn(acquiring, notices) => turn.map(Some),
+                    () = candidate.must_leave(client, lease) => Ok(None),
+                }
+            };
+            match self.idle_until(turn, task).await?? {
+                Some(Turn::Held(hold)) => return Ok(Some(hold)),
+                Some(Turn::Waiting { position, holders }) => {
+                    task.report_waiting(position, &holders)
+                }
+                None => return Ok(None),
+            }
+            // The lease may be a new one.
+            lease = acquiring.lease().await?;
+            task.prepare(lease)?;
+        }
+    }
+
+    /// Starts the work, or returns false if the candidate should wait again.
+    async fn start_under(
+        &mut self,
+        hold: &Hold,
+        wait: &Wait<'_>,
+        task: &mut impl Task,
+    ) -> Result<bool, Interruption> {
+        self.idle_until(wait.gather_until.reached(), task).await?;
+        let may_start = wait.candidate.may_start(self.client, hold.lease());
+        let may_start = match self.idle_until(may_start, task).await? {
+            Err(error) if error.is_transient() => false,
+            answer => answer?,
+        };
+        // This process may have been stopped for a while, or the daemon was slow.
+        let stopping = Stopping::new(hold.ttl(), hold.valid_until(), task.stop_time());
+        let is_lost = matches!(hold.state().condition, Condition::Lost(_));
+        if !may_start || is_lost || stopping.is_due(BootInstant::now()) {
+            return Ok(false);
+        }
+        task.start(hold)?;
+        Ok(true)
+    }
+
+    async fn idle_until<T>(
+        &mut self,
+        done: impl Future<Output = T>,
+        task: &mut impl Task,
+    ) -> Result<T, Interruption> {
+        let mut done = pin!(done);
+        loop {
+            tokio::select! {
+                biased;
+                signal = self.signals.next() => if let Some(status) = task.exit_status_for(signal) {
+                    return Err(Interruption::Signalled(status));
+                },
+                result = &mut done => return Ok(result),
+                failed = task.idle() => match failed? {},
+            }
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Tells when systemd units may have started or stopped.
+
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use rustix::fs::inotify;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// systemd keeps a link `invocation:NAME` in this directory for each unit that runs. That is not
+/// documented, so it only saves time.
+const RUNNING: &str = "/run/systemd/units";
+/// After this time a unit may have changed without an event.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// The same if there are no events, as for the end of a start.
+pub(crate) const LOOK_OFTEN: Duration = Duration::from_millis(500);
+/// Shortest time between two changes, because each look costs a process, and many units start at
+/// once while a host boots.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+
+/// The changes since this value was created. Those of all units count, because systemd knows what a
+/// unit is bound to only when it loads the unit.
+#[derive(Debug)]
+pub(crate) struct UnitChanges {
+    /// `None` if the system gives no events.
+    events: Option<AsyncFd<OwnedFd>>,
+    last: Instant,
+}
+
+impl UnitChanges {
+    pub(crate) fn new() -> Self {
+        Self { events: watch().ok(), last: Instant::now() }
+    }
+
+    /// Waits until a unit may have changed. This future may be dropped at any time.
+    pub(crate) async fn next(&mut self) {
+        let Some(events) = &self.events else { return sleep(LOOK_OFTEN).await };
+        sleep_until(self.last + PAUSE_MIN).await;
+        let read = |events: &OwnedFd| Ok(rustix::io::read(events, &mut [0; 16 * 1024])?);
+        let event = timeout(LOOK_AGAIN_AFTER, events.async_io(Interest::READABLE, read)).await;
+        if let Ok(Err(_)) = event {
+            self.events = None;
+        }
+        self.last = Instant::now();
+    }
+}
+
+#[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd keeps its contract")]
+fn watch() -> std::io::Result<AsyncFd<OwnedFd>> {
+    let events = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
+    let changes =
+        inotify::WatchFlags::CREATE | inotify::WatchFlags::DELETE | inotify::WatchFlags::MOVED_TO;
+    inotify::add_watch(&events, RUNNING, changes)?;
+    AsyncFd::new(events)
+}

@@ -1,0 +1,368 @@
+//! A systemd unit as the work under a hold, and what `systemctl status` says about it.
+//!
+//! `lock NAME --unit UNIT` and `elect NAME --unit UNIT` start and stop UNIT. With `--as-unit`,
+//! `quorumctl` is the unit that others are bound to, and stops these. Whatever ends `quorumctl`,
+//! systemd then runs its heir `unit-stop` as `ExecStopPost=`.
+
+pub(super) mod changes;
+pub(super) mod group;
+pub(super) mod notes;
+pub(super) mod state;
+pub(super) mod systemctl;
+
+use std::convert::Infallible;
+use std::io;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::time::Duration;
+
+use clap::Args;
+use rustix::process::Signal;
+use sd_notify::NotifyState;
+
+use super::candidate::Candidate;
+use super::keep::{Ended, Keeper, Work};
+use super::rounds::{Next, Task};
+use super::stopping::{StopTime, UNITS_TTL_MIN, units_ttl};
+use super::unit::group::{Job, UnitGroup};
+use super::unit::notes::Notes;
+use super::unit::systemctl::Killer;
+use super::watchdog::{Watchdog, notify, report};
+use crate::client::{DurationText, Hold, Place};
+use crate::ctl::session::{Session, duration};
+use crate::supervisor::exit::{Failure, HOLD_LOST, OUTCOME_UNKNOWN, SUCCESS, UNAVAILABLE};
+use crate::supervisor::notices::Notices;
+use crate::supervisor::signals::{Signals, asks_to_end};
+
+/// Pause before a daemon that does not answer is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Pause before this host waits for the hold again after its unit has ended.
+const PAUSE_DEFAULT: Duration = Duration::from_secs(10);
+
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Running a systemd unit")]
+pub(crate) struct UnitOptions {
+    /// Start this systemd unit while holding, and stop it before anybody else can hold
+    #[arg(long, value_name = "UNIT", conflicts_with_all = ["command", "wait"])]
+    unit: Option<String>,
+    /// Run as this systemd unit: report ready while holding, and stop the units that are bound to
+    /// it before anybody else can hold
+    #[arg(long, value_name = "UNIT", conflicts_with_all = ["command", "wait", "unit"])]
+    as_unit: Option<String>,
+    /// How long the other hosts go first after the unit has ended [default: 10s]
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "unit")]
+    pause: Option<Duration>,
+    #[command(flatten)]
+    notes: NotesOption,
+}
+
+#[derive(Args, Clone, Debug)]
+struct NotesOption {
+    /// Directory for the note that `unit-stop` reads; it must be emptied when the host boots
+    #[arg(long, value_name = "DIR", env = "RUNTIME_DIRECTORY", hide_env = true)]
+    notes: Option<PathBuf>,
+}
+
+/// The options of `unit-stop`, which systemd runs as `ExecStopPost=`.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples (in a systemd unit that runs `quorumctl elect` or `quorumctl lock`):
+  ExecStopPost=/usr/bin/quorumctl unit-stop")]
+pub(crate) struct UnitStop {
+    #[command(flatten)]
+    notes: NotesOption,
+}
+
+impl UnitOptions {
+    /// Returns the unit to run, if there is one.
+    pub(crate) fn job(&self) -> Option<Job> {
+        let own = self.as_unit.clone().map(Job::Is);
+        self.unit.clone().map(Job::Runs).or(own)
+    }
+
+    /// Holds and runs the unit again and again, until a signal asks for the end. Returns the exit
+    /// status.
+    pub(crate) async fn run(
+        self,
+        session: &Session,
+        job: Job,
+        mut candidate: Candidate,
+    ) -> Result<u8, Failure> {
+        let notices = &Notices::start();
+        let mut keeper = Keeper { client: &session.client, notices, signals: Signals::listen()? };
+        notify(&[NotifyState::Status("starting")]);
+        let _watchdog = Watchdog::start(candidate.request.ttl().or(Some(UNITS_TTL_MIN)));
+        if self.notes.notes.is_none() {
+            notices.print_note("no --notes: if this process is killed, nothing stops its unit");
+        }
+        let notes = Notes::new(self.notes.notes);
+        if let Some(status) = inherit(&mut keeper, &notes).await? {
+            return Ok(status);
+        }
+        if let Job::Runs(_) = job {
+            notify(&[NotifyState::Ready]);
+        }
+        let units = UnitGroup::new(job);
+        let pause = self.pause.unwrap_or(PAUSE_DEFAULT);
+        let mut task = UnitTask { pause, ..UnitTask::new(&units, &notes, notices) };
+        candidate.make_service();
+        keeper.run_rounds(candidate, &mut task).await
+    }
+}
+
+impl UnitStop {
+    /// Stops the unit of the note, and then releases the hold.
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let notices = &Notices::start();
+        let mut keeper = Keeper { client: &session.client, notices, signals: Signals::listen()? };
+        inherit(&mut keeper, &Notes::new(self.notes.notes)).await?;
+        Ok(SUCCESS)
+    }
+}
+
+/// Stops what an earlier process has left running, and releases its hold. Returns an exit status if
+/// a signal has asked for the end meanwhile.
+async fn inherit(keeper: &mut Keeper<'_>, notes: &Notes) -> io::Result<Option<u8>> {
+    let Some(note) = notes.read()? else { return Ok(None) };
+    let units = UnitGroup::new(note.job);
+    let mut task = UnitTask::new(&units, notes, keeper.notices);
+    task.stop("quorumctl has ended".to_owned());
+    keeper.keep(keeper.client.adopt_hold(note.hold), &mut task).await?;
+    notes.remove();
+    Ok(task.is_asked_to_end.then_some(SUCCESS))
+}
+
+type Activity<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+enum Phase<'a> {
+    /// Nothing is held. Ends with a report when it has stopped units that ran all the same.
+    Idle(Activity<'a, String>),
+    /// Ends with the reason why the units do not work on this host.
+    Running(Activity<'a, String>),
+    /// Ends when no unit runs.
+    Stopping(Activity<'a, ()>),
+}
+
+struct UnitTask<'a> {
+    units: &'a UnitGroup,
+    notes: &'a Notes,
+    notices: &'a Notices,
+    /// How long the other hosts go first.
+    pause: Duration,
+    phase: Phase<'a>,
+    killer: Killer,
+    is_asked_to_end: bool,
+    /// What this host does, and why the units last stopped here.
+    status: String,
+    last_stop: Option<String>,
+}
+
+impl<'a> UnitTask<'a> {
+    fn new(units: &'a UnitGroup, notes: &'a Notes, notices: &'a Notices) -> Self {
+        Self {
+            units,
+            notes,
+            notices,
+            pause: PAUSE_DEFAULT,
+            phase: Phase::Idle(Box::pin(units.keep_stopped())),
+            killer: Killer::default(),
+            is_asked_to_end: false,
+            status: "waiting".to_owned(),
+            last_stop: None,
+        }
+    }
+
+    fn stop(&mut self, reason: String) {
+        if let Phase::Stopping(_) = self.phase {
+            return;
+        }
+        if let Err(error) = self.notes.forbid_starts() {
+            self.notices.print_note(&format!("cannot forbid further starts: {error}"));
+        }
+        self.phase = Phase::Stopping(Box::pin(self.units.stop()));
+        report(self.notices, &format!("stopping {}: {reason}", self.units.name()));
+        self.last_stop = Some(reason);
+    }
+
+    fn set_status(&mut self, status: String) {
+        if self.status != status {
+            self.status = status;
+            self.report_status();
+        }
+    }
+
+    fn report_status(&self) {
+        let last = self.last_stop.as_ref().map(|reason| format!(" (last on this host: {reason})"));
+        report(self.notices, &format!("{}{}", self.status, last.unwrap_or_default()));
+    }
+}
+
+impl Work for UnitTask<'_> {
+    fn stop_time(&self) -> StopTime {
+        StopTime::Units(self.units.stop_time())
+    }
+
+    fn inform_heir(&mut self, hold: &Hold) {
+        // With an older note, `unit-stop` only stops the unit sooner.
+        let _ = self.notes.write(&self.units.job, hold);
+    }
+
+    fn signal(&mut self, signal: Signal) -> io::Result<()> {
+        if asks_to_end(signal) {
+            self.is_asked_to_end = true;
+            self.stop("this host was asked to let go".to_owned());
+        }
+        Ok(())
+    }
+
+    fn terminate(&mut self) -> io::Result<()> {
+        self.give_way("the hold was lost, or was not confirmed in time".to_owned())
+    }
+
+    fn give_way(&mut self, reason: String) -> io::Result<()> {
+        let (units, was_running) = (self.units, matches!(self.phase, Phase::Running(_)));
+        self.stop(reason);
+        if was_running && let Job::Is(own) = &units.job {
+            // systemd then starts the bound units again when this host holds the next time.
+            self.phase = Phase::Stopping(Box::pin(async move {
+                systemctl::queue_restart(own).await;
+                units.stop().await;
+            }));
+        }
+        Ok(())
+    }
+
+    fn kill(&mut self) -> io::Result<bool> {
+        self.killer.kill(&self.units.with_processes());
+        Ok(true)
+    }
+
+    async fn ended(&mut self) -> io::Result<u8> {
+        loop {
+            match &mut self.phase {
+                Phase::Idle(_) => return Ok(SUCCESS),
+                Phase::Running(running) => {
+                    let reason = running.await;
+                    self.stop(reason);
+                }
+                Phase::Stopping(stopping) => {
+                    stopping.await;
+                    self.phase = Phase::Idle(Box::pin(self.units.keep_stopped()));
+                }
+            }
+        }
+    }
+}
+
+impl Task for UnitTask<'_> {
+    async fn idle(&mut self) -> io::Result<Infallible> {
+        loop {
+            let Phase::Idle(watching) = &mut self.phase else { unreachable!("nothing is held") };
+            self.last_stop = Some(watching.await);
+            self.phase = Phase::Idle(Box::pin(self.units.keep_stopped()));
+            self.report_status();
+        }
+    }
+
+    fn exit_status_for(&self, signal: Signal) -> Option<u8> {
+        asks_to_end(signal).then_some(SUCCESS)
+    }
+
+    async fn service_ttl(&self) -> Option<Duration> {
+        Some(units_ttl(self.units.ask_stop_time().await.unwrap_or(Duration::MAX)))
+    }
+
+    fn report_obstacle(&mut self, reason: &str) {
+        self.last_stop.take_if(|last| last == reason);
+        self.set_status(format!("waiting; {reason}"));
+    }
+
+    fn report_waiting(&mut self, _: u64, holders: &[Place]) {
+        let hosts: Vec<_> = holders.iter().filter_map(|place| place.node.as_deref()).collect();
+        self.set_status(match hosts.is_empty() {
+            true => "waiting".to_owned(),
+            false => format!("waiting; {} runs on {}", self.units.name(), hosts.join(", ")),
+        });
+    }
+
+    fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
+        let Self { units, notes, notices, .. } = *self;
+        let (token, lease, ttl) = (hold.token(), hold.lease(), hold.ttl());
+        notes.write(&units.job, hold)?;
+        self.status = format!("held, token {token}, lease {lease}");
+        self.killer = Killer::default();
+        let held = self.status.clone();
+        report(notices, &format!("{held}; starting {}", units.name()));
+        self.phase = Phase::Running(Box::pin(async move {
+            if let Some(line) = units.stop_strays().await {
+                notices.print_note(&line);
+            }
+            if let Some(advice) = stop_time_advice(units.name(), units.stop_time(), ttl) {
+                notices.print_note(&advice);
+            }
+            if let Err(error) = notes.allow_starts(token, lease) {
+                return format!("cannot write the token: {error}");
+            }
+            if let Job::Is(_) = units.job {
+                notify(&[NotifyState::Ready, NotifyState::Status(&held)]);
+                return std::future::pending().await;
+            }
+            units.run(|state| report(notices, &format!("{held}; {state}"))).await
+        }));
+        Ok(())
+    }
+
+    fn after(&mut self, round: Result<Ended, Failure>) -> Result<Next, Failure> {
+        self.notes.remove();
+        match round {
+            Ok(_) if self.is_asked_to_end => {
+                report(self.notices, &format!("{} has stopped on this host", self.units.name()));
+                Ok(Next::Exit(SUCCESS))
+            }
+            // systemd restarts this unit.
+            Ok(_) if matches!(self.units.job, Job::Is(_)) => Ok(Next::Exit(HOLD_LOST)),
+            Ok(Ended { gave_way: true, .. }) => Ok(Next::Again(Duration::ZERO)),
+            Ok(_) => {
+                self.set_status(format!("other hosts go first for {}", DurationText(self.pause)));
+                Ok(Next::Again(self.pause))
+            }
+            Err(failure) if matches!(failure.status, UNAVAILABLE | OUTCOME_UNKNOWN) => {
+                self.set_status(format!("waiting; {}", failure.message));
+                Ok(Next::Again(RETRY_PAUSE))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+/// Says what to set, unless the units get all the time to stop that they have asked for.
+fn stop_time_advice(unit: &str, wanted: Duration, ttl: Duration) -> Option<String> {
+    let given = StopTime::Units(wanted).within(ttl);
+    let remedy = match wanted.checked_mul(2) {
+        Some(Duration::ZERO) | None => {
+            "if that is too short, set TimeoutStopSec= in the service, and TTL to twice as much"
+                .to_owned()
+        }
+        Some(_) if wanted <= given => return None,
+        Some(twice) => format!(
+            "TimeoutStopSec= asks for {}, so lower it or set TTL={}",
+            DurationText(wanted),
+            DurationText(twice)
+        ),
+    };
+    Some(format!("if this host is cut off, {unit} gets {} to stop: {remedy}", DurationText(given)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_that_needs_longer_to_stop_is_told_the_time_to_live() {
+        let advice = |wanted| stop_time_advice("db", wanted, Duration::from_secs(20));
+        assert_eq!(advice(Duration::from_secs(10)), None);
+        assert!(advice(Duration::from_secs(11)).unwrap().ends_with("set TTL=22s"));
+        assert!(advice(Duration::ZERO).unwrap().contains("db gets 4s to stop"));
+        assert!(advice(Duration::MAX).unwrap().contains("db gets 10s to stop"));
+    }
+}

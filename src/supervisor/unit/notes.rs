@@ -1,0 +1,99 @@
+//! The files by which `quorumctl` tells `unit-stop` and systemd that this host holds.
+//!
+//! The drop-ins of `systemd/quorumd-generator` let a unit start only while [`ENVIRONMENT`] exists
+//! and [`STOPPING`] does not.
+
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::group::Job;
+use crate::client::{HexId, Hold, HoldNote};
+use crate::support::os::replace_file;
+
+/// The [`Note`]. After an upgrade, the next version reads it.
+const NOTE: &str = "held.json";
+/// The fencing token, for `EnvironmentFile=`. It stays until the units have stopped, because
+/// systemd reads it again for `ExecStop=`.
+pub(crate) const ENVIRONMENT: &str = "environment";
+const STOPPING: &str = "stopping";
+
+/// What `unit-stop` must know.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Note {
+    pub(crate) job: Job,
+    pub(crate) hold: HoldNote,
+}
+
+/// The directory with the note. `None`: no note is written.
+#[derive(Debug)]
+pub(crate) struct Notes(Option<PathBuf>);
+
+impl Notes {
+    pub(crate) fn new(directory: Option<PathBuf>) -> Self {
+        Self(directory)
+    }
+
+    pub(crate) fn read(&self) -> io::Result<Option<Note>> {
+        let Some(directory) = &self.0 else { return Ok(None) };
+        match fs::read(directory.join(NOTE)) {
+            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) fn write(&self, job: &Job, hold: &Hold) -> io::Result<()> {
+        let note = Note { job: job.clone(), hold: hold.note() };
+        self.replace(NOTE, &serde_json::to_vec(&note)?)
+    }
+
+    pub(crate) fn allow_starts(&self, token: u64, lease: HexId) -> io::Result<()> {
+        let text = format!("QUORUMD_TOKEN={token}\nQUORUMD_LEASE={lease}\n");
+        self.replace(ENVIRONMENT, text.as_bytes())
+    }
+
+    pub(crate) fn forbid_starts(&self) -> io::Result<()> {
+        self.replace(STOPPING, b"")
+    }
+
+    fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        match &self.0 {
+            Some(directory) => replace_file(&directory.join(name), 0o600, content),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn remove(&self) {
+        if let Some(directory) = &self.0 {
+            // In this order no start is allowed in between, and an heir finishes the removal.
+            for name in [ENVIRONMENT, STOPPING, NOTE] {
+                // A file may be missing.
+                let _ = fs::remove_file(directory.join(name));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_note_is_an_error_and_a_missing_one_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let notes = Notes(Some(directory.path().to_owned()));
+        assert!(notes.read().unwrap().is_none());
+        let note = r#"{"job":{"runs":"backup.service"},"hold":{"name":{"key":"l"},"token":7,
+            "lease":"1f","ttl_ms":15000,"valid_until_us":7250000}}"#;
+        notes.replace(NOTE, note.as_bytes()).unwrap();
+        let read = notes.read().unwrap().expect("it was written");
+        assert_eq!(read.job, Job::Runs("backup.service".to_owned()));
+        notes.remove();
+        assert!(notes.read().unwrap().is_none());
+        notes.replace(NOTE, b"{").unwrap();
+        assert!(notes.read().is_err());
+    }
+}

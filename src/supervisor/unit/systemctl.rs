@@ -1,0 +1,107 @@
+//! Starts, stops and kills systemd units with systemctl(1).
+//!
+//! As root, systemctl connects to systemd directly and needs no message bus. Only `start --wait`
+//! needs one. `unit_group.rs` decides when to start and stop which unit.
+
+use std::io;
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::process::Command;
+use tokio::time::{Instant, timeout};
+
+use super::state::{PROPERTIES, UnitState, time_span};
+
+/// How long systemctl may take to answer. The question is repeated after that.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// Pause before units are killed again. systemd finds all their processes at once, and the pause
+/// lets an `ExecStop=` that begins afterwards do its work, such as removing an address.
+const KILL_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// Starts a unit, and returns true if its start has succeeded. If this future is dropped, a start
+/// that is still queued stays in the queue.
+pub(crate) async fn start(unit: &str) -> io::Result<bool> {
+    // In the default mode, this would cancel a stop that somebody has just ordered.
+    Ok(systemctl(&["start", "--job-mode=fail", "--", unit]).status().await?.success())
+}
+
+/// Whether a stop waits for other stops that systemd has queued and ordered before it.
+#[derive(Clone, Copy)]
+pub(crate) enum Order {
+    Ignored,
+    Kept,
+}
+
+/// Stops exactly these units, and cancels their queued starts. Returns true if that has succeeded.
+pub(crate) async fn stop(units: &[&UnitState], order: Order) -> bool {
+    let mode = match order {
+        Order::Ignored => "--job-mode=ignore-dependencies",
+        Order::Kept => "--job-mode=ignore-requirements",
+    };
+    let mut command = systemctl(&["stop", mode, "--"]);
+    command.args(units.iter().map(|unit| &unit.id));
+    command.status().await.is_ok_and(|status| status.success())
+}
+
+/// Orders the restart of a unit, and does not wait for it.
+pub(crate) async fn queue_restart(unit: &str) {
+    answer(&mut systemctl(&["restart", "--no-block", "--", unit])).await;
+}
+
+/// Lets systemd forget the failures and restarts of units.
+pub(crate) async fn reset_failed(units: &[String]) {
+    answer(systemctl(&["reset-failed", "--"]).args(units)).await;
+}
+
+/// Returns the states of units. Returns `None` if systemd does not answer.
+pub(crate) async fn show(units: &[String]) -> Option<Vec<UnitState>> {
+    let shown = answer(systemctl(&["show", PROPERTIES, "--"]).args(units)).await?;
+    Some(UnitState::read(&shown)).filter(|states| states.len() == units.len())
+}
+
+/// Returns the `TimeoutStopSec=` of services that set none.
+pub(crate) async fn default_stop_timeout() -> Option<Duration> {
+    time_span(&manager_property("DefaultTimeoutStopUSec").await?)
+}
+
+pub(crate) async fn is_shutting_down() -> bool {
+    manager_property("SystemState").await.is_some_and(|state| state.trim() == "stopping")
+}
+
+async fn manager_property(name: &str) -> Option<String> {
+    answer(&mut systemctl(&["show", "--value", "--property", name])).await
+}
+
+/// Sends SIGKILL to units again and again. Never blocks its caller.
+#[derive(Debug, Default)]
+pub(crate) struct Killer {
+    last: Option<Instant>,
+}
+
+impl Killer {
+    /// Sends SIGKILL to every process of the units, including those of `ExecStop=`.
+    pub(crate) fn kill(&mut self, units: &[String]) {
+        if units.is_empty() || self.last.is_some_and(|at| at.elapsed() < KILL_AGAIN_AFTER) {
+            return;
+        }
+        self.last = Some(Instant::now());
+        let mut command = systemctl(&["kill", "--signal=KILL", "--"]);
+        command.args(units);
+        tokio::spawn(async move { answer(&mut command).await });
+    }
+}
+
+fn systemctl(arguments: &[&str]) -> Command {
+    let mut command = Command::new("systemctl");
+    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
+    // These variables are meant for `quorumctl`. systemctl must not send notifications for it.
+    command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC").env_remove("WATCHDOG_PID");
+    command
+}
+
+/// Returns the output of a command that succeeds in time.
+async fn answer(command: &mut Command) -> Option<String> {
+    let output =
+        timeout(ANSWER_WITHIN, command.stdout(Stdio::piped()).output()).await.ok()?.ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}

@@ -1,0 +1,7 @@
+//! Small helpers that several groups share, and that know nothing of the cluster.
+
+#[cfg(feature = "daemon")]
+pub(crate) mod file_watch;
+pub mod os;
+#[cfg(feature = "daemon")]
+pub(crate) mod yaml;

@@ -1,0 +1,183 @@
+//! Tests the port for metrics, and the files in `examples/monitoring/` with a real Prometheus.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::ctl::cli::expect_success;
+use crate::support::harness::{
+    Cluster, Options, Port, Process, has, repository, test_directory, wait_until,
+};
+use crate::support::http::{Stream, get};
+
+/// Starts a cluster whose nodes serve their metrics on these ports.
+fn cluster_with_metrics() -> (Cluster, Vec<Port>) {
+    let mut cluster = Cluster::prepare(&Options::default());
+    let ports: Vec<Port> = cluster.nodes.iter().map(|_| Port::reserve()).collect();
+    for (node, port) in ports.iter().enumerate() {
+        let config = &cluster.nodes[node].config;
+        let text = fs::read_to_string(config).unwrap();
+        fs::write(config, format!("{text}metrics: {{listen: \"{}\"}}\n", port.address)).unwrap();
+        cluster.run(node);
+    }
+    cluster.nodes.iter_mut().for_each(|node| node.until_ready());
+    (cluster, ports)
+}
+
+/// Runs curl, and returns the body of the answer and its status.
+fn curl(arguments: &[&str]) -> (String, String) {
+    let mut command = Command::new("curl");
+    command.args(["-sS", "--max-time", "20", "-w", "\n%{http_code}"]).args(arguments);
+    let output = command.output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    let (body, status) = text.rsplit_once('\n').unwrap();
+    (body.to_owned(), status.to_owned())
+}
+
+#[test]
+fn metrics_port_answers_only_metrics() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let (cluster, ports) = cluster_with_metrics();
+    cluster.nodes[0].put("secret-key", "secret-value").expect(201);
+    let url = |path: &str| format!("http://{}{path}", ports[0].address);
+    let (text, status) = curl(&[&url("/metrics")]);
+    assert_eq!(status, "200");
+    let counted = "quorumd_requests_total{method=\"PUT\",path=\"/v1/kv/*\",code=\"201\"} 1";
+    for line in [counted, "quorumd_commit_duration_seconds_count 1", "quorumd_ready 1"] {
+        assert!(text.lines().any(|found| found == line), "{line:?} is not in:\n{text}");
+    }
+    assert!(!text.contains("secret"), "the metrics contain a key or a value:\n{text}");
+    for (arguments, expected) in [
+        (vec![url("/v1/kv/secret-key")], "403"),
+        (vec![url("/v1/status")], "403"),
+        (vec![url("/healthz")], "403"),
+        (vec!["-X".to_owned(), "POST".to_owned(), url("/metrics")], "403"),
+    ] {
+        let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+        assert_eq!(curl(&arguments).1, expected, "{arguments:?}");
+    }
+}
+
+/// A running Prometheus.
+struct Prometheus {
+    port: Port,
+    _process: Process,
+    _directory: tempfile::TempDir,
+}
+
+impl Prometheus {
+    /// Starts Prometheus with the rules of `examples/monitoring/`. Alerts do not wait for the time
+    /// that their rules require.
+    fn start(targets: &[Port]) -> Self {
+        let directory = test_directory();
+        let path = |name: &str| directory.path().join(name);
+        let rules = fs::read_to_string(repository("examples/monitoring/quorumd.rules.yml"));
+        let rules: Vec<String> = rules
+            .unwrap()
+            .lines()
+            .filter(|line| !line.trim_start().starts_with("for: "))
+            .map(str::to_owned)
+            .collect();
+        fs::write(path("quorumd.rules.yml"), rules.join("\n")).unwrap();
+        let targets: Vec<String> = targets.iter().map(|port| port.address.to_string()).collect();
+        let config = format!(
+            "global: {{scrape_interval: 500ms, scrape_timeout: 500ms, evaluation_interval: 1s}}\n\
+             rule_files: [quorumd.rules.yml]\n\
+             scrape_configs:\n\
+             - {{job_name: quorumd, static_configs: [{{targets: {targets:?}}}]}}\n"
+        );
+        fs::write(path("prometheus.yml"), config).unwrap();
+        let port = Port::reserve();
+        let log = fs::File::create(path("log")).unwrap();
+        let mut command = Command::new("prometheus");
+        command
+            .arg(format!("--config.file={}", path("prometheus.yml").display()))
+            .arg(format!("--storage.tsdb.path={}", path("data").display()))
+            .arg(format!("--web.listen-address={}", port.address))
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
+        let process = Process::spawn(&mut command);
+        Self { port, _process: process, _directory: directory }
+    }
+
+    /// Returns the field `data` of an answer of Prometheus. `None` if it does not answer yet.
+    fn ask(&self, path: &str, parameters: &[&str]) -> Option<Value> {
+        let url = format!("http://{}/api/v1/{path}", self.port.address);
+        let mut arguments = vec!["--get", &url];
+        for parameter in parameters {
+            arguments.extend(["--data-urlencode", parameter]);
+        }
+        let (body, status) = curl(&arguments);
+        if status == "000" || status == "503" {
+            return None;
+        }
+        assert_eq!(status, "200", "{parameters:?}: {body}");
+        let answer: Value = serde_json::from_str(&body).unwrap();
+        Some(answer["data"].clone())
+    }
+
+    /// Returns the names and instances of all alerts that fire.
+    fn alerts(&self) -> Option<Vec<(String, String)>> {
+        let alerts = self.ask("alerts", &[])?["alerts"].as_array()?.clone();
+        let text = |alert: &Value, label: &str| {
+            alert["labels"][label].as_str().unwrap_or_default().to_owned()
+        };
+        let firing = alerts.iter().filter(|alert| alert["state"] == "firing");
+        Some(firing.map(|it| (text(it, "alertname"), text(it, "instance"))).collect())
+    }
+}
+
+/// All rules load, each query of the dashboard returns data, a healthy cluster causes no alert, and
+/// a killed node causes the right ones.
+#[test]
+fn prometheus_reads_the_examples() {
+    if !has(&["curl", "prometheus", "promtool"]) {
+        return;
+    }
+    let rules = repository("examples/monitoring/quorumd.rules.yml");
+    let checked = Command::new("promtool").args(["check", "rules"]).arg(&rules).output().unwrap();
+    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+
+    let (mut cluster, ports) = cluster_with_metrics();
+    let prometheus = Prometheus::start(&ports);
+    let leader = cluster.leader();
+    let socket = cluster.nodes[leader].socket.clone();
+    let _watch = Stream::open(&socket, "GET /v1/watch?prefix=", &[], b"");
+
+    let dashboard = fs::read(repository("examples/monitoring/dashboard.json")).unwrap();
+    let dashboard: Value = serde_json::from_slice(&dashboard).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
+    for target in panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap()) {
+        let query = target["expr"].as_str().unwrap();
+        wait_until(&format!("the query {query:?} returns data"), || {
+            // A rate needs two samples that differ.
+            cluster.nodes[leader].put("k", "v");
+            Stream::open(&socket, "POST /v1/locks/l", &[], b"{}").until("state", "held");
+            let found = prometheus.ask("query", &[&format!("query={query}")])?;
+            let results = found["result"].as_array()?;
+            let has_value = |it: &Value| it["value"][1].as_str().is_some_and(|it| it != "NaN");
+            results.iter().any(has_value).then_some(())
+        });
+    }
+    wait_until("no alert fires", || prometheus.alerts()?.is_empty().then_some(()));
+    let groups = prometheus.ask("rules", &[]).unwrap();
+    let loaded = groups["groups"][0]["rules"].as_array().unwrap();
+    let written = fs::read_to_string(&rules).unwrap();
+    assert_eq!(loaded.len(), written.matches("- alert:").count());
+    assert!(loaded.iter().all(|rule| rule["health"] == "ok"), "{loaded:#?}");
+
+    let [killed, _] = cluster.others(leader);
+    expect_success(cluster.socket(killed), &["reboot", "begin", "--alert-after=1ms"]);
+    cluster.nodes[killed].kill();
+    let expected = ("QuorumdDown".to_owned(), ports[killed].address.to_string());
+    wait_until("the alert about the killed node fires", || {
+        prometheus.alerts()?.contains(&expected).then_some(())
+    });
+    wait_until("the alert about its reboot slot fires", || {
+        prometheus.alerts()?.into_iter().find(|(name, _)| name == "QuorumdRebootOverdue")
+    });
+    get(&socket, "/readyz").expect(200);
+}

@@ -1,0 +1,122 @@
+//! Tests that a planned stop of the daemon costs no request and no short lease.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{JoinHandle, spawn};
+use std::time::{Duration, Instant};
+
+use crate::support::harness::{Cluster, Process, quorumctl, test_directory, wait_for, wait_until};
+use crate::support::http::{Stream, get, put};
+use crate::support::workload::Load;
+
+/// A writer that measures how long its writes take.
+struct Writer {
+    stop: Arc<AtomicBool>,
+    thread: JoinHandle<Duration>,
+}
+
+impl Writer {
+    fn start(socket: &Path) -> Self {
+        let (stop, socket) = (Arc::new(AtomicBool::new(false)), socket.to_owned());
+        let stopped = stop.clone();
+        let thread = spawn(move || {
+            let mut slowest = Duration::ZERO;
+            while !stopped.load(Ordering::SeqCst) {
+                let begun = Instant::now();
+                let status = put(&socket, "/v1/kv/clock", "x").status;
+                assert!(status == 200 || status == 201, "{status}");
+                slowest = slowest.max(begun.elapsed());
+            }
+            slowest
+        });
+        Self { stop, thread }
+    }
+
+    /// Stops the writer, and returns how long its slowest write took.
+    fn end(self) -> Duration {
+        self.stop.store(true, Ordering::SeqCst);
+        self.thread.join().unwrap()
+    }
+}
+
+/// Stops the leader three times, while clients write through the other two nodes. No write may
+/// fail. Each time the term must grow by exactly one, because only the successor that the leader
+/// has chosen campaigns.
+#[test]
+fn stopped_leader_transfers_leadership_without_failed_writes() {
+    let mut cluster = Cluster::start();
+    for round in 0..3 {
+        let leader = cluster.leader();
+        let others = cluster.others(leader);
+        let term = cluster.nodes[leader].status().unwrap()["term"].as_u64().unwrap();
+        let sockets = others.map(|node| cluster.socket(node).to_owned());
+        let load = Load::start(sockets.to_vec(), 4);
+        let clock = Writer::start(&sockets[0]);
+        load.until_more(200);
+        let before = Instant::now();
+        assert_eq!(cluster.nodes[leader].stop().code(), Some(0));
+        let took = before.elapsed();
+        load.until_more(200);
+        let slowest = clock.end();
+        let results = load.end();
+        assert_eq!(
+            (results.unavailable, results.unknown),
+            (0, 0),
+            "round {round}: a request failed"
+        );
+        let next = cluster.agreed_leader(&others);
+        let after = cluster.nodes[next].status().unwrap()["term"].as_u64().unwrap();
+        assert_eq!(after, term + 1, "round {round}: there was more than one election");
+        assert!(cluster.nodes[leader].log().contains("transferring leadership"));
+        eprintln!("round {round}: stopped within {took:?}, slowest write meanwhile {slowest:?}");
+        if round == 0 {
+            // Only the first round can be verified. Later ones begin with counters that are not
+            // zero.
+            results.verify(cluster.socket(next));
+        }
+        cluster.restart_node(leader);
+    }
+    cluster.until_states_agree();
+}
+
+/// The daemon of the holder is away for longer than the lease lasts, and another node leads since.
+#[test]
+fn short_lease_outlasts_a_planned_restart() {
+    let mut cluster = Cluster::start();
+    let node = cluster.leader();
+    let other = cluster.socket(cluster.others(node)[0]).to_owned();
+    let directory = test_directory();
+    let command = ["lock", "x", "--ttl", "3s", "--", "sh", "-c", ": >runs; exec sleep 600"];
+    let mut holder =
+        Process::spawn(quorumctl(cluster.socket(node)).args(command).current_dir(&directory));
+    wait_until("the command runs", || directory.path().join("runs").exists().then_some(()));
+    let place = || get(&other, "/v1/locks/x").json()["holders"][0].clone();
+    let before = place();
+    let events = format!("GET /v1/leases/{}/events", before["lease"].as_str().unwrap());
+    let events = Stream::open(cluster.socket(node), &events, &[], b"");
+
+    assert_eq!(cluster.nodes[node].stop().code(), Some(0));
+    while events.until("state", "active").1["valid_for_ms"].as_u64() <= Some(3_000) {}
+    wait_for(Duration::from_secs(3), "the time to live passes");
+    cluster.restart_node(node);
+    wait_until("the announcement has expired", || {
+        (get(&other, "/v1/leases").json()["leases"].as_array()?.len() == 1).then_some(())
+    });
+    assert!(holder.0.try_wait().unwrap().is_none(), "the command was stopped");
+    assert_eq!(place(), before);
+}
+
+#[test]
+fn stopped_leader_leaves_no_waiter_in_the_way() {
+    let mut cluster = Cluster::start();
+    let node = cluster.leader();
+    let other = cluster.socket(cluster.others(node)[0]).to_owned();
+    let holder = Stream::open(&other, "POST /v1/locks/x", &[], br#"{"ttl": "1h"}"#);
+    holder.until("state", "held");
+    let waiter = Stream::open(cluster.socket(node), "POST /v1/locks/x", &[], br#"{"ttl": "1h"}"#);
+    waiter.until("state", "waiting");
+    assert_eq!(cluster.nodes[node].stop().code(), Some(0));
+    drop(holder);
+    Stream::open(&other, "POST /v1/locks/x", &[], b"{}").until("state", "held");
+}

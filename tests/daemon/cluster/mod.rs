@@ -1,0 +1,14 @@
+//! Tests clusters during failures, membership changes, upgrades and recoveries.
+
+pub mod backup;
+pub mod disk_full;
+pub mod divergence;
+pub mod handover;
+pub mod kill;
+pub mod members;
+pub mod never_back;
+pub mod partition;
+pub mod pause;
+pub mod recover;
+pub mod snapshot;
+pub mod upgrade;

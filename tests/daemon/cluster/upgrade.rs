@@ -1,0 +1,187 @@
+//! Tests a rolling upgrade to a version with a new format, and the way back.
+//!
+//! A debug build reads from `QUORUMD_FORMAT` which formats it can read. So one program plays both
+//! versions.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use quorumd::engine::wire::FORMAT;
+use quorumd::server::pki::Authority;
+use serde_json::Value;
+
+use crate::support::harness::{Cluster, Node, Options, Process, is_root, quorumctl, wait_until};
+use crate::support::harness::{certify, has, in_namespaces, test_directory};
+use crate::support::http::{ask, get};
+use crate::support::workload::Load;
+
+/// Restarts a node with a version that can read this format, while clients write through the other
+/// nodes. No write may fail.
+fn install(cluster: &mut Cluster, node: usize, format: u32) {
+    let sockets = cluster.others(node).map(|node| cluster.socket(node).to_owned());
+    let load = Load::start(sockets.to_vec(), 2);
+    load.until_more(50);
+    assert_eq!(cluster.nodes[node].stop().code(), Some(0));
+    load.until_more(50);
+    cluster.nodes[node].format = format;
+    cluster.restart_node(node);
+    load.until_more(50);
+    let results = load.end();
+    assert_eq!((results.unavailable, results.unknown), (0, 0), "a write failed");
+}
+
+fn formats(cluster: &Cluster) -> Vec<Value> {
+    cluster.nodes.iter().map(|node| node.status().unwrap()["format"].clone()).collect()
+}
+
+#[test]
+fn rolling_upgrade_from_format_1_fails_no_write_and_loses_no_lease() {
+    upgrade_from(1);
+}
+
+#[test]
+fn rolling_upgrade_from_format_2_fails_no_write_and_loses_no_lease() {
+    upgrade_from(2);
+}
+
+fn upgrade_from(old: u32) {
+    let mut cluster = Cluster::prepare(&Options::default());
+    for node in 0..3 {
+        cluster.nodes[node].format = old;
+        cluster.run(node);
+    }
+    cluster.nodes.iter_mut().for_each(Node::until_ready);
+    let mut command = quorumctl(cluster.socket(0));
+    let _holder = Process::spawn(command.args(["lock", "nightly", "--", "sleep", "600"]));
+    let token = |cluster: &Cluster| {
+        let lock = get(cluster.socket(2), "/v1/locks/nightly").expect(200).json();
+        lock["holders"][0]["token"].as_u64()
+    };
+    let held = wait_until("the lock is held", || token(&cluster));
+
+    // One host returns to the old version, and is upgraded again.
+    for (node, format) in [(0, FORMAT), (1, FORMAT), (0, old), (0, FORMAT)] {
+        install(&mut cluster, node, format);
+        assert_eq!(formats(&cluster), [old; 3], "written before all members can read it");
+    }
+    install(&mut cluster, 2, FORMAT);
+    wait_until("the members write in the new format", || {
+        (formats(&cluster) == [FORMAT; 3]).then_some(())
+    });
+    assert_eq!(token(&cluster), Some(held), "the upgrade has ended a lease");
+
+    assert_eq!(cluster.nodes[1].stop().code(), Some(0));
+    cluster.nodes[1].format = old;
+    let (_, log) = cluster.run_until_refused(1);
+    assert!(log.contains("install the version of the other members"), "{log}");
+    cluster.nodes[1].format = FORMAT;
+    cluster.restart_node(1);
+    cluster.until_states_agree();
+}
+
+fn unpack(archive: &[u8], directory: &Path) {
+    fs::write(directory.join("archive"), archive).unwrap();
+    let status = Command::new("tar").args(["xzf", "archive"]).current_dir(directory).status();
+    assert!(status.unwrap().success());
+}
+
+/// The archive has the data directory and a backup of a single node, written in format 1. Its saved
+/// state has a row of each kind, and its log a restore and a write after that.
+#[test]
+fn files_of_format_1_open_whole() {
+    let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
+    let data = cluster.nodes[0].data.clone();
+    fs::create_dir_all(&data).unwrap();
+    unpack(include_bytes!("format_1.tar.gz"), &data);
+    cluster.restart_node(0);
+    wait_until("the format rises", || (formats(&cluster) == [FORMAT]).then_some(()));
+    let node = &cluster.nodes[0];
+    for (target, file) in [("/v1/kv?prefix=", "keys.json"), ("/v1/locks/stock", "lock.json")] {
+        let mut before: Value =
+            serde_json::from_slice(&fs::read(data.join(file)).unwrap()).unwrap();
+        let answer = node.get(target).expect(200);
+        // The node has a new certificate, which it records in a reserved key.
+        assert!(answer.json()["revision"].as_u64() >= before["revision"].as_u64());
+        before["revision"] = answer.json()["revision"].clone();
+        assert_eq!((answer.json(), answer.number("quorumd-epoch")), (before, 2));
+    }
+    // Each user has its own idempotency keys, and root has written the files.
+    if is_root() {
+        let retry = ask(&node.socket, "PUT /v1/kv/color", &[("Idempotency-Key", "first")], b"blue");
+        assert_eq!(retry.expect(201).number("quorumd-revision"), 4, "the stored answer");
+    }
+    ask(&node.socket, "PUT /v1/backup", &[], &fs::read(data.join("backup")).unwrap()).expect(200);
+    assert_eq!(node.get("/v1/kv/color").expect(200).text(), "blue");
+}
+
+#[test]
+fn a_cluster_of_format_1_opens_whole() {
+    open_released_cluster(include_bytes!("format_1_cluster.tar.gz"));
+}
+
+#[test]
+fn a_cluster_of_format_2_opens_whole() {
+    open_released_cluster(include_bytes!("format_2_cluster.tar.gz"));
+}
+
+/// The archive has the configurations and data directories of three nodes of a released version, a
+/// backup, and the responses of that version by their targets. The logs name the ports of the
+/// members, so the nodes run in a network namespace.
+fn open_released_cluster(archive: &[u8]) {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+    let (directory, authority) = (test_directory(), Authority::create("dev").unwrap());
+    unpack(archive, directory.path());
+    let nodes = ["n1", "n2", "n3"].map(|name| {
+        let mut node = Node::new(name, &directory.path().join(name));
+        (node.config, node.socket) =
+            (node.home.join("quorumd.yaml"), node.home.join("quorumd.sock"));
+        fs::create_dir(node.home.join("tls")).unwrap();
+        certify(&authority, name, &node.home.join("tls"), "");
+        node.run();
+        node
+    });
+    let mut cluster = Cluster { nodes: nodes.into(), authority, network: None, directory };
+    cluster.nodes.iter_mut().for_each(Node::until_ready);
+    wait_until("the format rises", || (formats(&cluster) == [FORMAT; 3]).then_some(()));
+    let read = |file: &str| fs::read(cluster.directory.path().join(file)).unwrap();
+    let responses: Value = serde_json::from_slice(&read("answers.json")).unwrap();
+    let targets = responses.as_object().unwrap().iter().filter(|(name, _)| name.starts_with('/'));
+    for (target, before) in targets {
+        for node in &cluster.nodes {
+            assert_contains(&node.get(target).expect(200).json(), before, target);
+        }
+    }
+    let (node, all_keys) = (&cluster.nodes[0], "/v1/kv?prefix=&limit=10000");
+    let revision = |key: &str| node.get(key).expect(200).number("quorumd-mod-revision");
+    let past = node.get(&format!("/v1/kv/h/changed?revision={}", revision("/v1/kv/h/mark")));
+    assert_eq!(past.expect(200).text(), responses["past revision"][1]);
+
+    node.put("h/changed", "after the backup").expect(200);
+    ask(&node.socket, "PUT /v1/backup", &[], &read("backup")).expect(200);
+    let values = |list: &Value| -> Vec<[Value; 3]> {
+        let keys = list["keys"].as_array().unwrap().iter();
+        keys.map(|key| ["key", "value", "value_base64"].map(|field| key[field].clone())).collect()
+    };
+    assert!(values(&node.get(all_keys).expect(200).json()) == values(&responses[all_keys]));
+    cluster.until_states_agree();
+}
+
+/// Checks that `now` equals `before`, except that its objects may have more fields.
+fn assert_contains(now: &Value, before: &Value, path: &str) {
+    match (now, before) {
+        (Value::Object(_), Value::Object(fields)) => {
+            for (name, before) in fields {
+                assert_contains(&now[name], before, &format!("{path} {name}"));
+            }
+        }
+        (Value::Array(now), Value::Array(before)) => {
+            assert_eq!(now.len(), before.len(), "{path}");
+            now.iter().zip(before).for_each(|(now, before)| assert_contains(now, before, path));
+        }
+        _ => assert_eq!(now, before, "{path}"),
+    }
+}

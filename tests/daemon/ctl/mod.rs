@@ -1,0 +1,12 @@
+//! Tests the commands of `quorumctl` that hold no lock.
+
+pub mod cli;
+pub mod cluster;
+pub mod files;
+pub mod habits;
+pub mod key_log;
+pub mod odd_input;
+pub mod publish;
+pub mod reboot;
+pub mod ui;
+pub mod watch_exec;

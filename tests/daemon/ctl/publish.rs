@@ -1,0 +1,243 @@
+//! `quorumctl files` copies the files of a directory into keys: thousands of them, over restarts,
+//! and against other clients. A directory that is not mounted deletes no key.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use crate::ctl::files::{Service, configure, once};
+use crate::support::harness::{Cluster, Node, Options, quorumd, wait_until};
+use crate::support::http::{ask, get};
+
+/// Starts a node whose directory `drop` is published under the prefix `in/`.
+fn start(more: &str) -> Cluster {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let node = &cluster.nodes[0];
+    fs::create_dir(node.home.join("drop")).unwrap();
+    configure(node, &format!("publish:\n  drop: {{directory: drop, prefix: in/{more}}}\n"));
+    cluster
+}
+
+#[track_caller]
+fn until_key(node: &Node, key: &str, value: Option<&str>) {
+    wait_until(&format!("{key} is {value:?}"), || {
+        let answer = get(&node.socket, &format!("/v1/kv/{key}"));
+        let found = (answer.status == 200).then(|| answer.text());
+        (found.as_deref() == value).then_some(())
+    });
+}
+
+fn revision(node: &Node) -> u64 {
+    get(&node.socket, "/v1/kv?prefix=-").expect(200).number("quorumd-revision")
+}
+
+#[test]
+fn keys_follow_files_and_hostile_names_are_reported() {
+    let cluster = start("");
+    let node = &cluster.nodes[0];
+    let drop = node.home.join("drop");
+    let long = "\u{1}".repeat(1024 * 1024);
+    fs::write(drop.join("a"), "1").unwrap();
+    fs::write(drop.join("b"), [0, 255, 10]).unwrap();
+    fs::write(drop.join("long"), &long).unwrap();
+    fs::write(drop.join(".hidden"), "x").unwrap();
+    fs::write(drop.join("line\nbreak"), "x").unwrap();
+    std::os::unix::fs::symlink("/etc/passwd", drop.join("link")).unwrap();
+    let pipe = rustix::fs::FileType::Fifo;
+    let mode = rustix::fs::Mode::RWXU;
+    rustix::fs::mknodat(rustix::fs::CWD, drop.join("pipe"), pipe, mode, 0).unwrap();
+    let service = Service::start(node);
+    until_key(node, "in/a", Some("1"));
+    until_key(node, "in/long", Some(&long));
+    assert_eq!(get(&node.socket, "/v1/kv/in/b").expect(200).body, [0, 255, 10]);
+    for text in ["line\\nbreak: the name must", "link: a symbolic link", "pipe: not a regular"] {
+        service.until_logged("publish.drop: 3 files or keys need attention", text);
+    }
+    // One file is replaced by a rename, and then written in place.
+    fs::write(drop.join(".next"), "2").unwrap();
+    fs::rename(drop.join(".next"), drop.join("a")).unwrap();
+    until_key(node, "in/a", Some("2"));
+    fs::write(drop.join("a"), "3").unwrap();
+    until_key(node, "in/a", Some("3"));
+    fs::remove_file(drop.join("a")).unwrap();
+    until_key(node, "in/a", None);
+    let keys = get(&node.socket, "/v1/kv?prefix=in/&keys_only=true").expect(200).json();
+    assert_eq!(keys["keys"].as_array().map(Vec::len), Some(2), "{keys}");
+}
+
+#[test]
+fn a_file_wins_against_a_client_that_changes_its_key() {
+    let cluster = start("");
+    let node = &cluster.nodes[0];
+    node.put("in/other", "theirs").expect(201);
+    fs::write(node.home.join("drop/a"), "file").unwrap();
+    let _service = Service::start(node);
+    until_key(node, "in/a", Some("file"));
+    node.put("in/a", "another client").expect(200);
+    until_key(node, "in/a", Some("file"));
+    ask(&node.socket, "DELETE /v1/kv/in/a", &[], b"").expect(200);
+    until_key(node, "in/a", Some("file"));
+    fs::remove_file(node.home.join("drop/a")).unwrap();
+    until_key(node, "in/a", None);
+    // A key that was never written for a file is never deleted.
+    until_key(node, "in/other", Some("theirs"));
+}
+
+#[test]
+fn a_key_that_wins_keeps_the_value_of_the_other_client() {
+    let cluster = start(", on_conflict: key_wins");
+    let node = &cluster.nodes[0];
+    node.put("in/b", "theirs").expect(201);
+    for name in ["a", "b"] {
+        fs::write(node.home.join("drop").join(name), "file").unwrap();
+    }
+    let service = Service::start(node);
+    until_key(node, "in/a", Some("file"));
+    node.put("in/a", "another client").expect(200);
+    service.until_logged("a: another client changed", "b: another client changed");
+    fs::remove_file(node.home.join("drop/a")).unwrap();
+    fs::write(node.home.join("drop/c"), "new").unwrap();
+    until_key(node, "in/c", Some("new"));
+    until_key(node, "in/a", Some("another client"));
+    until_key(node, "in/b", Some("theirs"));
+}
+
+#[test]
+fn a_directory_that_is_missing_or_not_mounted_deletes_no_key() {
+    let mut cluster = start("");
+    let node = &cluster.nodes[0];
+    let (drop, away) = (node.home.join("drop"), node.home.join("away"));
+    fs::write(drop.join("a"), "1").unwrap();
+    let service = Service::start(node);
+    until_key(node, "in/a", Some("1"));
+    fs::rename(&drop, &away).unwrap();
+    service.until_logged("publish.drop: cannot read", "its keys stay");
+    fs::create_dir(&drop).unwrap();
+    service.until_logged("publish.drop", "is empty and another directory than before");
+    until_key(node, "in/a", Some("1"));
+    fs::remove_dir(&drop).unwrap();
+    fs::rename(&away, &drop).unwrap();
+    service.until_logged("publish.drop", "up to date again");
+    // A removed file deletes its key, also after a restart of the daemon or of the service.
+    fs::write(drop.join("b"), "2").unwrap();
+    until_key(node, "in/b", Some("2"));
+    cluster.nodes[0].kill();
+    cluster.restart_node(0);
+    let node = &cluster.nodes[0];
+    fs::remove_file(drop.join("b")).unwrap();
+    until_key(node, "in/b", None);
+    std::mem::drop(service);
+    fs::remove_file(drop.join("a")).unwrap();
+    assert_eq!(once(node).0, 0);
+    until_key(node, "in/a", None);
+}
+
+#[test]
+fn ten_thousand_files_are_published_in_batches_and_only_once() {
+    let cluster = start("");
+    let node = &cluster.nodes[0];
+    let drop = node.home.join("drop");
+    let names: BTreeSet<String> = (0..10_000).map(|number| format!("file-{number}")).collect();
+    for name in &names {
+        fs::write(drop.join(name), format!("content of {name}")).unwrap();
+    }
+    let first = revision(node);
+    let (status, output) = once(node);
+    assert!(status == 0 && output.contains("1 up to date"), "{output}");
+    until_key(node, "in/file-9999", Some("content of file-9999"));
+    let before = revision(node);
+    assert_eq!(before - first, 10_000_u64.div_ceil(128), "each batch is one revision");
+    assert_eq!(once(node).0, 0);
+    assert_eq!(revision(node), before, "a restart has written keys again");
+    let _service = Service::start(node);
+    fs::write(drop.join("file-7"), "new").unwrap();
+    until_key(node, "in/file-7", Some("new"));
+    assert_eq!(revision(node), before + 1, "one changed file is one write");
+}
+
+#[test]
+fn published_keys_are_known_again_after_a_recovery() {
+    let mut cluster = Cluster::start();
+    let (node, drop) = (&cluster.nodes[0], cluster.nodes[0].home.join("drop"));
+    fs::create_dir(&drop).unwrap();
+    configure(node, "publish: {drop: {directory: drop, prefix: in/, on_conflict: key_wins}}");
+    for name in ["changed", "gone"] {
+        fs::write(drop.join(name), "1").unwrap();
+    }
+    assert_eq!(once(node).0, 0);
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    let arguments = ["recover", "--force-new-cluster", "--yes", "--config"];
+    let recovered = quorumd().args(arguments).arg(&cluster.nodes[0].config).output().unwrap();
+    assert!(recovered.status.success(), "{recovered:?}");
+    cluster.restart_node(0);
+    fs::write(drop.join("changed"), "2").unwrap();
+    fs::remove_file(drop.join("gone")).unwrap();
+    let node = &cluster.nodes[0];
+    assert_eq!(once(node).0, 0);
+    until_key(node, "in/changed", Some("2"));
+    until_key(node, "in/gone", None);
+}
+
+#[test]
+fn published_keys_are_known_again_in_a_new_cluster_with_an_older_backup() {
+    for (rule, disputed) in [("file_wins", "1"), ("key_wins", "theirs")] {
+        let clusters = [(); 2].map(|()| start(&format!(", on_conflict: {rule}")));
+        let [old, new] = clusters.each_ref().map(|cluster| &cluster.nodes[0]);
+        let file = |node: &Node, name: &str| node.home.join("drop").join(name);
+        for name in ["changed", "disputed", "gone-before", "gone-between", "gone-after"] {
+            fs::write(file(old, name), "1").unwrap();
+        }
+        assert_eq!(once(old).0, 0);
+        old.put("in/disputed", "theirs").expect(200);
+        old.put("in/other", "1").expect(201);
+        let backup = old.get("/v1/backup").expect(200).body;
+        fs::write(file(old, "changed"), "2").unwrap();
+        fs::write(file(old, "added"), "2").unwrap();
+        fs::remove_file(file(old, "gone-before")).unwrap();
+        assert_eq!(once(old).0, 0);
+
+        for directory in ["drop", "state"] {
+            fs::rename(old.home.join(directory), new.home.join(directory)).unwrap();
+        }
+        fs::remove_file(file(new, "gone-between")).unwrap();
+        // The service meets the new cluster before the backup does.
+        let _service = Service::start(new);
+        until_key(new, "in/changed", Some("2"));
+        ask(&new.socket, "PUT /v1/backup", &[], &backup).expect(200);
+        fs::remove_file(file(new, "gone-after")).unwrap();
+        for name in ["gone-before", "gone-between", "gone-after"] {
+            until_key(new, &format!("in/{name}"), None);
+        }
+        for (name, value) in
+            [("changed", "2"), ("added", "2"), ("disputed", disputed), ("other", "1")]
+        {
+            until_key(new, &format!("in/{name}"), Some(value));
+        }
+    }
+}
+
+#[test]
+fn a_key_that_cannot_follow_its_file_is_a_failure() {
+    let cluster = start("");
+    let node = &cluster.nodes[0];
+    let [link, long, good] = ["link", "long", "good"].map(|name| node.home.join("drop").join(name));
+    for path in [&link, &long] {
+        fs::write(path, "1").unwrap();
+    }
+    assert_eq!(once(node).0, 0);
+    fs::remove_file(&link).unwrap();
+    std::os::unix::fs::symlink(&good, &link).unwrap();
+    fs::write(&long, vec![0; 1024 * 1024 + 1]).unwrap();
+    fs::write(&good, "2").unwrap();
+    let (status, output) = once(node);
+    assert_eq!(status, 1, "{output}");
+    for text in ["0 up to date", "not published: link: a symbolic link", "long: longer than"] {
+        assert!(output.contains(text), "{output}");
+    }
+    until_key(node, "in/good", Some("2"));
+    until_key(node, "in/link", Some("1"));
+    fs::remove_file(&long).unwrap();
+    ask(&node.socket, "DELETE /v1/kv/in/link", &[], b"").expect(200);
+    assert_eq!(once(node).0, 0, "a link without a key misleads nobody");
+}

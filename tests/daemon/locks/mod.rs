@@ -1,0 +1,11 @@
+//! Tests locks and elections, and the work that runs under them.
+
+pub mod candidates;
+pub mod holder;
+pub mod lock_guarantee;
+pub mod namespaces;
+pub mod never_two;
+pub mod once;
+pub mod process_bound;
+pub mod running;
+pub mod unit_hold;

@@ -1,0 +1,242 @@
+//! Tests `quorumctl address` on three hosts with the default times. Each host has the interface `e`
+//! for the cluster and `s` for the service, on whose network the test itself is a neighbour.
+//! Every wait also checks that no address is on two hosts.
+//!
+//! ```text
+//! QUORUMD_ADDRESS_FAULTS=40 cargo test --test daemon namespaces::address -- --nocapture
+//! ```
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorumd::server::pki::Authority;
+use rustix::process::Signal;
+
+use super::{Cut, Net, TestHosts, VOTERS, ip, within};
+use crate::support::harness::{CLUSTER, Process, TEST_CONFIG, WAIT_TIMEOUT};
+use crate::support::harness::{has, in_namespaces, quorumctl, signal, wait_until};
+
+const V4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 78, 0, 100));
+const V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd78, 0, 0, 0, 0, 0, 0, 0x100));
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    NoCarrier,
+    /// A signal to `quorumctl`.
+    Keeper(Signal),
+    Daemon(Signal),
+    Cut,
+    /// The worst case: `quorumctl` stops after the last renewal that its lease allows, and another
+    /// address postpones the check of the kernel.
+    CutThenStopped,
+}
+
+/// An ordinary run has the first four.
+const FAULTS: [Fault; 8] = [
+    Fault::NoCarrier,
+    Fault::Keeper(Signal::TERM),
+    Fault::Keeper(Signal::KILL),
+    Fault::CutThenStopped,
+    Fault::Keeper(Signal::STOP),
+    Fault::Daemon(Signal::STOP),
+    Fault::Daemon(Signal::KILL),
+    Fault::Cut,
+];
+
+struct Site {
+    cluster: TestHosts,
+    /// An idle process on each host, through which /proc shows the addresses of this host.
+    anchors: Vec<Process>,
+}
+
+fn mac(host: usize) -> String {
+    format!("02:00:00:00:00:0{host}")
+}
+
+fn printed(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+impl Site {
+    fn start() -> Self {
+        let net = Net::make();
+        ip("link add name service address 02:00:00:00:01:00 type bridge");
+        ip("link set service up");
+        ip("addr add 10.78.0.99/24 dev service");
+        ip("addr add fd78::99/64 dev service nodad");
+        let mut anchors = Vec::new();
+        for host in 0..VOTERS {
+            ip(&format!("link add s{host} type veth peer name s netns h{host}"));
+            ip(&format!("link set s{host} master service up"));
+            ip(&format!("-n h{host} link set s address {} up", mac(host)));
+            ip(&format!("-n h{host} addr add 10.78.0.{}/24 dev s", host + 1));
+            ip(&format!("-n h{host} addr add fd78::{}/64 dev s nodad", host + 1));
+            anchors.push(Process::spawn(&mut within(host, Command::new("sleep").arg("1d"))));
+        }
+        let authority = Authority::create(CLUSTER).unwrap();
+        let config = TEST_CONFIG.replace("raft:", "# raft:");
+        Self { cluster: TestHosts::start_voters(net, &authority, config), anchors }
+    }
+
+    fn quorumctl(&self, host: usize, line: &str) -> Command {
+        let mut command = quorumctl(&self.cluster.hosts[host].socket);
+        within(host, command.args(line.split(' ')))
+    }
+
+    /// `more`: further lines of the file.
+    fn serve(&self, host: usize, address: IpAddr, more: &str) -> Process {
+        let (name, length) = if address.is_ipv4() { ("four", 24) } else { ("six", 64) };
+        let home = &self.cluster.hosts[host].home;
+        let text = format!("address: {address}/{length}\ninterface: s\n{more}");
+        fs::write(home.join(name), text).unwrap();
+        let log = File::options().create(true).append(true).open(home.join("address.log"));
+        let mut command = self.quorumctl(host, &format!("address {name} --config"));
+        Process::spawn(command.arg(home.join(name)).stderr(log.unwrap()))
+    }
+
+    fn log(&self, host: usize) -> String {
+        fs::read_to_string(self.cluster.hosts[host].home.join("address.log")).unwrap()
+    }
+
+    fn has(&self, host: usize, address: IpAddr) -> bool {
+        let (table, entry) = match address {
+            IpAddr::V4(address) => ("fib_trie", format!("-- {address}\n")),
+            IpAddr::V6(address) => ("if_inet6", format!("{:032x}", address.to_bits())),
+        };
+        let path = format!("/proc/{}/net/{table}", self.anchors[host].0.id());
+        fs::read_to_string(path).unwrap().contains(&entry)
+    }
+
+    fn owner(&self, address: IpAddr) -> Option<usize> {
+        let owners: Vec<usize> = (0..VOTERS).filter(|host| self.has(*host, address)).collect();
+        // The second look tells an overlap from a move between two looks.
+        assert!(owners.len() < 2 || !self.has(owners[0], address), "{address} is on {owners:?}");
+        owners.last().copied()
+    }
+
+    /// Waits until the owners of both addresses are as wanted.
+    #[track_caller]
+    fn until(&self, what: &str, wanted: impl Fn([Option<usize>; 2]) -> bool) {
+        wait_until(what, || wanted([V4, V6].map(|address| self.owner(address))).then_some(()));
+    }
+
+    /// Waits until both addresses are on `host` and answer. The test sends nothing before its
+    /// kernel knows the new host, which only an announcement can have told it.
+    #[track_caller]
+    fn until_announced(&self, host: usize) {
+        self.until("both addresses are announced", |owners| {
+            owners == [Some(host); 2]
+                && [V4, V6].iter().all(|address| {
+                    let arguments = ["neigh", "show", &address.to_string()];
+                    let known = printed(Command::new("ip").args(arguments));
+                    known.is_empty() || known.contains(&mac(host))
+                })
+        });
+        for address in [V4, V6] {
+            let answer = TcpStream::connect_timeout(&(address, 9).into(), WAIT_TIMEOUT);
+            assert_eq!(answer.unwrap_err().kind(), ErrorKind::ConnectionRefused, "{address}");
+        }
+    }
+
+    fn signal_daemon(&self, sent: Signal) {
+        signal(self.cluster.hosts[0].daemon.as_ref().unwrap().0.id(), sent);
+    }
+
+    /// Lets a fault happen to the first host.
+    fn inflict(&self, fault: Fault, keepers: &[Process]) {
+        match fault {
+            Fault::NoCarrier => ip("link set s0 down"),
+            Fault::Keeper(sent) => keepers.iter().for_each(|it| signal(it.0.id(), sent)),
+            Fault::Daemon(sent) => self.signal_daemon(sent),
+            Fault::Cut => self.cluster.net.cut(0, Cut::Unplugged),
+            Fault::CutThenStopped => {
+                let before = self.log(0).len();
+                self.inflict(Fault::Cut, keepers);
+                self.until("the renewals end", |owners| {
+                    self.log(0)[before..].contains("vanishes") || owners != [Some(0); 2]
+                });
+                let last = Instant::now();
+                self.inflict(Fault::Keeper(Signal::STOP), keepers);
+                self.until("the lifetime is nearly over", |_| {
+                    last.elapsed() > Duration::from_millis(900)
+                });
+                ip("-n h0 addr replace 10.79.0.1/32 dev s");
+                ip("-n h0 addr replace fd79::1/128 dev s nodad");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_address_moves_to_the_best_host_and_is_never_on_two() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    let mut site = Site::start();
+    let serve = |site: &Site, host: usize| {
+        [V4, V6].map(|it| site.serve(host, it, &format!("priority: {}\npreempt: true", 9 - host)))
+    };
+    let [_third, _second, mut keepers] = [2, 1, 0].map(|host| serve(&site, host));
+    let count = std::env::var("QUORUMD_ADDRESS_FAULTS").map_or(4, |it| it.parse().unwrap());
+    for fault in FAULTS.into_iter().cycle().take(count) {
+        site.until_announced(0);
+        site.until("the status shows the address, and who is next", |_| {
+            let status = printed(&mut site.quorumctl(2, "status"));
+            status.contains("four     n1  10.78.0.100/24 dev s  n2, n3")
+        });
+        let begun = Instant::now();
+        site.inflict(fault, &keepers);
+        site.until("the addresses are gone", |owners| !owners.contains(&Some(0)));
+        let gone = begun.elapsed();
+        site.until_announced(1);
+        eprintln!("{fault:?}: gone after {gone:.2?}, answer after {:.2?}", begun.elapsed());
+        ip("link set s0 up");
+        site.cluster.net.heal(0);
+        match fault {
+            Fault::Keeper(Signal::KILL | Signal::TERM) => keepers = serve(&site, 0),
+            Fault::Daemon(Signal::KILL) => site.cluster.run_daemon(0),
+            Fault::Daemon(_) => site.signal_daemon(Signal::CONT),
+            _ => site.inflict(Fault::Keeper(Signal::CONT), &keepers),
+        }
+    }
+    site.until_announced(0);
+    let route = printed(Command::new("ip").args("-n h0 route get fd78::101".split(' ')));
+    assert!(route.contains("src fd78::1 ") && !route.contains("expires"), "{route}");
+}
+
+#[test]
+fn an_address_follows_a_key_or_a_service_and_leaves_a_foreign_one_alone() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    let site = Site::start();
+    let run = |line: &str| printed(&mut site.quorumctl(2, line));
+    ip("-n h0 addr add 10.78.0.100/24 dev s");
+    run("put /db/leader n1\n");
+    let _keepers = [
+        site.serve(0, V4, "follows: {key: /db/leader}"),
+        site.serve(1, V4, "follows: {key: /db/leader, value: pg-2}"),
+        site.serve(0, V6, "follows: {lock: a/b%}"),
+        site.serve(1, V6, "follows: {lock: a/b%}"),
+    ];
+    site.until("the foreign address is reported", |_| site.log(0).contains(" already"));
+    ip("-n h0 addr del 10.78.0.100/24 dev s");
+    site.until("the key names the first host", |owners| owners == [Some(0), None]);
+    run("put /db/leader pg-2");
+    let service =
+        |host| Process::spawn(&mut site.quorumctl(host, "lock a/b% --interface s -- sleep 1d"));
+    let _first = service(0);
+    site.until("each is with what it follows", |owners| owners == [Some(1), Some(0)]);
+    let _second = service(1);
+    ip("link set s0 down");
+    site.until("the service moves with its address", |owners| owners == [Some(1), Some(1)]);
+    run("pause address/six");
+    assert_eq!(site.owner(V6), None);
+    run("delete /db/leader");
+    site.until("no host has an address", |owners| owners == [None, None]);
+}

@@ -1,0 +1,206 @@
+//! Tests `quorumctl once` with real jobs on three hosts.
+
+use std::fs;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use crate::ctl::cli::{expect_failure, expect_success, run};
+use crate::support::harness::{Cluster, Options, Process, has, program, quorumctl, signal};
+use crate::support::started::until;
+
+/// Schedules with a single due time, so that none passes during a test.
+const FIRST: &str = "--calendar=2020-01-01";
+const SECOND: &str = "--calendar=2020-01-02";
+const THIRD: &str = "--calendar=2020-01-03";
+const UNTIL_GO: &str = "until [ -e go ]; do sleep 0.05; done";
+
+struct Job<'a> {
+    cluster: &'a Cluster,
+    name: &'a str,
+    directory: tempfile::TempDir,
+}
+
+impl<'a> Job<'a> {
+    fn new(cluster: &'a Cluster, name: &'a str) -> Self {
+        Self { cluster, name, directory: tempfile::tempdir().unwrap() }
+    }
+
+    fn line(&self, node: usize, options: &[&str], script: &str) -> Command {
+        let mut command = quorumctl(self.cluster.socket(node));
+        command.args(["once", self.name]).args(options).args(["--", "sh", "-c"]);
+        command.arg(format!("echo $QUORUMD_DUE >>log; {script}"));
+        command.current_dir(&self.directory).env("TZ", "UTC");
+        command
+    }
+
+    fn start(&self, node: usize, options: &[&str], script: &str) -> Process {
+        Process::spawn(&mut self.line(node, options, script))
+    }
+
+    /// Starts the line on all hosts at once, and returns the sorted exit statuses.
+    fn on_all(&self, options: &[&str], script: &str) -> [i32; 3] {
+        let mut statuses = [0, 1, 2].map(|node| self.start(node, options, script)).map(status);
+        statuses.sort_unstable();
+        statuses
+    }
+
+    /// Returns the due times for which the job has really begun.
+    fn log(&self) -> Vec<String> {
+        let log = fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
+        log.lines().map(str::to_owned).collect()
+    }
+
+    fn history(&self) -> Vec<String> {
+        let page = expect_success(self.cluster.socket(2), &["once", self.name, "--history"]);
+        page.lines().skip(1).map(|line| line.rsplit("  ").next().unwrap().to_owned()).collect()
+    }
+
+    /// Saves a backup of the cluster, and returns its path.
+    fn save(&self, name: &str) -> String {
+        let path = self.directory.path().join(name).display().to_string();
+        expect_success(self.cluster.socket(0), &["backup", "save", &path]);
+        path
+    }
+
+    fn until_waiting(&self, count: usize) {
+        let lock = format!("quorumd-once/{}", self.name);
+        until("the other starts wait", || {
+            let page = expect_success(self.cluster.socket(2), &["lock", &lock, "--list"]);
+            page.matches("waiting:").count() == count
+        });
+    }
+}
+
+fn restore(cluster: &Cluster, backup: &str) {
+    expect_success(cluster.socket(0), &["backup", "restore", "--yes", backup]);
+}
+
+fn status(mut process: Process) -> i32 {
+    process.until_ended().code().unwrap()
+}
+
+#[test]
+fn a_job_runs_once_for_each_due_time() {
+    let cluster = Cluster::start();
+    let job = Job::new(&cluster, "../a \"job\"\n100%@🌙");
+    assert_eq!(job.on_all(&[FIRST], "true"), [0; 3]);
+    let silent = (Some(0), String::new(), String::new());
+    assert_eq!(run(&mut job.line(0, &[FIRST], "false")), silent, "cron would send a mail");
+    assert_eq!(job.on_all(&[SECOND], "exit 9"), [0, 0, 9]);
+    assert_eq!(job.history(), ["failed with status 9", "ok"]);
+    assert_eq!(job.on_all(&[THIRD, "--retries=1"], "exit 9"), [0, 9, 9]);
+    assert_eq!(job.on_all(&["--calendar=2020-01-*"], "true"), [0; 3], "after an outage");
+    assert_eq!(job.on_all(&["--calendar=2199-01-01"], "true"), [0; 3]);
+    expect_success(cluster.socket(0), &["once", job.name, "--calendar=2021-01-01", "--skip"]);
+    assert_eq!(job.on_all(&["--calendar=2021-01-01"], "true"), [0; 3]);
+    assert_eq!(job.log(), [1, 2, 3, 3, 31].map(|day| format!("2020-01-{day:02}T00:00:00Z")));
+
+    let job = Job::new(&cluster, "zones");
+    for (node, zone) in ["Asia/Tokyo", "UTC", "America/Lima"].into_iter().enumerate() {
+        assert_eq!(run(job.line(node, &[FIRST], "true").env("TZ", zone)), silent);
+    }
+    assert_eq!(job.log(), ["2019-12-31T15:00:00Z"]);
+
+    let socket = cluster.socket(0);
+    expect_success(socket, &["put", "quorumd-once/x", "mine"]);
+    assert!(expect_failure(socket, &["once", "x", FIRST, "--", "true"], 1).contains("foreign"));
+    expect_failure(socket, &["once", "y", FIRST, "--", "/nowhere"], 127);
+    for wrong in ["--every=0s", "--calendar=*-02-30", "--at-most-once", "--history"] {
+        expect_failure(socket, &["once", "z", wrong, "--", "true"], 2);
+    }
+}
+
+#[test]
+fn an_interrupted_run_is_repeated_only_if_that_was_chosen() {
+    let cluster = Cluster::start();
+    for (name, choice, sent, history) in [
+        ("a", "--at-least-once", Signal::KILL, &["ok", "interrupted"][..]),
+        ("b", "--at-least-once", Signal::TERM, &["ok", "interrupted"]),
+        ("c", "--at-most-once", Signal::KILL, &["interrupted"]),
+    ] {
+        let job = Job::new(&cluster, name);
+        let first = job.start(0, &[FIRST, choice], &format!("trap 'exit 0' TERM; {UNTIL_GO}"));
+        until("the job runs", || job.log().len() == 1);
+        let second = job.start(1, &[FIRST, choice], "true");
+        job.until_waiting(history.len() - 1);
+        assert_eq!(job.history(), ["running"]);
+        signal(first.0.id(), sent);
+        assert_eq!(status(second), 0);
+        until("the history shows the end", || job.history() == history);
+        assert_eq!(job.on_all(&[FIRST, choice], "true"), [0; 3]);
+        assert_eq!(job.log().len(), history.len());
+    }
+}
+
+#[test]
+fn starts_during_a_long_run_neither_overlap_nor_pile_up() {
+    let cluster = Cluster::start();
+    let job = Job::new(&cluster, "long");
+    let long = job.start(0, &[FIRST], UNTIL_GO);
+    until("the job runs", || job.log().len() == 1);
+    let waiting = [1, 1, 2].map(|node| job.start(node, &[SECOND], "test -e go"));
+    job.until_waiting(3);
+    assert_eq!(status(job.start(1, &[SECOND], "false")), 0);
+    fs::write(job.directory.path().join("go"), "").unwrap();
+    assert_eq!((status(long), waiting.map(status)), (0, [0; 3]));
+    assert_eq!(job.log().len(), 2);
+}
+
+#[test]
+fn a_restored_backup_repeats_and_skips_no_run() {
+    let cluster = Cluster::start();
+    let jobs = ["--at-most-once", "--at-least-once"].map(|it| (Job::new(&cluster, &it[2..]), it));
+    let run_all = |schedule: &str| {
+        for (job, guarantee) in &jobs {
+            assert_eq!(job.on_all(&[schedule, guarantee], "true"), [0; 3], "{guarantee}");
+        }
+    };
+    let without_job = jobs[0].0.save("without_job");
+    run_all(FIRST);
+    let after_first = jobs[0].0.save("after_first");
+    run_all(SECOND);
+    for backup in [without_job, after_first] {
+        restore(&cluster, &backup);
+        run_all(SECOND);
+        assert!(jobs.iter().all(|(job, _)| job.log().len() == 2), "a job ran again");
+    }
+    // This due time is within minutes of the last run, and the record shows that it has not run.
+    run_all(&format!("--calendar={}", jiff::Timestamp::now().strftime("%F %T")));
+    for (job, _) in &jobs {
+        assert_eq!(job.history(), ["ok"; 3]);
+    }
+}
+
+#[test]
+fn a_new_cluster_takes_the_latest_runs_from_backups() {
+    let single = || Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let (old, new) = (single(), single());
+    let (before, after) = (Job::new(&old, "invoices"), Job::new(&new, "invoices"));
+    let [first, second] = [FIRST, SECOND].map(|schedule| {
+        assert_eq!(status(before.start(0, &[schedule], "true")), 0);
+        before.save(&schedule[2..])
+    });
+    for (backup, schedule) in [(&first, FIRST), (&second, SECOND), (&first, SECOND)] {
+        restore(&new, backup);
+        assert_eq!(status(after.start(0, &[schedule], "true")), 0);
+        assert_eq!(after.log(), [""; 0], "after {backup}");
+    }
+    assert_eq!(status(after.start(0, &[THIRD], "true")), 0);
+    assert_eq!(after.log().len(), 1);
+}
+
+#[test]
+fn a_host_whose_clock_is_a_year_ahead_runs_nothing() {
+    if !has(&["faketime"]) {
+        return;
+    }
+    let cluster = Cluster::start();
+    let socket = cluster.socket(0);
+    let line = ["once", "job", "--every=1d", "--", "echo", "ran"];
+    let mut ahead = Command::new("faketime");
+    ahead.args(["--exclude-monotonic", "-f", "+1y"]).arg(program("quorumctl")).args(line);
+    let (status, out, error) = run(ahead.env("QUORUMD_SOCKET", socket));
+    assert!(status == Some(1) && out.is_empty() && error.contains("clock"), "{out}{error}");
+    assert_eq!(expect_success(socket, &line), "ran\n");
+}

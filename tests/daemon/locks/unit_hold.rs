@@ -1,0 +1,169 @@
+//! Tests `quorumctl elect --unit`: the unit never runs on two hosts, even if `quorumctl` or the
+//! daemon dies. The test has its own `systemctl`, which represents running units by files.
+//! `.ci/systemd` tests the same with a real systemd.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use crate::support::harness::{Cluster, Process, quorumctl, repository, wait_until};
+
+/// A replacement for `systemctl`. The unit runs on a host as long as the file of this host exists.
+/// Stopping it takes 0.3 s.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+case $1 in
+start) touch "$UNITS/$HOST" ;;
+stop) echo "$HOST stopping" >>"$UNITS/said"; sleep 0.3; rm -f "$UNITS/$HOST" ;;
+kill) echo "$HOST killed" >>"$UNITS/said"; rm -f "$UNITS/$HOST" ;;
+show)
+    if [ -e "$UNITS/$HOST" ]; then state=active; else state=inactive; fi
+    printf '%s\n' Id=u.service "ActiveState=$state" Job= Result=success
+    ;;
+esac
+"#;
+
+struct Fixture {
+    cluster: Cluster,
+    units: PathBuf,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let cluster = Cluster::start();
+        let units = cluster.directory.path().join("units");
+        fs::create_dir(&units).unwrap();
+        let program = cluster.directory.path().join("systemctl");
+        fs::write(&program, SYSTEMCTL).unwrap();
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        Self { cluster, units }
+    }
+
+    /// Returns a command that runs `quorumctl` on a host, with the `systemctl` of this test.
+    fn command(&self, host: usize) -> Command {
+        let node = &self.cluster.nodes[host];
+        let notes = node.home.join("notes");
+        fs::create_dir_all(&notes).unwrap();
+        let programs = self.cluster.directory.path().to_str().unwrap();
+        let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
+        let mut command = quorumctl(&node.socket);
+        command.env("PATH", path).env("UNITS", &self.units).env("HOST", &node.name);
+        command.env("RUNTIME_DIRECTORY", notes);
+        command
+    }
+
+    fn elect(&self, host: usize, ttl: &str) -> Process {
+        let options = ["elect", "e", "--unit", "u.service", "--pause", "1s", "--ttl", ttl];
+        Process::spawn(self.command(host).args(options))
+    }
+
+    fn runs(&self, host: usize) -> bool {
+        self.units.join(&self.cluster.nodes[host].name).exists()
+    }
+
+    /// Waits until the unit runs on `host`, and checks that it never runs on `former` at the same
+    /// time.
+    #[track_caller]
+    fn until_runs(&self, host: usize, former: usize) {
+        wait_until("the other host runs the unit", || {
+            let (here, there) = (self.runs(host), self.runs(former));
+            assert!(!(here && there), "both hosts run the unit");
+            here.then_some(())
+        });
+    }
+}
+
+#[test]
+fn unit_stops_before_its_lease_is_released_even_if_quorumctl_is_killed() {
+    let fixture = Fixture::new();
+    let mut first = fixture.elect(0, "10s");
+    wait_until("the first host runs the unit", || fixture.runs(0).then_some(()));
+    let environment = fixture.cluster.nodes[0].home.join("notes/environment");
+    assert!(fs::read_to_string(environment).unwrap().starts_with("QUORUMD_TOKEN="));
+    let mut second = fixture.elect(1, "10s");
+
+    first.0.kill().unwrap();
+    first.0.wait().unwrap();
+    // systemd runs `unit-stop` after `quorumctl` has died. Here this happens only after a second,
+    // which shows that the other host cannot take over before that.
+    let begun = Instant::now();
+    wait_until("a second has passed", || {
+        assert!(
+            fixture.runs(0) && !fixture.runs(1),
+            "the unit must stay on the first host until `unit-stop`"
+        );
+        (begun.elapsed() > Duration::from_secs(1)).then_some(())
+    });
+    let mut stop = Process::spawn(fixture.command(0).arg("unit-stop"));
+    fixture.until_runs(1, 0);
+    assert!(stop.until_ended().success());
+    let history = &fixture.cluster.nodes[1].get("/v1/elections/e").json()["history"];
+    assert_eq!(history[0]["end"], "released", "{history}");
+    let mut again = Process::spawn(fixture.command(0).arg("unit-stop"));
+    assert!(again.until_ended().success(), "a second `unit-stop` must do nothing");
+
+    // If the unit fails on one host, the other host runs it. After its pause, the first one
+    // campaigns again.
+    let mut first = fixture.elect(0, "10s");
+    fs::remove_file(fixture.units.join("n2")).unwrap();
+    fixture.until_runs(0, 1);
+    crate::support::harness::signal(first.0.id(), Signal::TERM);
+    fixture.until_runs(1, 0);
+    assert!(first.until_ended().success());
+    crate::support::harness::signal(second.0.id(), Signal::TERM);
+    assert!(second.until_ended().success());
+    assert!(!fixture.runs(1), "the unit still runs");
+}
+
+#[test]
+fn unit_survives_a_daemon_restart_and_stops_if_the_daemon_hangs() {
+    let mut fixture = Fixture::new();
+    let _first = fixture.elect(0, "5s");
+    wait_until("the first host runs the unit", || fixture.runs(0).then_some(()));
+    let _second = fixture.elect(1, "5s");
+    fixture.cluster.nodes[0].kill();
+    fixture.cluster.restart_node(0);
+    let calls = fixture.units.join("said");
+    assert!(fixture.runs(0) && !calls.exists(), "a restart of the daemon must not move the unit");
+
+    fixture.cluster.nodes[0].signal(Signal::STOP);
+    fixture.until_runs(1, 0);
+    assert_eq!(
+        fs::read_to_string(&calls).unwrap(),
+        "n1 stopping\n",
+        "the unit must be stopped once, and never killed"
+    );
+    fixture.cluster.nodes[0].signal(Signal::CONT);
+}
+
+/// The example once failed with its own value `PAUSE=1min`: `quorumctl` refused it as a usage
+/// error, and systemd repeated the command every second.
+#[test]
+fn active_passive_example_works_as_printed() {
+    let fixture = Fixture::new();
+    let example = fs::read_to_string(repository("examples/active-passive/README.md")).unwrap();
+    let printed = example.lines().find_map(|line| line.strip_prefix("Environment=")).unwrap();
+    let unit = fs::read_to_string(repository("systemd/quorumd-elect@.service")).unwrap();
+    // The example sets no options, and systemd makes no argument of an empty `$NAME`.
+    let unit = unit.replace(" \\\n    $OPTIONS", "");
+    let setting = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+    let mut command = setting("ExecStart=/usr/bin/quorumctl ").replace("%i", "backup");
+    command = command.replace("%H", "web1");
+    for variable in printed.split(' ') {
+        let (name, value) = variable.split_once('=').unwrap();
+        command = command.replace(&format!("${{{name}}}"), value);
+    }
+    assert!(!command.contains(['$', '%']), "the example must set every variable: {command}");
+    let mut elected = Process::spawn(fixture.command(0).args(command.split(' ')));
+    wait_until("the unit runs", || fixture.runs(0).then_some(()));
+    crate::support::harness::signal(elected.0.id(), Signal::TERM);
+    assert!(elected.until_ended().success());
+
+    let wrong = command.replace("--ttl ", "--ttl soon");
+    let status = fixture.command(0).args(wrong.split(' ')).status().unwrap();
+    let code = status.code().unwrap().to_string();
+    assert_eq!(setting("RestartPreventExitStatus="), code, "systemd must not repeat a usage error");
+}

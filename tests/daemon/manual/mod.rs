@@ -1,0 +1,4 @@
+//! Runs what the README and the examples show.
+
+pub mod examples;
+pub mod readme;

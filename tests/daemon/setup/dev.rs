@@ -1,0 +1,72 @@
+//! Tests `quorumd dev`: its cluster starts, survives failures, stops, and leaves no process behind.
+
+use rustix::process::Signal;
+
+use crate::support::started::{Dev, ask, ask_until, output_of, runs, signal_process, start, until};
+
+/// Follows the tour of the README, and adds what a tour does not have: `quorumd dev` is killed
+/// without a chance to clean up, and the cluster is started again with its data.
+#[test]
+fn dev_cluster_survives_a_killed_node_and_a_killed_dev() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let home = directory.path().join("c");
+    let mut dev = Dev::start(&home, &[]);
+    let names: Vec<_> = dev.nodes.iter().map(|node| node["name"].clone()).collect();
+    assert_eq!(names, ["n1", "n2", "n3"]);
+    ask_until(&dev.socket(0), "PUT", "/v1/kv/first", "one");
+    let read = ask(&dev.socket(2), "GET", "/v1/kv/first", "").expect("an answer");
+    assert_eq!((read.status, read.body.as_str()), (200, "one"));
+
+    // If a node is killed, dev reports its end and the other nodes continue.
+    signal_process(dev.pid(1), Signal::KILL);
+    until("dev reports the end of the node", || dev.process.said().contains("node n2"));
+    ask_until(&dev.socket(0), "PUT", "/v1/kv/second", "two");
+
+    // The command that dev prints starts the node again.
+    let config = dev.config(1);
+    let mut again = start(&["run", "--config", &config], &directory.path().join("n2.out"));
+    let read = ask_until(&dev.socket(1), "GET", "/v1/kv/second", "");
+    assert_eq!(read.body, "two");
+    again.signal(Signal::TERM);
+    assert_eq!(again.until_ended().code(), Some(0), "{}", again.said());
+
+    // After SIGKILL, dev cannot stop the nodes. The kernel kills them.
+    dev.process.signal(Signal::KILL);
+    dev.process.until_ended();
+    until("no node outlives dev", || !runs(dev.pid(0)) && !runs(dev.pid(2)));
+
+    let mut dev = Dev::start(&home, &["--voters", "3"]);
+    for (key, value) in [("first", "one"), ("second", "two")] {
+        let read = ask_until(&dev.socket(1), "GET", &format!("/v1/kv/{key}"), "");
+        assert_eq!(read.body, value, "{key} was lost");
+    }
+    dev.process.signal(Signal::TERM);
+    assert_eq!(dev.process.until_ended().code(), Some(0), "{}", dev.process.said());
+    assert!(!home.join("cluster.json").exists(), "cluster.json was left behind");
+    for node in 0..3 {
+        assert!(!runs(dev.pid(node)), "a node outlived an orderly stop");
+        assert!(!dev.socket(node).exists(), "a node left its socket behind");
+    }
+}
+
+#[test]
+fn second_dev_in_the_same_directory_is_refused() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let home = directory.path().join("c");
+    let mut dev = Dev::start(&home, &["--voters", "1"]);
+    let path = home.to_str().expect("a path that is text");
+    let second = output_of(&["dev", "--dir", path]);
+    assert_eq!(second.status.code(), Some(3));
+    let said = String::from_utf8_lossy(&second.stderr).into_owned();
+    assert!(said.contains("another `quorumd dev` runs"), "{said}");
+
+    // A node of this cluster cannot be started twice either. The attempt does not disturb the node.
+    let second = output_of(&["run", "--config", &dev.config(0)]);
+    assert_eq!(second.status.code(), Some(3));
+    let said = String::from_utf8_lossy(&second.stderr).into_owned();
+    assert!(said.contains("in use") && said.contains(&dev.pid(0).to_string()), "{said}");
+    ask_until(&dev.socket(0), "PUT", "/v1/kv/a", "b");
+
+    dev.process.signal(Signal::INT);
+    assert_eq!(dev.process.until_ended().code(), Some(0), "{}", dev.process.said());
+}

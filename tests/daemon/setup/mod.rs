@@ -1,0 +1,10 @@
+//! Tests how a daemon is set up and started: configuration, certificates, joining, units.
+
+pub mod certs;
+pub mod data_dir;
+pub mod dev;
+pub mod join;
+pub mod peer_port;
+pub mod run;
+pub mod surroundings;
+pub mod units;

@@ -1,0 +1,13 @@
+//! What the tests share.
+//!
+//! - `harness.rs` makes clusters and nodes.
+//! - `http.rs` sends HTTP requests to a node.
+//! - `network.rs` cuts the connections between nodes.
+//! - `workload.rs` writes continuously, and checks that no write was lost or applied twice.
+//! - `started.rs` starts single programs.
+
+pub mod harness;
+pub mod http;
+pub mod network;
+pub mod started;
+pub mod workload;
