@@ -56,11 +56,13 @@
 #[cfg(test)]
 extern crate self as quorumd;
 
+#[doc(hidden)]
+#[macro_use]
+pub mod base;
+
 pub mod client;
 pub use client::messages;
 
-#[doc(hidden)]
-pub mod base;
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
 pub mod ctl;

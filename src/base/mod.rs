@@ -5,12 +5,14 @@
 
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+#[macro_use]
+pub mod mutation;
+
 mod duration;
 #[cfg(test)]
 pub(crate) mod fuzz_test;
 mod ids;
 pub mod limits;
-pub mod mutation;
 mod names;
 mod rng;
 #[cfg(test)]

@@ -1,16 +1,45 @@
-//! Deliberate protocol errors, which show that the tests would find such errors.
+//! Deliberate errors, which show that the tests would find such errors.
 //!
-//! Each error is a condition at the place in the code that implements the correct rule. A test
-//! switches on one error at a time, for its own thread. Release builds contain none of them.
-//! `docs/testing.md` shows how to see which check finds which error.
+//! Each one is a `mutant!` statement beside the rule that it breaks, and a reader can skip it. It
+//! is compiled only with the feature `mutants`. A test switches on one error at a time, for its own
+//! thread. `docs/testing.md` shows which check finds which error.
 
-#[cfg(debug_assertions)]
 use std::cell::Cell;
 
-/// A deliberate error. If it re-creates a known bug of another project, its description names that
-/// bug.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mutation {
+/// Breaks a rule while a deliberate error is switched on: `mutant!(Name, let x = wrong)` replaces
+/// the value of `x`, and `mutant!(Name, statement)` adds a statement.
+macro_rules! mutant {
+    ($name:ident, let $variable:ident = $wrong:expr) => {
+        #[cfg(feature = "mutants")]
+        let $variable = if mutant!($name) { $wrong } else { $variable };
+    };
+    ($name:ident, $wrong:expr) => {
+        #[cfg(feature = "mutants")]
+        if mutant!($name) {
+            $wrong;
+        }
+    };
+    ($name:ident) => {
+        $crate::base::mutation::active($crate::base::mutation::Mutation::$name)
+    };
+}
+
+macro_rules! mutations {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// A deliberate error. If it re-creates a known bug, its description names that bug.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Mutation {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Mutation {
+            /// All errors, in the order of their declaration.
+            pub const ALL: &[Mutation] = &[$(Mutation::$name,)*];
+        }
+    };
+}
+
+mutations! {
     /// A follower acknowledges entries before they are on its disk (cockroachdb/cockroach#32631).
     AckBeforeSync,
     /// A new leader counts each lease from the last renewal that it has seen itself.
@@ -66,6 +95,8 @@ pub enum Mutation {
     FoundingRepeatsNumbers,
     /// A leader that cannot write stays, unless another voter is entirely fit to lead.
     FullLeaderStays,
+    /// A guard takes over only from a supervisor that has ended, not from one that hangs.
+    GuardIgnoresDeadline,
     /// A heartbeat sends the leader's whole commit index to a follower that may hold other entries
     /// there (Raft paper, figure 2).
     HeartbeatCommitsUnmatched,
@@ -93,6 +124,8 @@ pub enum Mutation {
     LeaderCountsUnwritten,
     /// Acknowledgements of learners count towards a commit.
     LearnerCounts,
+    /// A new leader counts leases from its own last contact with a leader, not from its voters'.
+    LeasesIgnoreVoters,
     /// The log is cut up to the applied index, even if the state is not saved that far
     /// (baidu/braft#461).
     LogCutBeyondSave,
@@ -106,14 +139,6 @@ pub enum Mutation {
     NewLeaderDropsTail,
     /// A new leader gives every lease its full time again.
     NewLeaderRestartsLeases,
-    /// A new leader counts leases from its own last contact with a leader, not from its voters'.
-    LeasesIgnoreVoters,
-    /// A node extends a lease although it lacks an entry that affects the lease.
-    RenewalIgnoresEntries,
-    /// A leader below its disk reserve refuses all entries, also the expiry of leases.
-    ReserveRefusesExpiry,
-    /// Short leases expire during an announced restart.
-    RestartEndsLeases,
     /// A new leader expires all leases at once.
     NewLeaderShortensLeases,
     /// Granting a pre-vote overwrites the vote of the current term (canonical/raft#196).
@@ -140,6 +165,14 @@ pub enum Mutation {
     RefusalReadAsGrant,
     /// A rejected append counts as an acknowledgement (microsoft/CCF#5674).
     RejectionCounts,
+    /// A supervisor releases the lock when it has sent SIGKILL or SIGTERM.
+    ReleaseBeforeWorkEnded,
+    /// A node extends a lease although it lacks an entry that affects the lease.
+    RenewalIgnoresEntries,
+    /// A leader below its disk reserve refuses all entries, also the expiry of leases.
+    ReserveRefusesExpiry,
+    /// Short leases expire during an announced restart.
+    RestartEndsLeases,
     /// A restore ignores the revision of its backup (etcd#16028).
     RestoreIgnoresBackup,
     /// A local read with a minimum revision is served before the node has that revision.
@@ -156,6 +189,8 @@ pub enum Mutation {
     /// A snapshot contains its sender's newest configuration, even if that is not committed
     /// (canonical/raft#250).
     SnapshotTakesNewestConfig,
+    /// A supervisor starts its work without checking that the lease is still valid.
+    StartAfterPause,
     /// A node serves its saved state before it has applied the entries that it knows to be
     /// committed.
     StartServesSavedState,
@@ -165,6 +200,10 @@ pub enum Mutation {
     StateHeadNotCopied,
     /// Leases are counted on a clock that NTP slews.
     SteeredClock,
+    /// A supervisor begins to stop its work only when the validity has ended.
+    SupervisorKillsLate,
+    /// A supervisor waits for work that ignores SIGTERM.
+    SupervisorNeverKills,
     /// The log is written without a sync (Jepsen on NATS 2.12.1).
     SyncSkipped,
     /// A restarted node removes the entries that it does not know to be committed.
@@ -189,138 +228,32 @@ pub enum Mutation {
     WatchRepeatsOnResume,
 }
 
-impl Mutation {
-    /// All errors, in the order of their declaration.
-    pub const ALL: &[Mutation] = &[
-        Mutation::AckBeforeSync,
-        Mutation::AgesInVotesIgnored,
-        Mutation::AnswerOfEarlierTermCounts,
-        Mutation::AppendCommitsUnproven,
-        Mutation::BootEndsLocks,
-        Mutation::CatchUpLosesLog,
-        Mutation::ChangeBeforeOwnCommit,
-        Mutation::ChangeOverUncommitted,
-        Mutation::CommitByHalf,
-        Mutation::CommitLostAtStop,
-        Mutation::CommitOldTermByCounting,
-        Mutation::CompactionDropsLiveValue,
-        Mutation::ConditionIgnored,
-        Mutation::DaemonEndsReportedLease,
-        Mutation::DeadWaiterStays,
-        Mutation::DedupeForgottenAtRestart,
-        Mutation::DedupeOffByOne,
-        Mutation::DisconnectReleasesLock,
-        Mutation::DuplicateApplied,
-        Mutation::ElectionForgetsAges,
-        Mutation::ExpiryIgnoresTerm,
-        Mutation::FoundersAskOnlyFirst,
-        Mutation::FoundingRepeatsNumbers,
-        Mutation::FullLeaderStays,
-        Mutation::HeartbeatCommitsUnmatched,
-        Mutation::HeartbeatsWaitForAppends,
-        Mutation::HoldTimedByLogClock,
-        Mutation::IdempotencyKeyIgnored,
-        Mutation::InstallKeepsLog,
-        Mutation::JointHalfCommits,
-        Mutation::JointHalfElects,
-        Mutation::JointLeftEarly,
-        Mutation::KeepaliveWithoutQuorum,
-        Mutation::LeaderCountsUnwritten,
-        Mutation::LearnerCounts,
-        Mutation::LogCutBeyondSave,
-        Mutation::LogRecordsSharePage,
-        Mutation::LostLeaseRenewed,
-        Mutation::MembersIndexFromCut,
-        Mutation::NewLeaderDropsTail,
-        Mutation::NewLeaderRestartsLeases,
-        Mutation::LeasesIgnoreVoters,
-        Mutation::RenewalIgnoresEntries,
-        Mutation::ReserveRefusesExpiry,
-        Mutation::RestartEndsLeases,
-        Mutation::NewLeaderShortensLeases,
-        Mutation::PreVoteTakesVote,
-        Mutation::ProgressTooEarly,
-        Mutation::PromiseFromAnswer,
-        Mutation::QuietWatcherLags,
-        Mutation::ReadBeforeApplied,
-        Mutation::ReadBeforeOwnCommit,
-        Mutation::ReadByOlderRound,
-        Mutation::ReadWithoutQuorum,
-        Mutation::RecoveryKeepsRevision,
-        Mutation::RefusalReadAsGrant,
-        Mutation::RejectionCounts,
-        Mutation::RestoreIgnoresBackup,
-        Mutation::RevisionWaitIgnored,
-        Mutation::SaveAheadOfLog,
-        Mutation::SaveLosesRow,
-        Mutation::SharedOvertakes,
-        Mutation::SlotsOffByOne,
-        Mutation::SnapshotTakesNewestConfig,
-        Mutation::StartServesSavedState,
-        Mutation::StartTrustsPageCache,
-        Mutation::StateHeadNotCopied,
-        Mutation::SteeredClock,
-        Mutation::SyncSkipped,
-        Mutation::TailForgottenAtRestart,
-        Mutation::TruncateWithoutConflict,
-        Mutation::TxnCompareIgnored,
-        Mutation::UnknownReportedAsRefused,
-        Mutation::VoteBeforeSync,
-        Mutation::VoteForgottenInTerm,
-        Mutation::VoteToShorterLog,
-        Mutation::WatchLosesAtCompaction,
-        Mutation::WatchRepeatsOnResume,
-    ];
-
-    /// Runs `body` with this error switched on for the current thread, and switches it off
-    /// afterwards. In a release build, runs `body` without the error.
-    pub fn with<R>(self, body: impl FnOnce() -> R) -> R {
-        let _restored = Switched::on(self);
-        body()
-    }
-}
-
 /// True if this build can switch errors on.
-pub const AVAILABLE: bool = cfg!(debug_assertions);
+pub const AVAILABLE: bool = cfg!(feature = "mutants");
 
-/// Returns true if the error is switched on for this thread. Costs nothing in a release build.
-#[cfg(debug_assertions)]
-pub fn active(mutation: Mutation) -> bool {
-    SWITCHED.get() == Some(mutation)
-}
-
-/// Returns false: a release build contains no deliberate errors.
-#[cfg(not(debug_assertions))]
-pub const fn active(_: Mutation) -> bool {
-    false
-}
-
-#[cfg(debug_assertions)]
 thread_local! {
     static SWITCHED: Cell<Option<Mutation>> = const { Cell::new(None) };
 }
 
-/// Switches the current error off when dropped, also when the body panics.
-struct Switched;
-
-impl Switched {
-    #[cfg(debug_assertions)]
-    fn on(mutation: Mutation) -> Self {
-        let before = SWITCHED.replace(Some(mutation));
-        assert!(before.is_none(), "{mutation:?} cannot be switched on while {before:?} is");
-        Self
-    }
-
-    #[cfg(not(debug_assertions))]
-    fn on(_: Mutation) -> Self {
-        Self
-    }
+/// Returns true if the error is switched on for this thread.
+pub fn active(mutation: Mutation) -> bool {
+    AVAILABLE && SWITCHED.get() == Some(mutation)
 }
 
-impl Drop for Switched {
-    fn drop(&mut self) {
-        #[cfg(debug_assertions)]
-        SWITCHED.set(None);
+impl Mutation {
+    /// Runs `body` with this error switched on for the current thread, if the build has it.
+    pub fn with<R>(self, body: impl FnOnce() -> R) -> R {
+        /// Switches the error off, even if the body panics.
+        struct SwitchOff;
+        impl Drop for SwitchOff {
+            fn drop(&mut self) {
+                SWITCHED.set(None);
+            }
+        }
+        let before = SWITCHED.replace(Some(self));
+        assert!(before.is_none(), "{self:?} cannot be switched on while {before:?} is");
+        let _switch_off = SwitchOff;
+        body()
     }
 }
 
@@ -351,10 +284,5 @@ mod tests {
 
     fn other_panics() {
         Mutation::SyncSkipped.with(|| panic!("on purpose"));
-    }
-
-    #[test]
-    fn all_are_listed_in_order() {
-        assert!(Mutation::ALL.windows(2).all(|pair| pair[0] < pair[1]));
     }
 }

@@ -39,9 +39,7 @@ impl KernelClocks {
     /// the margin of a lease. It includes the time `suspended`, because a lease must not look valid
     /// after the host has slept.
     pub fn instant(self, suspended: Span) -> Instant {
-        if mutation::active(Mutation::SteeredClock) {
-            return Instant::ZERO + self.boottime;
-        }
+        mutant!(SteeredClock, return Instant::ZERO + self.boottime);
         Instant::ZERO + self.raw + suspended
     }
 }

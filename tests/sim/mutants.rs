@@ -107,13 +107,13 @@ pub fn lean_named(name: &str) -> Option<Lean> {
 
 /// Runs seeds with each deliberate error until one of them fails.
 ///
-/// `QUORUMD_SIM_MUTATIONS=200 cargo test --profile sim --test sim mutations -- --nocapture` tries
-/// up to 200 seeds for each error, also for the rare ones, and prints how many were needed.
+/// `QUORUMD_SIM_MUTATIONS=200 cargo test --all-features --profile sim --test sim mutations --
+/// --nocapture` tries up to 200 seeds for each error, and prints how many were needed.
 /// `QUORUMD_SIM_MUTATION` selects one error, and `QUORUMD_SIM_LEAN` sets the lean of all runs.
 #[test]
 fn mutations_are_found() {
     if !mutation::AVAILABLE {
-        eprintln!("a release build has no deliberate errors to find");
+        eprintln!("NOT TESTED: deliberate errors need `--features mutants`");
         return;
     }
     let budget = crate::number("QUORUMD_SIM_MUTATIONS");

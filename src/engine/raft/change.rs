@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, NodeId, Span, limits};
 use crate::engine::raft::configurations::Configurations;
 use crate::engine::raft::progress::PeerProgress;
@@ -103,13 +102,15 @@ impl Raft {
         if let Some(transfer) = &leader.transfer {
             return Err(ChangeError::Transferring { to: transfer.to });
         }
-        let unopened = mutation::active(Mutation::ChangeBeforeOwnCommit);
-        if self.commit < leader.term_start && !unopened {
+        let has_committed_in_term = self.commit >= leader.term_start;
+        mutant!(ChangeBeforeOwnCommit, let has_committed_in_term = true);
+        if !has_committed_in_term {
             return Err(ChangeError::TermNotCommitted);
         }
         let index = self.membership_index();
-        let early = mutation::active(Mutation::ChangeOverUncommitted);
-        if (index > self.commit && !early) || self.membership().is_joint() {
+        let is_committed = index <= self.commit;
+        mutant!(ChangeOverUncommitted, let is_committed = true);
+        if !is_committed || self.membership().is_joint() {
             return Err(ChangeError::UnderWay { index });
         }
         if target.is_joint() {
@@ -172,8 +173,8 @@ impl Raft {
     pub(super) fn complete_joint_change(&mut self) {
         let State::Leader(leader) = &self.state else { return };
         let opened = self.commit >= leader.term_start;
-        let early = mutation::active(Mutation::JointLeftEarly);
-        let committed = early || self.membership_index() <= self.commit;
+        let committed = self.membership_index() <= self.commit;
+        mutant!(JointLeftEarly, let committed = true);
         if !opened || !committed || !self.membership().is_joint() || leader.transfer.is_some() {
             return;
         }

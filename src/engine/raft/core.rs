@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Term};
 use crate::engine::raft::configurations::Configurations;
 use crate::engine::raft::log::Log;
@@ -106,14 +105,16 @@ impl Raft {
     pub fn new(
         node: NodeId,
         options: Options,
-        mut restored: Restored,
+        restored: Restored,
         rng: Rng,
         now: Instant,
     ) -> Result<Raft, RestoreError> {
         restored::verify(&restored)?;
-        if mutation::active(Mutation::TailForgottenAtRestart) {
-            restored.entries.retain(|entry| entry.index <= restored.hard_state.commit);
-        }
+        mutant!(TailForgottenAtRestart, let restored = {
+            let mut shortened = restored;
+            shortened.entries.retain(|entry| entry.index <= shortened.hard_state.commit);
+            shortened
+        });
         let Restored { hard_state, snapshot_index, snapshot_term, membership, .. } = restored;
         let mut configurations = Configurations::new(snapshot_index, membership);
         for entry in &restored.entries {
@@ -406,9 +407,10 @@ impl Raft {
             body,
             Body::AppendRequest { .. } | Body::CommitNotice { .. } | Body::Heartbeat { .. }
         );
-        let counts = mutation::active(Mutation::AnswerOfEarlierTermCounts)
-            && matches!(body, Body::AppendAccepted { .. });
-        if term < self.term && !counts {
+        let is_stale = term < self.term;
+        mutant!(AnswerOfEarlierTermCounts,
+            let is_stale = is_stale && !matches!(body, Body::AppendAccepted { .. }));
+        if is_stale {
             // The sender believes that it leads. It learns the newer term from this answer only:
             // pre-vote and leader stickiness suppress all other messages that would contain it.
             if from_leader {
@@ -481,7 +483,8 @@ impl Raft {
         if !same_leader {
             self.abort_reads();
         }
-        if term > current || mutation::active(Mutation::VoteForgottenInTerm) {
+        mutant!(VoteForgottenInTerm, self.vote = None);
+        if term > current {
             self.term = term;
             self.vote = None;
         }
@@ -519,9 +522,7 @@ impl Raft {
 
     /// Becomes the leader of the current term, after winning its election.
     pub(super) fn become_leader(&mut self) {
-        if mutation::active(Mutation::NewLeaderDropsTail) {
-            self.log.truncate_from(self.commit.next());
-        }
+        mutant!(NewLeaderDropsTail, self.log.truncate_from(self.commit.next()));
         let last = self.log.last_index();
         let leader = Leader::new(self, last.next());
         self.change_role(State::Leader(leader));

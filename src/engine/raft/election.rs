@@ -2,7 +2,6 @@
 //!
 //! `replication` decides what a new leader does.
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, NodeId, Span, Term};
 use crate::engine::raft::core::POSITION_MAX;
 use crate::engine::raft::quorum::{self, Tally};
@@ -107,9 +106,7 @@ impl Raft {
                 // it. Otherwise it would campaign in its old term for ever (openraft#1796).
                 let term = if granted { term } else { self.term };
                 self.send_with_term(from, term, response(granted, Span::ZERO));
-                if granted && mutation::active(Mutation::PreVoteTakesVote) {
-                    self.vote = Some(from);
-                }
+                mutant!(PreVoteTakesVote, self.vote = granted.then_some(from).or(self.vote));
                 if !granted {
                     self.repeat_pre_vote(from);
                 }
@@ -142,10 +139,7 @@ impl Raft {
                     (follower.deadline, follower.has_voted) = (deadline, true);
                 }
                 let vote = response(granted, self.now.since(self.last_led));
-                if mutation::active(Mutation::VoteBeforeSync) {
-                    self.send(from, vote);
-                    return;
-                }
+                mutant!(VoteBeforeSync, return self.send(from, vote));
                 self.send_after_persist(from, vote);
             }
         }
@@ -183,9 +177,9 @@ impl Raft {
         }
         // The first answer of a voter counts. A later one, which may be older, does not change it.
         campaigner.votes.entry(from).or_insert(granted);
+        mutant!(LeasesIgnoreVoters, let vote = None);
         if let Some(leaderless) = vote
             && !echo
-            && !mutation::active(Mutation::LeasesIgnoreVoters)
         {
             self.last_led = self.last_led.max(self.now - leaderless);
         }
@@ -310,6 +304,7 @@ impl Raft {
                     None => self.leader().is_none(),
                 };
         let complete = (last_term, last_index) >= (self.log.last_term(), self.log.last_index());
-        free && (complete || mutation::active(Mutation::VoteToShorterLog))
+        mutant!(VoteToShorterLog, return free);
+        free && complete
     }
 }

@@ -3,7 +3,6 @@
 //!
 //! `read` handles reads through a follower.
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, NodeId, Term};
 use crate::engine::raft::roles::State;
 use crate::engine::raft::{AppendRejection, Body, Entry, Payload, Raft};
@@ -61,8 +60,8 @@ impl Raft {
         if !self.append_missing(entries) {
             return;
         }
-        let unproven = mutation::active(Mutation::AppendCommitsUnproven);
-        self.commit_to(commit.min(if unproven { self.log.last_index() } else { matched }));
+        self.commit_to(commit.min(matched));
+        mutant!(AppendCommitsUnproven, self.commit_to(commit.min(self.log.last_index())));
         self.acknowledge_append(from, matched);
     }
 
@@ -111,10 +110,9 @@ impl Raft {
         let known = entries
             .iter()
             .take_while(|entry| self.log.term_at(entry.index) == Some(entry.term))
-            .take_while(|entry| {
-                !mutation::active(Mutation::TruncateWithoutConflict) || entry.index <= self.commit
-            })
             .count();
+        mutant!(TruncateWithoutConflict,
+            let known = entries[..known].partition_point(|entry| entry.index <= self.commit));
         let mut news = entries.into_iter().skip(known).peekable();
         let Some(first) = news.peek().map(|entry| entry.index) else { return true };
         if first <= self.log.last_index() {
@@ -162,10 +160,7 @@ impl Raft {
     /// earlier state.
     fn acknowledge_append(&mut self, from: NodeId, matched: Index) {
         let body = Body::AppendAccepted { matched };
-        if mutation::active(Mutation::AckBeforeSync) {
-            self.send(from, body);
-            return;
-        }
+        mutant!(AckBeforeSync, return self.send(from, body));
         let is_cut = self.out.cut.is_none() && !self.writes.is_cutting();
         if matched <= self.log.durable() && self.writes.durable_term() == self.term && is_cut {
             self.send(from, body);

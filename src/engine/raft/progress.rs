@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, Span};
 use crate::engine::raft::log::Log;
 use crate::engine::raft::{Options, Progress, ProgressState};
@@ -316,8 +315,8 @@ impl PeerProgress {
     /// until it has caught up. If the log were let go earlier, a member whose snapshot takes longer
     /// than the log lasts would get one snapshot after another.
     pub(super) fn needs_log_after(&self, now: Instant) -> impl Iterator<Item = Index> {
-        let catches_up = self.catching_up.is_some_and(|at| now.since(at) < CATCH_UP_PATIENCE)
-            && !mutation::active(Mutation::CatchUpLosesLog);
+        let catches_up = self.catching_up.is_some_and(|at| now.since(at) < CATCH_UP_PATIENCE);
+        mutant!(CatchUpLosesLog, let catches_up = false);
         let position = match self.state {
             PeerProgressState::Snapshot { index } => index,
             PeerProgressState::Probe { .. } => catches_up.then(|| self.next.previous()),

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, NodeId};
 use crate::engine::raft::Membership;
 
@@ -27,11 +26,13 @@ pub(super) const fn majority(voters: usize) -> usize {
 
 /// Returns the highest index that a quorum of each half of `membership` has reached.
 pub(super) fn quorum_index(membership: &Membership, reached: impl Fn(NodeId) -> Index) -> Index {
-    if mutation::active(Mutation::LearnerCounts) {
-        return majority_index(&membership.members().keys().copied().collect(), &reached);
-    }
+    mutant!(
+        LearnerCounts,
+        return majority_index(&membership.members().keys().copied().collect(), &reached)
+    );
     let incoming = majority_index(membership.voters(), &reached);
-    if membership.is_joint() && !mutation::active(Mutation::JointHalfCommits) {
+    mutant!(JointHalfCommits, return incoming);
+    if membership.is_joint() {
         incoming.min(majority_index(membership.outgoing(), &reached))
     } else {
         incoming
@@ -47,7 +48,8 @@ pub(super) fn is_quorum(membership: &Membership, counts: impl Fn(NodeId) -> bool
 /// none yet.
 pub(super) fn tally(membership: &Membership, vote: impl Fn(NodeId) -> Option<bool>) -> Tally {
     let incoming = tally_in(membership.voters(), &vote);
-    if !membership.is_joint() || mutation::active(Mutation::JointHalfElects) {
+    mutant!(JointHalfElects, return incoming);
+    if !membership.is_joint() {
         return incoming;
     }
     match (incoming, tally_in(membership.outgoing(), &vote)) {
@@ -61,10 +63,8 @@ fn majority_index(voters: &BTreeSet<NodeId>, reached: &impl Fn(NodeId) -> Index)
     assert!(!voters.is_empty(), "a quorum needs at least one voter");
     let mut indexes: Vec<Index> = voters.iter().map(|node| reached(*node)).collect();
     indexes.sort_unstable();
+    mutant!(CommitByHalf, return indexes[indexes.len() / 2]);
     // The indexes are in ascending order. This one and all higher ones are exactly a majority.
-    if mutation::active(Mutation::CommitByHalf) {
-        return indexes[indexes.len() - indexes.len().div_ceil(2)];
-    }
     indexes[indexes.len() - majority(indexes.len())]
 }
 

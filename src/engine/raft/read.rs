@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, NodeId, ReadContext, limits};
 use crate::engine::raft::quorum;
 use crate::engine::raft::roles::State;
@@ -150,8 +149,8 @@ impl Raft {
     pub(super) fn start_round(&mut self) {
         let confirmed = self.has_committed_in_term();
         let State::Leader(leader) = &mut self.state else { return };
-        let early = mutation::active(Mutation::ReadBeforeOwnCommit);
-        if !(confirmed || early) || !leader.rounds.can_start() {
+        mutant!(ReadBeforeOwnCommit, let confirmed = true);
+        if !confirmed || !leader.rounds.can_start() {
             return;
         }
         leader.rounds.last_number += 1;
@@ -173,7 +172,8 @@ impl Raft {
     pub(super) fn record_round_answer(&mut self, from: NodeId, number: u64) {
         let State::Leader(leader) = &mut self.state else { return };
         let Some(round) = &mut leader.rounds.current else { return };
-        if round.number != number && !mutation::active(Mutation::ReadByOlderRound) {
+        mutant!(ReadByOlderRound, let number = round.number);
+        if round.number != number {
             return;
         }
         round.answered.insert(from);
@@ -204,13 +204,15 @@ impl Raft {
         let State::Leader(leader) = &mut self.state else { return false };
         let membership = self.configurations.current();
         let Some(round) = leader.rounds.current.take_if(|round| {
-            mutation::active(Mutation::ReadWithoutQuorum)
-                || quorum::is_quorum(membership, |voter| round.answered.contains(&voter))
+            mutant!(ReadWithoutQuorum, return true);
+            quorum::is_quorum(membership, |voter| round.answered.contains(&voter))
         }) else {
             return false;
         };
+        let term_start = leader.term_start;
+        mutant!(ReadBeforeOwnCommit, let term_start = round.index);
         assert!(
-            round.index >= leader.term_start || mutation::active(Mutation::ReadBeforeOwnCommit),
+            round.index >= term_start,
             "read index {} is before the leader's term",
             round.index
         );

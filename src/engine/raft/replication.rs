@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, NodeId};
 use crate::engine::raft::change;
 use crate::engine::raft::progress::{Overdue, PeerProgress};
@@ -82,9 +81,7 @@ impl Raft {
         let hint = self.log.last_possible_agreement(hint_index.min(prev_index), hint_term);
         let Some(peer_progress) = self.peer_progress(from) else { return };
         peer_progress.last_contact(now);
-        if mutation::active(Mutation::RejectionCounts) {
-            peer_progress.accepted(prev_index.min(last), Index(0), now);
-        }
+        mutant!(RejectionCounts, peer_progress.accepted(prev_index.min(last), Index(0), now));
         // The leader never sends an append after an entry that its log lacks.
         if prev_index <= last && peer_progress.rejected(prev_index, hint) {
             self.set_dirty();
@@ -157,8 +154,8 @@ impl Raft {
         for node in nodes {
             let commit = self.commit;
             let Some(peer_progress) = self.peer_progress(*node) else { continue };
-            let unmatched = mutation::active(Mutation::HeartbeatCommitsUnmatched);
-            let commit = if unmatched { commit } else { commit.min(peer_progress.matched()) };
+            let commit = commit.min(peer_progress.matched());
+            mutant!(HeartbeatCommitsUnmatched, let commit = self.commit);
             self.send(*node, Body::Heartbeat { commit, round, all_matched });
         }
     }
@@ -178,8 +175,8 @@ impl Raft {
     /// 8). This node counts only for entries that are durable on its own disk (etcd#14370).
     pub(super) fn advance_commit(&mut self) {
         let State::Leader(leader) = &self.state else { return };
-        let unwritten = mutation::active(Mutation::LeaderCountsUnwritten);
-        let own = if unwritten { self.log.last_index() } else { self.log.durable() };
+        let own = self.log.durable();
+        mutant!(LeaderCountsUnwritten, let own = self.log.last_index());
         let node = self.node;
         let quorum_index = quorum::quorum_index(self.membership(), |voter| {
             if voter == node {
@@ -188,15 +185,14 @@ impl Raft {
                 leader.progress.get(&voter).map_or(Index(0), PeerProgress::matched)
             }
         });
-        let any_term = mutation::active(Mutation::CommitOldTermByCounting);
         let own_term = self.log.term_at(quorum_index) == Some(self.term);
-        if quorum_index <= self.commit || !(own_term || any_term) {
+        mutant!(CommitOldTermByCounting, let own_term = true);
+        if quorum_index <= self.commit || !own_term {
             return;
         }
-        assert!(
-            quorum_index >= leader.term_start || any_term,
-            "{quorum_index} commits before the term's first entry"
-        );
+        let term_start = leader.term_start;
+        mutant!(CommitOldTermByCounting, let term_start = quorum_index);
+        assert!(quorum_index >= term_start, "{quorum_index} commits before the term's first entry");
         let bytes = self.log.bytes_between(self.commit, quorum_index);
         self.commit_to(quorum_index);
         let State::Leader(leader) = &mut self.state else { return };

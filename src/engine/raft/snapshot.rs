@@ -3,7 +3,6 @@
 //! `sending` finds the members that need a snapshot. `replica/` and `storage/` transfer a snapshot
 //! and make it durable before the log begins after it.
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, NodeId, Term};
 use crate::engine::raft::roles::State;
 use crate::engine::raft::{Membership, Raft};
@@ -77,9 +76,8 @@ impl Raft {
             return None;
         }
         let term = self.log.term_at(index)?;
-        let newest = mutation::active(Mutation::SnapshotTakesNewestConfig);
-        let mut all = self.configurations.iter().rev();
-        let (_, membership) = all.find(|(at, _)| newest || *at <= index)?;
+        let (_, membership) = self.configurations.iter().rfind(|(at, _)| *at <= index)?;
+        mutant!(SnapshotTakesNewestConfig, let membership = self.membership());
         Some(LogStart { index, term, membership: membership.clone() })
     }
 
@@ -125,8 +123,9 @@ impl Raft {
             return false;
         }
         let LogStart { index, term, membership } = point.clone();
-        let keeps = mutation::active(Mutation::InstallKeepsLog) && self.log.last_index() >= index;
-        if keeps || self.log.term_at(index) == Some(term) {
+        let is_in_log = self.log.term_at(index) == Some(term);
+        mutant!(InstallKeepsLog, let is_in_log = self.log.last_index() >= index);
+        if is_in_log {
             self.commit_known(index);
             self.log.begin_after(index, term);
             self.configurations.compact(index);

@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, LeaseId, Term};
 use crate::engine::raft::{Entry, Payload};
 use crate::engine::replica::{Action, Replica, View};
@@ -128,21 +127,20 @@ impl Replica {
             self.requests.submit_own(Operation::RevokeLeases { leases: vec![id], by: None }, now);
             return;
         }
-        let Some(mut settled) = settled else { return };
+        let Some(settled) = settled else { return };
         if let Operation::AdoptLeases { leases } = &command.operation {
             self.adopted(view, leases, settled.received);
         }
-        if mutation::active(Mutation::PromiseFromAnswer) {
-            settled.received = now;
-        }
+        let received = settled.received;
+        mutant!(PromiseFromAnswer, let received = now);
         if let Some(id) = new_lease {
             let lease = view.machine.lease(id).expect("a new lease is alive after its entry");
             if lease.bind == Bind::Restart {
-                self.restart_announced(view, settled.received, now);
+                self.restart_announced(view, received, now);
             } else {
-                view.promises.keep(lease, settled.received);
+                view.promises.keep(lease, received);
             }
-            self.keepalives.send_earlier(view.promises.shortest_bound_ttl(), settled.received);
+            self.keepalives.send_earlier(view.promises.shortest_bound_ttl(), received);
         }
         if let Some(ticket) = settled.ticket {
             self.answer(ticket, Ok(applied.outcome));

@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Instant, NodeId, Span};
 use crate::engine::raft::Role;
 use crate::engine::replica::Replica;
@@ -133,10 +132,8 @@ impl Replica {
             return;
         }
         let mut better = SUCCESSORS.into_iter().filter(|&other| is_stopping || other < own);
-        let mut successor = better.find_map(|unfitness| self.successor_with(unfitness, now));
-        if mutation::active(Mutation::FullLeaderStays) {
-            successor = self.fit_successor(now);
-        }
+        let successor = better.find_map(|unfitness| self.successor_with(unfitness, now));
+        mutant!(FullLeaderStays, let successor = self.fit_successor(now));
         if let Some(to) = successor
             && self.raft.transfer(now, to).is_ok()
         {

@@ -5,7 +5,6 @@
 //! that must be synced, or at a clean stop. After a crash the node learns it from the leader again
 //! (`raft::HardState`).
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, Term};
 use crate::engine::raft::{HardState, Message, PersistToken, Ready};
 use crate::engine::replica::{Action, Replica};
@@ -60,7 +59,7 @@ impl Replica {
     /// start shows everything that this one has shown.
     pub fn last_write(&mut self) -> LogBatch {
         let hard_state = self.lazy_hard_state.take();
-        let hard_state = hard_state.filter(|_| !mutation::active(Mutation::CommitLostAtStop));
+        mutant!(CommitLostAtStop, let hard_state = None);
         LogBatch { hard_state, ..LogBatch::default() }
     }
 

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, RwLock};
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, Rng, Term};
 use crate::engine::raft::{Raft, RestoreError, Restored};
 use crate::engine::replica::core::Leadership;
@@ -148,16 +147,15 @@ impl Replica {
     fn begin(&mut self, now: Instant) {
         let format = self.view().machine.format();
         self.follow_format(format);
-        while self.raft.has_ready() && !mutation::active(Mutation::StartServesSavedState) {
+        while self.raft.has_ready() {
+            mutant!(StartServesSavedState, break);
             let ready = self.raft.ready();
             self.process_ready(now, ready);
         }
         // The first request of this boot makes those of earlier boots stale, and ends their host
         // leases if nothing depends on them.
-        let mut first = Operation::AdoptLeases { leases: Vec::new() };
-        if mutation::active(Mutation::BootEndsLocks) {
-            first = Operation::NodeBooted;
-        }
+        let first = Operation::AdoptLeases { leases: Vec::new() };
+        mutant!(BootEndsLocks, let first = Operation::NodeBooted);
         self.requests.submit_own(first, now);
         let (index, membership) = self.raft.committed_membership();
         let membership = membership.clone();

@@ -21,7 +21,6 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{
     Epoch, JOB_KEY_PREFIX, REBOOT_KEY, RESERVED_END, RESERVED_START, Revision, WallMillis,
     is_reserved, limits,
@@ -96,8 +95,8 @@ impl StateMachine {
     /// Applies `Operation::BeginRestoreAt`.
     pub(super) fn begin_restore(&mut self, id: u64, least: Revision) -> Outcome {
         self.discard_staged();
-        let ignores = mutation::active(Mutation::RestoreIgnoresBackup);
-        let revision = revision_after(if ignores { Revision(0) } else { least }, self.revision);
+        mutant!(RestoreIgnoresBackup, let least = Revision(0));
+        let revision = revision_after(least, self.revision);
         self.staged = Some(Staged::new(PendingRestore { id, revision, wall: self.wall }));
         Outcome::Done { revision: self.revision }
     }

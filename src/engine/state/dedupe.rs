@@ -13,7 +13,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Boot, Index, NodeId, RequestId, Sequence, WallMillis, limits};
 use crate::engine::state::{
     Command, IdempotencyKey, Outcome, Refusal, Remembered, Row, RowKey, StateMachine,
@@ -73,8 +72,8 @@ impl StateMachine {
         if let Err(outcome) = self.record_request(command.request, command.floor) {
             return Some(outcome);
         }
-        let known = !mutation::active(Mutation::IdempotencyKeyIgnored);
-        self.repeated_outcome(command).filter(|_| known)
+        mutant!(IdempotencyKeyIgnored, return None);
+        self.repeated_outcome(command)
     }
 
     /// Returns the answer to a command whose idempotency key is remembered: the outcome of the
@@ -92,15 +91,13 @@ impl StateMachine {
             self.start_boot(node, boot);
         }
         let known = self.requests.get_mut(&node).expect("the record was found or made above");
-        let last = mutation::active(Mutation::DedupeOffByOne);
-        let is_past = sequence < known.floor && !(last && sequence.next() == known.floor);
+        let is_past = sequence < known.floor;
+        mutant!(DedupeOffByOne, let is_past = sequence.next() < known.floor);
         if boot < known.boot || is_past {
             return Err(Refusal::Stale.into());
         }
         if !known.applied.insert(sequence) {
-            if mutation::active(Mutation::DuplicateApplied) {
-                return Ok(());
-            }
+            mutant!(DuplicateApplied, return Ok(()));
             return Err(Outcome::Duplicate);
         }
         self.digest.add(sequence_hash(node, boot, sequence));
@@ -154,9 +151,12 @@ impl StateMachine {
         if matches!(outcome, Outcome::Refused(_) | Outcome::Duplicate) {
             return;
         }
-        if mutation::active(Mutation::IdempotencyKeyIgnored) && self.idempotency.contains(key) {
-            return;
-        }
+        mutant!(
+            IdempotencyKeyIgnored,
+            if self.idempotency.contains(key) {
+                return;
+            }
+        );
         let bytes = outcome_bytes(outcome);
         let all = self.idempotency.bytes + bytes;
         let stored = match outcome {

@@ -13,7 +13,6 @@
 //!
 //! In format 1, epochs count from 1, and leases from 0.
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Epoch, Revision, WallMillis, limits};
 use crate::engine::state::{Outcome, StateMachine};
 
@@ -78,9 +77,8 @@ impl StateMachine {
         let mut machine = Self::new(Epoch(1));
         if epoch.is_some() {
             machine.format = 2;
-            if !mutation::active(Mutation::FoundingRepeatsNumbers) {
-                machine.enter_epoch(epoch);
-            }
+            mutant!(FoundingRepeatsNumbers, return machine);
+            machine.enter_epoch(epoch);
         }
         machine
     }
@@ -110,9 +108,8 @@ impl StateMachine {
         start: Option<EpochStart>,
         effects: &mut Effects,
     ) -> Outcome {
-        if let Some(start) = start
-            && !mutation::active(Mutation::RecoveryKeepsRevision)
-        {
+        mutant!(RecoveryKeepsRevision, let start = None);
+        if let Some(start) = start {
             self.discard_staged();
             // The only member applies this before it serves, so nobody waits for the compaction.
             while self.compact_revision < self.revision {

@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Boot, LeaseId, NodeId, RequestId, Revision, Term, limits, mix, unmix};
 use crate::engine::state::{
     Bind, Lease, LeaseChange, Limit, NewLease, Operation, Outcome, Refusal, RowKey, StateMachine,
@@ -183,9 +182,8 @@ fn number_of(id: LeaseId) -> Option<u64> {
 impl StateMachine {
     /// Returns the announced restarts that must end before this lease may expire.
     pub fn restarts_before(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
-        let waits = self.leases.find(lease).filter(|lease| {
-            lease.waits_for_restart() && !mutation::active(Mutation::RestartEndsLeases)
-        });
+        let waits = self.leases.find(lease).filter(|lease| lease.waits_for_restart());
+        mutant!(RestartEndsLeases, let waits = None);
         waits.into_iter().flat_map(move |lease| {
             let of_node = (lease.node, LeaseId(0))..=(lease.node, LeaseId(u64::MAX));
             // Nothing was promised for a lease of a later boot, unless that boot has adopted it.
@@ -322,7 +320,8 @@ impl StateMachine {
         leases: &[(LeaseId, u64)],
         effects: &mut Effects,
     ) -> Outcome {
-        if named == self.applied_term || mutation::active(Mutation::ExpiryIgnoresTerm) {
+        mutant!(ExpiryIgnoresTerm, let named = self.applied_term);
+        if named == self.applied_term {
             let due = leases.iter().filter(|(lease, generation)| {
                 self.leases.find(*lease).is_some_and(|lease| lease.generation == *generation)
             });
@@ -451,9 +450,7 @@ impl StateMachine {
     }
 
     fn end_lease(&mut self, id: LeaseId, effects: &mut Effects) {
-        if mutation::active(Mutation::DeadWaiterStays) {
-            self.leases.keys_mut(id).retain(|key| !key.starts_with(b"_"));
-        }
+        mutant!(DeadWaiterStays, self.leases.keys_mut(id).retain(|key| !key.starts_with(b"_")));
         let lease = self.leases.find(id).expect("callers end existing leases only");
         let keys: Vec<Bytes> = lease.keys.iter().cloned().collect();
         for key in keys {

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{
     Epoch, Index, LeaseId, NodeId, RequestId, Revision, Term, Token, WallMillis, limits,
 };
@@ -144,7 +143,7 @@ impl StateMachine {
     ) -> Applied {
         self.skip(index, term);
         let Stamp { log, wall } = stamp.into();
-        let wall = wall.filter(|_| !mutation::active(Mutation::HoldTimedByLogClock));
+        mutant!(HoldTimedByLogClock, let wall = None);
         self.wall = self.wall.max(log);
         self.drop_old_outcomes();
         self.drop_abandoned_restore();

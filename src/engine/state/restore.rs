@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Epoch, LeaseId, NodeId, Revision};
 use crate::engine::state::{
     Author, Bind, Event, EventKind, Lease, Meta, Outcome, QueueName, RevisionEvents, Row, RowKey,
@@ -232,9 +231,8 @@ impl StateMachine {
                 if applied.first().is_some_and(|first| *first < floor) {
                     return Err(RestoreError::AppliedRequests(node));
                 }
-                if !mutation::active(Mutation::DedupeForgottenAtRestart) {
-                    self.requests.insert(node, AppliedRequests { boot, floor, applied, since });
-                }
+                self.requests.insert(node, AppliedRequests { boot, floor, applied, since });
+                mutant!(DedupeForgottenAtRestart, self.requests.remove(&node));
             }
             (RowKey::Version(key, revision), Row::Tombstone { author }) => {
                 self.add_version(key, revision, None, author, changed)?;

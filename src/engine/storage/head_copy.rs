@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use redb::{BackendError, StorageBackend};
 
 use super::format::PAGE_BYTES;
-use crate::base::mutation::{self, Mutation};
 
 /// The first bytes of every complete redb file (`docs/design.md` of redb).
 pub(super) const REDB_MAGIC: &[u8; 9] = b"redb\x1A\x0A\xA9\x0D\x0A";
@@ -109,9 +108,7 @@ impl<B: StorageBackend> StorageBackend for WithHeadCopy<B> {
         if offset >= PAGE_BYTES {
             return self.file.write(offset, data);
         }
-        if mutation::active(Mutation::StateHeadNotCopied) {
-            return self.file.write(offset, data);
-        }
+        mutant!(StateHeadNotCopied, return self.file.write(offset, data));
         let mut head = read_page(&self.file, 0)?;
         head[offset as usize..][..data.len()].copy_from_slice(data);
         self.write_copy(self.len()?, &head)?;

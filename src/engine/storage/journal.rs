@@ -39,7 +39,6 @@ use redb::StorageBackend;
 use super::backend::is_full;
 use super::format::{PAGE_BYTES, check_format, encode_format, marker};
 use crate::base::NodeId;
-use crate::base::mutation::{self, Mutation};
 use crate::engine::storage::StorageError;
 
 pub(super) const FILE: &str = "raft.log";
@@ -151,11 +150,7 @@ impl Journal {
             unpacked: Unpacked::default(),
             is_made: false,
         };
-        if !mutation::active(Mutation::StartTrustsPageCache) {
-            // The previous process may have been killed before its sync. Its last record must reach
-            // the disk before a later one does, and before the space that it frees is reused.
-            journal.sync()?;
-        }
+        journal.sync_earlier_writes()?;
         let Some(node) = journal.read_head()? else {
             journal.node = fresh();
             return Ok((journal, Vec::new()));
@@ -254,9 +249,7 @@ impl Journal {
         let segments = u32::try_from(self.segments.len()).expect("no disk has so many segments");
         let record = Record { segments, number, previous, oldest, body };
         self.write(HEAD_BYTES + offset, &record.encode(self.node))?;
-        if !mutation::active(Mutation::SyncSkipped) {
-            self.sync()?;
-        }
+        self.sync()?;
         self.occupy(number, offset, bytes);
         if oldest > self.oldest {
             self.needed_before_cut =
@@ -288,10 +281,8 @@ impl Journal {
     /// Finds room for a record of `bytes`: in the page after the last but one record, otherwise in
     /// free segments, otherwise in new ones.
     fn find_space(&mut self, bytes: u64) -> Result<u64, StorageError> {
-        let mut end = self.ends[0].next_multiple_of(PAGE_BYTES);
-        if mutation::active(Mutation::LogRecordsSharePage) {
-            end = self.ends[0];
-        }
+        let end = self.ends[0].next_multiple_of(PAGE_BYTES);
+        mutant!(LogRecordsSharePage, let end = self.ends[0]);
         if bytes <= end.next_multiple_of(SEGMENT_BYTES) - end {
             return Ok(end);
         }
@@ -433,7 +424,15 @@ impl Journal {
         self.backend.write(start, bytes).map_err(write_failed)
     }
 
+    /// The previous process may have been killed before its sync. Its last record must reach the
+    /// disk before a later one does, and before the space that it frees is reused.
+    fn sync_earlier_writes(&self) -> Result<(), StorageError> {
+        mutant!(StartTrustsPageCache, return Ok(()));
+        self.sync()
+    }
+
     fn sync(&self) -> Result<(), StorageError> {
+        mutant!(SyncSkipped, return Ok(()));
         self.backend.sync_data().map_err(|source| StorageError::Sync { file: FILE, source })
     }
 }

@@ -15,7 +15,6 @@ use super::format::{
     encode_identity, is_new_file, marker,
 };
 use super::install::Incoming;
-use crate::base::mutation::{self, Mutation};
 use crate::engine::state::{Row, RowChange, RowKey};
 use crate::engine::storage::{Cut, Identity, StateSnapshot, StorageError};
 use crate::engine::wire::{decode_row, encode_row, encode_row_key};
@@ -194,8 +193,8 @@ impl StateStore {
         }
         {
             let mut rows = transaction.open_table(ROWS).map_err(|e| self.monitor.error(e))?;
-            let lost = usize::from(mutation::active(Mutation::SaveLosesRow) && changes.len() > 1);
-            for change in &changes[lost..] {
+            mutant!(SaveLosesRow, let changes = &changes[usize::from(changes.len() > 1)..]);
+            for change in changes {
                 let key = encode_row_key(&change.key);
                 let former = match &change.row {
                     Some(row) => {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Epoch, Revision, limits};
 use crate::engine::state::{QueryError, Record, RevisionEvents, Selection, StateMachine};
 
@@ -178,10 +177,10 @@ impl Cursor {
         // Callers can send any number. `Revision::next` would panic at the greatest one.
         let resumed = request.resume_after.map(|last| Revision(last.get().saturating_add(1)));
         let first = match request.from.max(resumed) {
-            Some(first) if mutation::active(Mutation::WatchRepeatsOnResume) => {
-                first.previous().previous().max(Revision(1))
+            Some(first) => {
+                mutant!(WatchRepeatsOnResume, let first = first.previous());
+                first.previous().max(Revision(1))
             }
-            Some(first) => first.previous().max(Revision(1)),
             None => revision,
         };
         let reaches = first >= newest_dropped;
@@ -240,10 +239,10 @@ impl Cursor {
             }
             Phase::Snapshot { .. } => self.next_part(history, machine, budget_bytes),
             _ if self.has_missed(&unread, history) => {
-                if mutation::active(Mutation::WatchLosesAtCompaction) {
+                mutant!(WatchLosesAtCompaction, {
                     self.position = history.floor();
                     return Delivery::Idle;
-                }
+                });
                 self.resync_or_end(history, machine)
             }
             Phase::Waiting { snapshot: false } => {
@@ -258,7 +257,7 @@ impl Cursor {
     /// Returns true if the history has dropped a revision that this watcher may need next.
     fn has_missed(&self, unread: &Unread, history: &History) -> bool {
         let is_dropped = matches!(unread, Unread::From(first) if *first <= history.floor());
-        let is_dropped = is_dropped || mutation::active(Mutation::QuietWatcherLags);
+        mutant!(QuietWatcherLags, let is_dropped = true);
         is_dropped && self.position < history.floor()
     }
 
@@ -345,10 +344,10 @@ impl Cursor {
     /// `None` before the stream is live, and during a resync.
     pub fn progress(&self) -> Option<Revision> {
         match self.phase {
-            Phase::Live if self.synced && mutation::active(Mutation::ProgressTooEarly) => {
-                Some(self.position.next())
+            Phase::Live if self.synced => {
+                mutant!(ProgressTooEarly, return Some(self.position.next()));
+                Some(self.position)
             }
-            Phase::Live if self.synced => Some(self.position),
             _ => None,
         }
     }

@@ -8,7 +8,6 @@ use bytes::{Bytes, BytesMut};
 use super::frame::{HEAD_BYTES, read_frame, write_frame};
 use super::peer::read_peer;
 use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::mutation::{self, Mutation};
 use crate::engine::raft::{Body, Message};
 use crate::engine::wire::{PeerMessage, SnapshotMessage, WireError};
 
@@ -24,9 +23,7 @@ impl PeerMessage {
     /// Returns true if the message carries the data of clients, or must stay behind such messages.
     /// Bulky messages keep their order. All other messages are urgent, and overtake them.
     pub fn is_bulky(&self) -> bool {
-        if mutation::active(Mutation::HeartbeatsWaitForAppends) {
-            return true;
-        }
+        mutant!(HeartbeatsWaitForAppends, return true);
         matches!(
             self,
             Self::Forward { .. }

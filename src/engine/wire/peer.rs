@@ -8,7 +8,6 @@ use bytes::{Bytes, BytesMut};
 use super::codec::{Reader, codes, message, one_of, read_part, write_part};
 use super::entry::{assert_consecutive, set_indexes};
 use super::frame::write_frame;
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, limits};
 use crate::engine::raft::{AppendRejection, Body, Campaign, Message};
 use crate::engine::wire::{PeerMessage, WireError};
@@ -117,10 +116,13 @@ fn check_message(mut message: Message) -> Result<Message, WireError> {
                 return Err(WireError::Malformed("an entry of a later term than its leader's"));
             }
         }
-        Body::VoteResponse { granted, .. } => {
-            *granted |= mutation::active(Mutation::RefusalReadAsGrant);
-        }
         _ => {}
     }
+    mutant!(
+        RefusalReadAsGrant,
+        if let Body::VoteResponse { granted, .. } = &mut message.body {
+            *granted = true;
+        }
+    );
     Ok(message)
 }

@@ -2,7 +2,6 @@
 //!
 //! `renewal_times.rs` explains why the result is never earlier than a confirmed renewal.
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, Span, limits};
 use crate::engine::raft::{Body, Campaign, Message, Role};
 use crate::engine::replica::Replica;
@@ -23,10 +22,8 @@ impl Replica {
     /// Begins to count the time of all leases, because this node has applied the first entry of its
     /// own term.
     pub(crate) fn open_expiry(&mut self, now: Instant) {
-        let (term, mut last_led) = (self.raft.term(), self.raft.last_led());
-        if mutation::active(Mutation::NewLeaderShortensLeases) {
-            last_led = Instant::ZERO;
-        }
+        let (term, last_led) = (self.raft.term(), self.raft.last_led());
+        mutant!(NewLeaderShortensLeases, let last_led = Instant::ZERO);
         let own = ReportedTimes::of(&self.leases.times.ages(now), now);
         let votes = self.leases.votes.iter().filter(|((of, _), it)| *of == term && it.is_granted);
         self.leases.times.merge_votes(votes.map(|(_, vote)| &vote.times), last_led);
@@ -47,9 +44,7 @@ impl Replica {
         let votes = self.leases.votes.iter();
         let votes = votes.filter(|((of, _), vote)| (*of, vote.members) == (term, members));
         let votes = votes.map(|(&(_, voter), vote)| (voter, &vote.times)).collect();
-        if mutation::active(Mutation::ElectionForgetsAges) {
-            return;
-        }
+        mutant!(ElectionForgetsAges, return);
         let best = ReportedTimes::of_best_quorum(&votes, self.raft.membership());
         self.leases.times.lower(&best, self.leases.role_since);
         expiry.reschedule(&self.leases.times);

@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Instant, LeaseId, Span};
 use crate::engine::replica::leases::renewal_times::{RenewalTimes, Timed};
 use crate::engine::state::{Bind, StateMachine};
@@ -156,9 +155,7 @@ impl ExpiryTable {
         if bind == Bind::Restart {
             return end;
         }
-        if mutation::active(Mutation::NewLeaderRestartsLeases) {
-            return end.max(self.elected + ttl);
-        }
+        mutant!(NewLeaderRestartsLeases, return end.max(self.elected + ttl));
         end.max(self.elected + self.leaderless.min(ttl.divided_by(PART_LEFT_BY_NEW_LEADER)))
     }
 }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Instant, LeaseId, Token};
 use crate::engine::replica::{Event, View};
 use crate::engine::state::{Holder, Operation, Outcome, QueueName};
@@ -105,10 +104,8 @@ impl Guards {
         if requests.count > 0 {
             return None;
         }
-        let (guarded, mut requests) = entry.remove_entry();
-        if mutation::active(Mutation::DaemonEndsReportedLease) {
-            requests.is_reported = false;
-        }
+        let (guarded, requests) = entry.remove_entry();
+        mutant!(DaemonEndsReportedLease, let end = RequestEnd::CallerLeft);
         match guarded {
             _ if requests.is_handed_over => None,
             Guarded::Lease(lease) if requests.is_reported && end == RequestEnd::ByDaemon => {

@@ -10,7 +10,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Boot, Index, Instant, LeaseId, Span, limits};
 use crate::engine::replica::requests::callers::Callers;
 use crate::engine::replica::requests::first_number;
@@ -232,10 +231,8 @@ impl Keepalives {
         let SentKeepalive { sent, leases, except, wants_ages, callers } =
             self.unanswered.remove(&answer.context)?;
         let ended: BTreeSet<LeaseId> = answer.gone.iter().copied().collect();
-        let mut unapplied: BTreeMap<LeaseId, Index> = answer.unapplied.iter().copied().collect();
-        if mutation::active(Mutation::RenewalIgnoresEntries) {
-            unapplied.clear();
-        }
+        let unapplied: BTreeMap<LeaseId, Index> = answer.unapplied.iter().copied().collect();
+        mutant!(RenewalIgnoresEntries, let unapplied = BTreeMap::new());
         let renewal = |lease| Renewal { lease, sent, except: Vec::new(), callers: Vec::new() };
         let alive = leases.into_iter().filter(|lease| !ended.contains(lease));
         let mut renewals: BTreeMap<LeaseId, Renewal> = alive.map(|it| (it, renewal(it))).collect();

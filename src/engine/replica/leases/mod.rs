@@ -27,7 +27,6 @@ pub(super) mod waiter;
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits};
 use crate::engine::raft::Role;
 use crate::engine::replica::leases::elections::Vote;
@@ -249,10 +248,8 @@ impl Replica {
         self.advance_promises(now);
         let shared = self.shared_view();
         let View { machine, promises, .. } = &mut *Self::view_mut(&shared);
-        for mut renewal in renewals {
-            if mutation::active(Mutation::PromiseFromAnswer) {
-                renewal.sent = now;
-            }
+        for renewal in renewals {
+            mutant!(PromiseFromAnswer, let renewal = keepalives::Renewal { sent: now, ..renewal });
             let outcome = match machine.lease(renewal.lease) {
                 Some(lease) => {
                     self.published.promises.extend(promises.renew(lease, &renewal));

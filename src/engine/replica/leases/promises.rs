@@ -21,7 +21,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::limits::promise_margin;
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Instant, LeaseId, Span};
 use crate::engine::replica::leases::keepalives::Renewal;
 use crate::engine::state::{Bind, Lease};
@@ -199,8 +198,9 @@ impl Promises {
 
     /// Returns the bound leases that this node must not renew any more.
     pub(crate) fn lost(&self) -> impl Iterator<Item = LeaseId> {
-        let is_renewed = mutation::active(Mutation::LostLeaseRenewed);
-        self.lost.iter().copied().filter(move |_| !is_renewed)
+        let lost = self.lost.iter();
+        mutant!(LostLeaseRenewed, let lost = Default::default());
+        lost.copied()
     }
 
     /// Returns true if the lease is bound, and must not be renewed any more.

@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Instant, LeaseId, NodeId, Span, limits};
 use crate::engine::raft::Membership;
 use crate::engine::state::{Bind, Lease};
@@ -161,12 +160,8 @@ impl RenewalTimes {
             if timed.bind == Bind::Restart {
                 return own;
             }
-            if mutation::active(Mutation::ElectionForgetsAges) {
-                return last_led;
-            }
-            if mutation::active(Mutation::AgesInVotesIgnored) {
-                return own.min(last_led);
-            }
+            mutant!(ElectionForgetsAges, return last_led);
+            mutant!(AgesInVotesIgnored, return own.min(last_led));
             let reported = votes.clone().map(|vote| vote.get(id, timed).unwrap_or(last_led));
             reported.fold(own, Instant::max).min(last_led)
         });

@@ -17,7 +17,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{ClusterId, Index, NodeId, Rng, WallMillis};
 use crate::engine::raft::{Member, Membership};
 use crate::engine::state::EpochStart;
@@ -115,9 +114,7 @@ impl Bootstrap {
     /// the identity. A voter that was blank may have adopted it since, from a creator that then
     /// died. A learner that has it need not be polled, because it dials the voters.
     pub fn waiting_for(&self) -> Vec<String> {
-        if mutation::active(Mutation::FoundersAskOnlyFirst) {
-            return self.missing();
-        }
+        mutant!(FoundersAskOnlyFirst, return self.missing());
         let listed = self.seeds.iter();
         let listed = listed.filter(|(name, seed)| seed.voter || !self.known.contains_key(*name));
         let names: BTreeSet<&String> = listed.map(|(name, _)| name).chain(&self.running).collect();

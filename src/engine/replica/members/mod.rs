@@ -40,7 +40,6 @@ mod upgrade_test;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, NodeId, Span, limits};
 use crate::engine::raft::{
     ChangeError, Goal, Member, Membership, ProgressState, Role, TransferError,
@@ -138,8 +137,8 @@ impl Replica {
     /// configuration is not newer than the start of the log.
     pub fn members_index(&self) -> Index {
         let (in_log, view) = (self.raft.membership_index(), self.view());
-        let is_applied = in_log <= view.machine.applied_index()
-            && !mutation::active(Mutation::MembersIndexFromCut);
+        let is_applied = in_log <= view.machine.applied_index();
+        mutant!(MembersIndexFromCut, return in_log);
         view.machine.members_index().filter(|_| is_applied).unwrap_or(in_log)
     }
 

@@ -11,7 +11,6 @@ use bytes::Bytes;
 
 use super::group_commit::Group;
 use super::reservations::{Origin, PREFIX, Reservations};
-use crate::base::mutation::{self, Mutation};
 use crate::base::{
     Instant, LeaseId, NodeId, ReadContext, RequestId, Sequence, WallMillis, is_activity_record,
     limits,
@@ -115,9 +114,12 @@ impl Admission {
         if pressure.disk_low && adds_data(&command.operation, |key| !is_activity_record(key)) {
             return Err(ForwardRefusal::DiskFull);
         }
-        if mutation::active(Mutation::ReserveRefusesExpiry) && pressure.disk_low {
-            return Err(ForwardRefusal::DiskFull);
-        }
+        mutant!(
+            ReserveRefusesExpiry,
+            if pressure.disk_low {
+                return Err(ForwardRefusal::DiskFull);
+            }
+        );
         if !self.reservations(machine).allow(origin, &command.operation, machine) {
             return Err(ForwardRefusal::Forbidden);
         }

@@ -27,7 +27,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Boot, Instant, NodeId, RequestId, Sequence, Span, limits};
 use crate::engine::raft::transfer_time;
 use crate::engine::replica::{RequestError, Ticket, UnavailableReason};
@@ -315,11 +314,10 @@ impl PendingRequests {
     ) -> Option<RequestError> {
         let sequence = *self.tickets.get(&ticket)?;
         let pending = &self.pending[&sequence];
-        let certain = mutation::active(Mutation::UnknownReportedAsRefused);
-        let error = match pending.open_attempts.is_empty() || certain {
-            true => error.or(pending.refusal).unwrap_or(RequestError::NoLeader),
-            false => RequestError::OutcomeUnknown,
-        };
+        let refusal = error.or(pending.refusal).unwrap_or(RequestError::NoLeader);
+        let error =
+            if pending.open_attempts.is_empty() { refusal } else { RequestError::OutcomeUnknown };
+        mutant!(UnknownReportedAsRefused, let error = refusal);
         self.finish(sequence);
         Some(error)
     }

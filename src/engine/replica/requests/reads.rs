@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, ReadContext, Revision};
 use crate::engine::replica::Ticket;
 use crate::engine::replica::requests::callers::Callers;
@@ -82,14 +81,16 @@ impl Reads {
 
     /// Removes and returns the reads that can be answered, given what the view now holds.
     pub(crate) fn take_served(&mut self, applied: Index, revision: Revision) -> Vec<Ticket> {
+        mutant!(ReadBeforeApplied, let applied = Index(u64::MAX));
+        mutant!(RevisionWaitIgnored, let revision = Revision(u64::MAX));
         let mut served = Vec::new();
         while let Some(entry) = self.confirmed.first_entry()
-            && (*entry.key() <= applied || mutation::active(Mutation::ReadBeforeApplied))
+            && *entry.key() <= applied
         {
             served.append(&mut entry.remove());
         }
         while let Some(entry) = self.revisions.first_entry()
-            && (*entry.key() <= revision || mutation::active(Mutation::RevisionWaitIgnored))
+            && *entry.key() <= revision
         {
             served.append(&mut entry.remove());
         }

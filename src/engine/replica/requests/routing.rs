@@ -3,7 +3,6 @@
 
 use std::sync::PoisonError;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, NodeId, Sequence, Span, WallMillis, limits};
 use crate::engine::raft::{Payload, ProposeError, Raft, Role};
 use crate::engine::replica::core::{CAUGHT_UP, Leadership, NEVER};
@@ -249,9 +248,7 @@ impl Replica {
         if keepalives {
             self.admission.await_confirmation(context);
         }
-        if mutation::active(Mutation::KeepaliveWithoutQuorum) {
-            self.keepalives_confirmed(context, Index(0));
-        }
+        mutant!(KeepaliveWithoutQuorum, self.keepalives_confirmed(context, Index(0)));
     }
 
     /// Answers the reads whose index or revision is now in the view. Refuses the reads and

@@ -4,7 +4,6 @@
 //! are cut when every member has them, or when the log is longer than it may be for members that
 //! lag. Such members receive a snapshot.
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{Index, Instant, limits};
 use crate::engine::raft::Retain;
 use crate::engine::replica::{Action, Now, Options, Replica};
@@ -117,13 +116,13 @@ impl Replica {
             self.checkpoint.due = None;
             self.checkpoint.held = Some(changes);
         }
-        let early = mutation::active(Mutation::SaveAheadOfLog);
         // Both indexes are needed. An entry that was durable here may have been replaced by one
         // that is not durable yet, which only the core knows. And where the log begins anew after
         // an install, only the finished write shows what is durable.
-        let is_durable = |index| index <= self.durable_last.1.min(self.raft.durable());
+        let durable = self.durable_last.1.min(self.raft.durable());
+        mutant!(SaveAheadOfLog, let durable = Index(u64::MAX));
         if self.checkpoint.held.is_some()
-            && self.checkpoint.saving.is_some_and(|index| early || is_durable(index))
+            && self.checkpoint.saving.is_some_and(|index| index <= durable)
             && let Some(changes) = self.checkpoint.held.take()
         {
             self.actions.push(Action::Save(changes));
@@ -137,8 +136,8 @@ impl Replica {
                 limits::LOG_CATCH_UP_BYTES_MAX
             },
         };
-        let unsaved = mutation::active(Mutation::LogCutBeyondSave);
-        let saved = if unsaved { self.raft.status().applied } else { self.checkpoint.saved };
+        let saved = self.checkpoint.saved;
+        mutant!(LogCutBeyondSave, let saved = self.raft.status().applied);
         // An eighth above the limit, so that large entries are not cut one by one.
         let is_too_long = self.raft.log_bytes() > retain.bytes + retain.bytes / 8;
         let entries_min = if is_too_long { 1 } else { self.options.cut_entries_min };

@@ -23,7 +23,6 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{LeaseId, RESERVED_END, RESERVED_START, Revision, limits};
 use crate::engine::state::StateMachine;
 use crate::engine::state::{
@@ -137,9 +136,9 @@ impl History {
         }
         let reached = self.older.partition_point(|version| version.revision <= revision);
         let Some(last) = reached.checked_sub(1) else { return 0 };
+        mutant!(CompactionDropsLiveValue, return reached);
         // A reader at `revision` sees the last of these versions, unless it is a tombstone.
-        let all = mutation::active(Mutation::CompactionDropsLiveValue);
-        if all || self.older[last].content.is_none() { reached } else { last }
+        if self.older[last].content.is_none() { reached } else { last }
     }
 }
 
@@ -547,9 +546,6 @@ fn check_condition(condition: Condition, newest: Option<&Version>) -> Result<(),
         Condition::ModRevision(expected) => mod_revision() == expected,
         Condition::None => true,
     };
-    if holds || mutation::active(Mutation::ConditionIgnored) {
-        Ok(())
-    } else {
-        Err(Refusal::PreconditionFailed { mod_revision: mod_revision() })
-    }
+    mutant!(ConditionIgnored, return Ok(()));
+    if holds { Ok(()) } else { Err(Refusal::PreconditionFailed { mod_revision: mod_revision() }) }
 }

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{LeaseId, Revision, limits};
 use crate::engine::state::{
     Compare, CompareField, CompareOp, Limit, Outcome, Refusal, Selection, StateMachine, Txn,
@@ -134,7 +133,7 @@ impl StateMachine {
         for compare in &txn.compares {
             succeeded &= self.compare(compare, work)?;
         }
-        succeeded |= mutation::active(Mutation::TxnCompareIgnored);
+        mutant!(TxnCompareIgnored, succeeded = true);
         let mut steps = Vec::new();
         for operation in if succeeded { &txn.then } else { &txn.or_else } {
             steps.push(match operation {

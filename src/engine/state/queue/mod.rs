@@ -20,7 +20,6 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{LeaseId, RequestId, Revision, Token, is_reserved};
 use crate::engine::state::{
     Acquire, EventKind, Holder, Mode, Outcome, QueueEntry, QueueKind, QueueName, QueueView, Record,
@@ -150,8 +149,8 @@ impl Queue {
 
     fn ahead_of(&self, rank: usize, mode: Mode) -> u64 {
         if mode == Mode::Shared && self.slots == 1 {
-            let overtakes = self.shared_at_head > 0 && mutation::active(Mutation::SharedOvertakes);
-            if rank <= self.shared_at_head || overtakes {
+            mutant!(SharedOvertakes, let rank = if self.shared_at_head > 0 { 0 } else { rank });
+            if rank <= self.shared_at_head {
                 return 0;
             }
             // A shared place waits for all places up to the last exclusive one before it, so that
@@ -160,8 +159,8 @@ impl Queue {
             let last = before.rposition(|place| place.mode == Mode::Exclusive);
             return last.map_or(0, |last| last as u64 + 1);
         }
-        let more = u64::from(mutation::active(Mutation::SlotsOffByOne));
-        (rank as u64 + 1).saturating_sub(u64::from(self.slots) + more)
+        mutant!(SlotsOffByOne, let rank = rank.saturating_sub(1));
+        (rank as u64 + 1).saturating_sub(u64::from(self.slots))
     }
 
     /// Returns how many places a barrier still lacks after `more` further ones have entered.

@@ -4,7 +4,6 @@
 //! the same queue entry. The node of its first request may notice the disconnect much later. So the
 //! state remembers the last request that found each entry.
 
-use crate::base::mutation::{self, Mutation};
 use crate::base::{RequestId, Token};
 use crate::engine::state::{
     Command, Holder, Operation, Outcome, QueueName, Row, RowKey, StateMachine,
@@ -47,9 +46,7 @@ impl StateMachine {
         token: Token,
         effects: &mut Effects,
     ) -> Outcome {
-        if mutation::active(Mutation::DisconnectReleasesLock) {
-            return self.release(name, token, effects);
-        }
+        mutant!(DisconnectReleasesLock, return self.release(name, token, effects));
         match self.repeated_acquires.get(&token) {
             // Only the request that has ended could have told the caller that it holds.
             None => self.release(name, token, effects),
