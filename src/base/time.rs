@@ -7,8 +7,6 @@ use core::time::Duration;
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
 
-use super::mutation::{self, Mutation};
-
 /// A point in time on one node's monotonic clock, in microseconds since an arbitrary start. See
 /// [`KernelClocks`] for the clock. Instants of different nodes cannot be compared.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -30,6 +30,16 @@ pub enum Loss {
     },
 }
 
+impl Loss {
+    /// Returns the reason as text.
+    pub fn reason(&self) -> &str {
+        match self {
+            Self::Expired => "the daemon did not confirm the lease in time",
+            Self::Reported { reason } => reason,
+        }
+    }
+}
+
 /// The state of a hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {

@@ -32,15 +32,6 @@ pub type LeaseEvents = Messages<LeaseMessage>;
 /// The stream of an election's leaders. It begins with the present one.
 pub type ElectionWatch = Messages<ElectionMessage>;
 
-/// Returns until when a lease is valid whose `valid_for_ms` was requested at `before`.
-///
-/// NTP can slow `CLOCK_BOOTTIME` down by a tenth, and does not steer the daemon's clock. Fifteen
-/// sixteenths then last 104 % of `valid_for_ms`, and the daemon's margin ends at 106.7 %.
-fn valid_until(before: BootInstant, valid_for_ms: u64) -> BootInstant {
-    let valid_for = Duration::from_millis(valid_for_ms);
-    before + (valid_for - valid_for / 16)
-}
-
 fn lease_call(method: Method, lease: HexId, rest: &str) -> Call {
     Call::new(method, &format!("/v1/leases/{lease}{rest}"))
 }
@@ -56,7 +47,7 @@ impl Client {
         let call = Call::new(Method::POST, "/v1/leases").json(request)?.write(options);
         let before = BootInstant::now();
         let answer: LeaseAnswer = self.json(&call).await?;
-        let valid_until = valid_until(before, answer.valid_for_ms);
+        let valid_until = before.plus_validity(Duration::from_millis(answer.valid_for_ms));
         Ok(WithValidity { answer, valid_until })
     }
 
@@ -77,7 +68,7 @@ impl Client {
         let before = BootInstant::now();
         let answer: KeepaliveAnswer =
             self.json(&lease_call(Method::POST, lease, "/keepalive")).await?;
-        let valid_until = valid_until(before, answer.valid_for_ms);
+        let valid_until = before.plus_validity(Duration::from_millis(answer.valid_for_ms));
         Ok(WithValidity { answer, valid_until })
     }
 
@@ -100,7 +91,8 @@ impl Client {
         let before = BootInstant::now();
         let answer: LeaseView =
             self.json(&lease_call(Method::GET, lease, "").read(options)).await?;
-        let valid_until = valid_until(before, answer.valid_for_ms.unwrap_or(0));
+        let valid_until =
+            before.plus_validity(Duration::from_millis(answer.valid_for_ms.unwrap_or(0)));
         Ok(WithValidity { answer, valid_until })
     }
 

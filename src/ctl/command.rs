@@ -30,14 +30,17 @@ use super::commands::pause::{Pause, Resume};
 use super::commands::reboot::RebootCommand;
 use super::commands::token::TokenCommand;
 use super::commands::watch::command::Watch;
+use super::commands::work::UnitStop;
 use super::dashboard::top::top;
 use super::dashboard::ui::Ui;
-use super::output::{Output, print_note};
+use super::output::Output;
 use super::session::{Session, VERSION};
 use super::{habits, yaml};
 use crate::client::Client;
+use crate::supervisor::OwnProgram;
+use crate::supervisor::command::guard::{exec, guard};
 use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
-use crate::supervisor::{ExecArgs, GuardArgs, OwnProgram, UnitStop};
+use crate::support::terminal::print_note;
 
 const EXIT_STATUS: &str = "\
 Exit status: 0 done; 1 error; 2 wrong usage; 3 not found; 4 condition not met, lock not free, \
@@ -120,7 +123,12 @@ pub(super) enum Command {
     /// Run a command while leading an election, or show who leads
     Elect(Elect),
     #[command(name = "__exec", hide = true)]
-    Exec(ExecArgs),
+    Exec {
+        #[arg(long)]
+        parent: i32,
+        #[arg(last = true, required = true)]
+        command: Vec<OsString>,
+    },
     /// Render files from keys, and copy the files of directories into keys
     Files(Files),
     /// Remove the former values of a key, such as an old password
@@ -128,7 +136,10 @@ pub(super) enum Command {
     /// Print the value of a key
     Get(Get),
     #[command(name = "__guard", hide = true)]
-    Guard(GuardArgs),
+    Guard {
+        #[arg(last = true, required = true)]
+        command: Vec<OsString>,
+    },
     /// Grant, renew, revoke and show leases
     #[command(subcommand)]
     Lease(LeaseCommand),
@@ -294,11 +305,11 @@ impl CommandLine {
                 doctor.run(session).await.map_err(Failure::into_read_failure)
             }
             Command::Elect(elect) => elect.run(session).await,
-            Command::Exec(exec_args) => Err(exec_args.exec()),
+            Command::Exec { parent, command } => Err(exec(parent, &command)),
             Command::Files(files) => files.run(session).await,
             Command::Forget(forget) => forget.run(session).await,
             Command::Get(get) => get.run(session).await.map_err(Failure::into_read_failure),
-            Command::Guard(guard_args) => guard_args.guard(&session.own).await,
+            Command::Guard { command } => guard(&session.own, &command).await,
             Command::Lease(lease) => lease.run(session).await,
             Command::List(list) => list.run(session).await.map_err(Failure::into_read_failure),
             Command::Lock(lock) => lock.run(session).await,

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::output::escaped;
 use crate::client::{Client, Code, PutCondition, PutOptions, WriteOptions};
 use crate::supervisor::exit::{FAILED, Failure};
+use crate::support::terminal::escaped;
 
 /// How long a write is retried until its outcome is known.
 const RETRY_FOR: Duration = Duration::from_secs(10);

@@ -1,22 +1,19 @@
 //! The command line program `quorumctl`.
 //!
-//! Each group of commands has a file with its arguments and its code, which uses only
-//! [`crate::client`]. `command.rs` lists all commands, `exit.rs` lists the exit statuses, and
-//! `output.rs` formats the output.
-//!
-//! `under_hold/` runs the commands and units of `lock` and `elect`.
+//! `command.rs` lists all commands. Each has a file or a folder in `commands/`, and uses the daemon
+//! only through [`crate::client`]. `dashboard/` is `top` and `ui`, and `files/` renders files from
+//! keys, so that templates never run in the process that votes. `output.rs` formats the output.
 
 pub(crate) mod command;
-pub(crate) mod commands;
+mod commands;
 mod confirm;
 mod dashboard;
 mod files;
 mod habits;
 mod http_server;
 mod json_key;
-pub(crate) mod output;
-pub(crate) mod patience;
-pub(crate) mod session;
+mod output;
+mod session;
 mod yaml;
 
 #[cfg(test)]

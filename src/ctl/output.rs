@@ -13,8 +13,8 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::yaml;
-use crate::client::{Mode, Place, Record};
-use crate::support::os::is_invisible;
+use crate::client::Record;
+use crate::support::terminal::{escaped, for_terminal, visible_json};
 
 /// The format of the output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -60,11 +60,6 @@ fn print_line(line: &str) -> io::Result<()> {
     out.flush()
 }
 
-/// Writes a message to standard error. If standard error is closed, the message is lost.
-pub(crate) fn print_note(line: &str) {
-    let _ = writeln!(io::stderr(), "quorumctl: {}", for_terminal(line.as_bytes()));
-}
-
 /// Prints bytes unchanged, except on a terminal, which gets harmless text and an end of line.
 pub(crate) fn print_raw(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
@@ -75,54 +70,6 @@ pub(crate) fn print_raw(bytes: &[u8]) -> io::Result<()> {
         out.write_all(bytes)?;
     }
     out.flush()
-}
-
-/// Formats bytes on one line. Control characters, invisible ones and invalid UTF-8 become escapes
-/// (`\n`, `\u{202e}`, `\xff`).
-pub(crate) fn escaped(bytes: &[u8]) -> String {
-    escaped_except(bytes, &[])
-}
-
-/// Does the same as [`escaped`], but keeps lines, tabs and backslashes.
-pub(crate) fn for_terminal(bytes: &[u8]) -> String {
-    escaped_except(bytes, &['\n', '\t', '\\'])
-}
-
-/// Escapes the control characters and invisible ones that JSON allows in its strings.
-fn visible_json(json: &str) -> String {
-    let mut line = String::with_capacity(json.len());
-    for character in json.chars() {
-        if is_hidden_after(&line, character) {
-            let mut units = [0; 2];
-            line.extend(character.encode_utf16(&mut units).iter().map(|it| format!("\\u{it:04x}")));
-        } else {
-            line.push(character);
-        }
-    }
-    line
-}
-
-fn is_hidden_after(line: &str, character: char) -> bool {
-    character.is_control() || is_invisible(line.chars().next_back(), character)
-}
-
-fn escaped_except(bytes: &[u8], kept: &[char]) -> String {
-    let mut line = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            let is_special = character == '\\' || is_hidden_after(&line, character);
-            if is_special && !kept.contains(&character) {
-                line.extend(character.escape_default());
-            } else {
-                line.push(character);
-            }
-        }
-        for byte in chunk.invalid() {
-            // Writing to a String cannot fail.
-            let _ = write!(line, "\\x{byte:02x}");
-        }
-    }
-    line
 }
 
 /// Formats a key on several lines: name, metadata and value.
@@ -139,35 +86,6 @@ pub(crate) fn record_page(record: &Record) -> String {
         let _ = write!(page, "\nvalue: {}", escaped(value));
     }
     page
-}
-
-/// Formats a place in a queue on one line.
-pub(crate) fn place_line(place: &Place) -> String {
-    let node = place.node.as_deref().unwrap_or("?");
-    let holder = holder(node, place.pid, place.uid);
-    let mut line = format!("token {} on {holder} lease {}", place.token, place.lease);
-    if place.mode == Some(Mode::Shared) {
-        line.push_str(" shared");
-    }
-    if let Some(value) = &place.value {
-        let _ = write!(line, " value {}", escaped(value));
-    }
-    if !place.info.is_empty() {
-        let _ = write!(line, " ({})", escaped(place.info.as_bytes()));
-    }
-    line
-}
-
-/// Formats the host, process and user of a holder, as far as they are known.
-pub(crate) fn holder(node: &str, pid: Option<u32>, uid: Option<u32>) -> String {
-    let mut text = node.to_owned();
-    for (name, id) in [("pid", pid), ("uid", uid)] {
-        if let Some(id) = id {
-            // Writing to a String cannot fail.
-            let _ = write!(text, " {name} {id}");
-        }
-    }
-    text
 }
 
 /// Formats a time since 1970 as in RFC 3339, with whole seconds.
@@ -202,30 +120,6 @@ pub(crate) fn bytes_of(argument: &OsStr) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn bytes_are_escaped_on_one_line() {
-        for (bytes, line) in [
-            (&b"plain text"[..], "plain text"),
-            ("grüße".as_bytes(), "grüße"),
-            (b"a\nb\tc\\", "a\\nb\\tc\\\\"),
-            (b"\x00\xff", "\\u{0}\\xff"),
-            ("a\u{202e}b\u{200b}c\u{200d}".as_bytes(), r"a\u{202e}b\u{200b}c\u{200d}"),
-            ("👩\u{200d}🔧 ❤\u{fe0f}".as_bytes(), "👩\u{200d}🔧 ❤\u{fe0f}"),
-            (b"\x1b[31m", "\\u{1b}[31m"),
-        ] {
-            assert_eq!(escaped(bytes), line);
-        }
-    }
-
-    #[test]
-    fn values_and_json_cannot_steer_a_terminal() {
-        assert_eq!(for_terminal(b"a\\\tb\n\x1b[2J\r"), "a\\\tb\n\\u{1b}[2J\\r");
-        let text = "a\u{202e}\u{9b}\u{e0041}";
-        let json = visible_json(&serde_json::to_string(text).unwrap());
-        assert!(json.is_ascii(), "{json}");
-        assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
-    }
 
     #[test]
     fn columns_line_up_and_lines_have_no_trailing_blanks() {

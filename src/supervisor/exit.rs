@@ -49,6 +49,11 @@ impl Failure {
         Self { status, code: None, applied: None, message: message.into() }
     }
 
+    /// Returns true if the same request may succeed later, when the daemon has a leader again.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self.status, UNAVAILABLE | OUTCOME_UNKNOWN)
+    }
+
     /// Returns the failure of a request that only reads: its outcome is never unknown.
     pub(crate) fn into_read_failure(mut self) -> Self {
         self.applied = None;

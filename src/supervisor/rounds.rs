@@ -1,4 +1,4 @@
-//! Waits for a hold, runs some work under it, and begins again if that is wanted.
+//! Waits for a lock, runs some work under it, and begins again if that is wanted.
 
 use std::convert::Infallible;
 use std::io;
@@ -8,14 +8,13 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
-use super::candidate::Candidate;
 use super::candidate::need::Need;
 use super::candidate::queue::RETRY_PAUSE;
-use super::hold::next_turn;
-use super::keep::{Ended, Keeper, Work};
-use super::stopping::Stopping;
-use crate::client::{Acquiring, BootInstant, Condition, HexId, Hold, Place, Turn};
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, OUTCOME_UNKNOWN, UNAVAILABLE};
+use super::candidate::{Candidate, next_turn};
+use super::exit::{CONDITION_FAILED, Failure};
+use super::machine::{Event, Outcome, Supervisor};
+use super::runner::{Runner, Work, granted};
+use crate::client::{Acquiring, BootInstant, HexId, Hold, Place, Turn};
 
 /// After a pause all candidates return at once. The first one waits this long for a better one.
 const GATHER_FOR: Duration = Duration::from_secs(1);
@@ -43,11 +42,11 @@ pub(super) trait Task: Work {
     /// Reports why this host is no candidate.
     fn report_obstacle(&mut self, _reason: &str) {}
 
-    /// Informs the heir, and starts the work. After a failure, nothing runs.
+    /// Informs the guard, and starts the work. After a failure, nothing runs.
     fn start(&mut self, hold: &Hold) -> Result<(), Failure>;
 
     /// Decides what follows a round.
-    fn after(&mut self, round: Result<Ended, Failure>) -> Result<Next, Failure>;
+    fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure>;
 }
 
 /// What follows a round.
@@ -92,12 +91,11 @@ impl Wait<'_> {
     }
 
     fn outlasts(&self, failure: &Failure) -> bool {
-        let is_away = matches!(failure.status, UNAVAILABLE | OUTCOME_UNKNOWN);
-        is_away && self.has_begun && !self.left().is_zero()
+        failure.is_transient() && self.has_begun && !self.left().is_zero()
     }
 }
 
-impl Keeper<'_> {
+impl Runner<'_> {
     /// Runs rounds until `task` or a signal ends them. Returns the exit status.
     pub(super) async fn run_rounds(
         &mut self,
@@ -106,14 +104,18 @@ impl Keeper<'_> {
     ) -> Result<u8, Failure> {
         loop {
             let round = match self.start(&candidate, task).await {
-                Ok(hold) => {
-                    let must_stop = candidate.must_stop(self.client, hold.lease());
-                    Ok(self.keep_until(must_stop, hold, task).await?)
+                Ok((hold, supervisor)) => {
+                    let must_yield = candidate.must_stop(self.client, hold.lease());
+                    let must_yield = async { Event::Yield(must_yield.await) };
+                    let (hold, outcome) =
+                        self.supervise(supervisor, hold, task, must_yield).await?;
+                    self.release(hold).await;
+                    Ok(outcome)
                 }
                 Err(Interruption::Failed(failure)) => Err(failure),
                 Err(Interruption::Signalled(status)) => return Ok(status),
             };
-            if let Ok(Ended { is_lost: false, gave_way: false, .. }) = round
+            if let Ok(Outcome { is_lost: false, has_yielded: false, .. }) = round
                 && let Some(preference) = &mut candidate.preference
             {
                 // Work that fails on this host must not interrupt a healthy one again and again.
@@ -136,7 +138,7 @@ impl Keeper<'_> {
         &mut self,
         candidate: &Candidate,
         task: &mut impl Task,
-    ) -> Result<Hold, Interruption> {
+    ) -> Result<(Hold, Supervisor), Interruption> {
         let since = BootInstant::now();
         let mut wait = Wait { candidate, since, gather_until: since, has_begun: false };
         loop {
@@ -154,8 +156,8 @@ impl Keeper<'_> {
             acquiring.leave().await;
             let Some(hold) = held? else { continue };
             let started = self.start_under(&hold, &wait, task).await;
-            if let Ok(true) = started {
-                return Ok(hold);
+            if let Ok(Some(supervisor)) = started {
+                return Ok((hold, supervisor));
             }
             self.release(hold).await;
             started?;
@@ -226,27 +228,24 @@ impl Keeper<'_> {
         }
     }
 
-    /// Starts the work, or returns false if the candidate should wait again.
+    /// Starts the work, or returns `None` if the candidate should wait again.
     async fn start_under(
         &mut self,
         hold: &Hold,
         wait: &Wait<'_>,
         task: &mut impl Task,
-    ) -> Result<bool, Interruption> {
+    ) -> Result<Option<Supervisor>, Interruption> {
         self.idle_until(wait.gather_until.reached(), task).await?;
         let may_start = wait.candidate.may_start(self.client, hold.lease());
         let may_start = match self.idle_until(may_start, task).await? {
             Err(error) if error.is_transient() => false,
             answer => answer?,
         };
-        // This process may have been stopped for a while, or the daemon was slow.
-        let stopping = Stopping::new(hold.ttl(), hold.valid_until(), task.stop_time());
-        let is_lost = matches!(hold.state().condition, Condition::Lost(_));
-        if !may_start || is_lost || stopping.is_due(BootInstant::now()) {
-            return Ok(false);
+        let supervisor = granted(hold, task.kind()).filter(|_| may_start);
+        if supervisor.is_some() {
+            task.start(hold)?;
         }
-        task.start(hold)?;
-        Ok(true)
+        Ok(supervisor)
     }
 
     async fn idle_until<T>(

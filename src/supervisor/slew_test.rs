@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use super::stopping::{Step, StopTime, Stopping};
+use super::machine::{Action, Event, Supervisor};
+use super::timing::{Validity, WorkKind};
 use crate::base::Span;
 use crate::base::limits::{RESTART_TTL, promise_margin};
 use crate::client::{BootInstant, Client, HexId, Reply, ScriptedDaemon};
@@ -41,11 +42,14 @@ async fn a_hold_ends_and_its_work_is_killed_before_the_lease_expires() {
     for (ttl, length) in leases(1_000) {
         let (start, trusted) = (BootInstant::default(), trusted(length).await);
         assert!(on_hardware(trusted) < length, "{length:?} is trusted for {trusted:?}");
-        for stop_time in [StopTime::Address, StopTime::Command, StopTime::Units(ttl)] {
-            let mut stopping = Stopping::new(ttl, start + trusted, stop_time);
-            let take_over_at = stopping.take_over_at();
-            assert_eq!(stopping.step(stopping.next_deadline(start)), Some(Step::Terminate));
-            let killed = stopping.next_deadline(start).max(take_over_at).since(start);
+        for kind in [WorkKind::Address, WorkKind::Command, WorkKind::Units(ttl)] {
+            let validity = Validity { ttl, until: start + trusted };
+            let (mut supervisor, mut now) = (Supervisor::new(kind), start);
+            supervisor.handle(now, Event::Granted(validity));
+            while !supervisor.poll(now).contains(&Action::Kill) {
+                now = supervisor.next_deadline(now).unwrap();
+            }
+            let killed = now.max(validity.take_over_at()).since(start);
             assert!(on_hardware(killed) + ttl / 16 < length, "{ttl:?}: killed after {killed:?}");
         }
     }

@@ -4,4 +4,6 @@
 pub(crate) mod file_watch;
 pub mod os;
 #[cfg(feature = "daemon")]
+pub(crate) mod terminal;
+#[cfg(feature = "daemon")]
 pub(crate) mod yaml;

@@ -1,7 +1,10 @@
 //! Simulates the clocks of one host: a hardware clock with its own offset and rate, the clocks
 //! that NTP slews, and a wall clock that may be wrong.
 
+use std::time::Duration;
+
 use quorumd::base::{Instant, KernelClocks, Rng, Span, WallMillis};
+use quorumd::client::BootInstant;
 use quorumd::engine::replica::Now;
 
 /// Largest error of a clock's rate, in parts per million, fast or slow. A lease promise is
@@ -73,6 +76,18 @@ impl Clock {
         let (raw, slewed) = (at(self.rate_ppm), at(self.rate_ppm + self.slew_ppm));
         let clocks = KernelClocks { raw, monotonic: slewed, boottime: slewed };
         clocks.instant(clocks.suspended())
+    }
+
+    /// Returns the clock of clients at a true time. NTP slews it.
+    pub fn boottime(&self, truth: u64) -> BootInstant {
+        let micros = self.offset + i128::from(truth) * (self.rate_ppm + self.slew_ppm) / MILLION;
+        BootInstant::from_since_boot(Duration::from_micros(micros as u64))
+    }
+
+    /// Returns the true time just after the clock of clients has reached `instant`.
+    pub fn truth_of_boottime(&self, instant: BootInstant) -> u64 {
+        let local = instant.since_boot().as_micros() as i128 + 1 - self.offset;
+        u64::try_from(local * MILLION / (self.rate_ppm + self.slew_ppm) + 1).unwrap_or(0)
     }
 
     /// Returns the first true time at which the monotonic clock shows `instant`.

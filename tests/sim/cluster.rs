@@ -22,6 +22,7 @@ use crate::node::Node;
 use crate::operator::Operator;
 use crate::oracle::Oracle;
 use crate::run::{Lean, Plan};
+use crate::supervisors::Supervisors;
 use crate::trace::{Trace, brief};
 use crate::upgrades::Upgrade;
 use crate::workload::Workload;
@@ -65,6 +66,8 @@ pub enum SimEvent {
     Start(usize),
     /// A draining process ends.
     Stop { node: usize, boot: u64 },
+    /// The supervisor of a host and its guard take a step.
+    Supervise(usize),
     /// An operator installs the next version on a host.
     Upgrade(usize),
     /// A write to `raft.log` ends.
@@ -103,6 +106,7 @@ pub struct Cluster {
     pub workload: Workload,
     /// The operator, who changes the members.
     pub operator: Operator,
+    pub(crate) supervisors: Supervisors,
     pub(crate) upgrade: Upgrade,
     pub trace: Trace,
     /// Number of events so far.
@@ -142,9 +146,12 @@ impl Cluster {
         let mut rng = Rng::new(plan.seed);
         let mut voters = [1, 2, 3, 3, 3, 3, 4, 5][rng.below(8) as usize];
         voters = match plan.lean {
-            Lean::Elections | Lean::Leases | Lean::Lives | Lean::Members | Lean::Snapshots => {
-                voters.max(3)
-            }
+            Lean::Elections
+            | Lean::Leases
+            | Lean::Lives
+            | Lean::Members
+            | Lean::Snapshots
+            | Lean::Supervisors => voters.max(3),
             Lean::Damage | Lean::Failover => voters.max(3) | 1,
             Lean::Nothing | Lean::Sizes => voters,
             // An even number of voters: half of them is no majority.
@@ -180,6 +187,7 @@ impl Cluster {
             upgrade: if is_plain { Upgrade::DONE } else { Upgrade::draw(&rng) },
             operator: Operator::draw(plan.lean, &mut rng, all),
             workload,
+            supervisors: Supervisors::default(),
             trace,
             steps: 0,
             options,
@@ -213,6 +221,9 @@ impl Cluster {
         self.plan_upgrade();
         for host in 0..self.nodes.len() {
             self.plan(1_000, SimEvent::Join(host));
+            if self.plan.lean == Lean::Supervisors {
+                self.plan(1_000, SimEvent::Supervise(host));
+            }
         }
     }
 
@@ -253,6 +264,7 @@ impl Cluster {
             self.steps += 1;
             self.trace.drawn(self.faults.drawn, self.workload.begun);
             self.happen(sim_event);
+            self.check_supervised_work();
         }
         self.now = end;
     }
@@ -327,6 +339,7 @@ impl Cluster {
                     self.stop(node);
                 }
             }
+            SimEvent::Supervise(host) => self.supervise(host),
             SimEvent::Upgrade(node) => self.upgrade(node),
             SimEvent::Written { node, boot } => {
                 if self.lives(node, boot) {
@@ -606,7 +619,7 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
     let timeout = match lean {
         Lean::Elections => rng.between(100, 200),
         // A lease lasts about as long, so that a promise may outlast the election of a new leader.
-        Lean::Leases => rng.between(600, 1_000),
+        Lean::Leases | Lean::Supervisors => rng.between(600, 1_000),
         Lean::Damage => rng.between(300, 625),
         Lean::Lives | Lean::Members => rng.between(100, 250),
         Lean::Failover | Lean::Nothing | Lean::Restarts | Lean::Sizes | Lean::Snapshots => {

@@ -122,7 +122,7 @@ impl Faults {
                 Kind::PauseLeader,
                 Kind::SlowLinks,
             ],
-            Lean::Leases => vec![
+            Lean::Leases | Lean::Supervisors => vec![
                 Kind::Crash,
                 Kind::DiskFull,
                 Kind::Pause,
@@ -162,7 +162,11 @@ impl Faults {
                 Kind::SlowLinks,
             ],
         };
-        let longest = if matches!(lean, Lean::Lives | Lean::Nothing) { longest } else { 700_000 };
+        let longest = if matches!(lean, Lean::Lives | Lean::Nothing | Lean::Supervisors) {
+            longest
+        } else {
+            700_000
+        };
         Self {
             kinds,
             pause_between: rng.between(200_000, longest),

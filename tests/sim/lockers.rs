@@ -71,7 +71,7 @@ fn new_lease(client: usize, ttl: Span, bind: Bind) -> NewLease {
     NewLease { ttl, bind, pid: None, uid: 7, info: String::new(), process }
 }
 
-fn enter(lock: &Lock, holder: Holder, wait_policy: WaitPolicy) -> Operation {
+pub fn enter(lock: &Lock, holder: Holder, wait_policy: WaitPolicy) -> Operation {
     Operation::Acquire(Acquire {
         queue: lock.queue.clone(),
         holder,

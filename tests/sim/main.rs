@@ -40,6 +40,7 @@ mod oracle;
 mod restorer;
 mod run;
 mod shrink;
+mod supervisors;
 mod trace;
 mod upgrades;
 mod workload;
@@ -93,6 +94,7 @@ fn fixed_seeds() {
         ("transactions", SEEDS),
         ("watched", 20 * SEEDS),
         ("adopted", 1),
+        ("work started", 1),
         ("lives ended", 1),
         ("formats raised", 1),
         ("backups restored", SEEDS / 4),

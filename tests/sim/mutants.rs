@@ -54,6 +54,11 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::RestartEndsLeases, Lean::Leases),
     (Mutation::RestoreIgnoresBackup, Lean::Lives),
     (Mutation::StateHeadNotCopied, Lean::Restarts),
+    (Mutation::GuardIgnoresDeadline, Lean::Supervisors),
+    (Mutation::ReleaseBeforeWorkEnded, Lean::Supervisors),
+    (Mutation::StartAfterPause, Lean::Supervisors),
+    (Mutation::SupervisorKillsLate, Lean::Supervisors),
+    (Mutation::SupervisorNeverKills, Lean::Supervisors),
 ];
 
 /// Largest number of seeds that an everyday run tries for one error.

@@ -71,7 +71,8 @@ impl Operator {
                 | Lean::Leases
                 | Lean::Restarts
                 | Lean::Sizes
-                | Lean::Snapshots => false,
+                | Lean::Snapshots
+                | Lean::Supervisors => false,
             },
             pause_between: rng.between(200_000, 1_500_000),
             rng: rng.fork(),

@@ -41,10 +41,12 @@ pub enum Lean {
     /// Logs are so short that a member that was away needs a snapshot, and links break during its
     /// transfer.
     Snapshots,
+    /// Each host runs work under a lock, while supervisors, guards and daemons fail.
+    Supervisors,
 }
 
 impl Lean {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Damage,
         Self::Elections,
         Self::Failover,
@@ -55,13 +57,14 @@ impl Lean {
         Self::Restarts,
         Self::Sizes,
         Self::Snapshots,
+        Self::Supervisors,
     ];
 
     /// Returns the default lean of a seed. Half of the seeds lean towards nothing, one in ten
     /// towards lives, and one in some hundreds towards sizes.
     pub fn of(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
-        let drawn = rng.below(2 * Self::ALL.len() as u64) as usize;
+        let drawn = rng.below(20) as usize;
         match Self::ALL.get(drawn).copied().unwrap_or_default() {
             Self::Sizes if !rng.chance(1, 25) => Self::Lives,
             drawn => drawn,
@@ -81,6 +84,7 @@ impl Lean {
             Self::Restarts => "restarts",
             Self::Sizes => "sizes",
             Self::Snapshots => "snapshots",
+            Self::Supervisors => "supervisors",
         }
     }
 }
@@ -182,7 +186,8 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
 }
 
 fn live_to_the_end(cluster: &mut Cluster) {
-    let longer = if cluster.operator.active { 3 * SECOND } else { 0 };
+    let is_slow = cluster.operator.active || cluster.plan.lean == Lean::Supervisors;
+    let longer = if is_slow { 3 * SECOND } else { 0 };
     let faulty = longer + cluster.rng.between(3 * SECOND, 7 * SECOND);
     cluster.run_until(faulty.max(cluster.now + 3 * SECOND));
     cluster.end_faults();
@@ -229,6 +234,9 @@ impl Cluster {
         let watchers = &self.workload.watchers;
         report.count("watched", watchers.iter().map(|(w, _)| w.delivered).sum());
         report.count("watches refused", watchers.iter().map(|(w, _)| w.refused).sum());
+        for (name, count) in &self.supervisors.counts {
+            report.count(name, *count);
+        }
         for (kind, count) in &self.faults.counts {
             report.count("faults", *count);
             report.count(&format!("{kind:?}"), *count);

@@ -393,6 +393,7 @@ impl Cluster {
             }
             result => result,
         };
+        self.respond_to_supervisor(node, ticket, &result);
         let Some(pending) = self.workload.pending.remove(&ticket) else { return };
         let Pending { client, op, purpose, asked, .. } = pending;
         self.workload.clients[client].waits = false;
@@ -487,6 +488,9 @@ impl Cluster {
         }
         self.operator.waiting.retain(|_, asked| *asked != node);
         self.end_sessions(node, with_host);
+        if with_host {
+            self.end_supervised_work(node);
+        }
         for (watcher, place) in &mut self.workload.watchers {
             if *place == Some(node) {
                 watcher.disconnected();

@@ -7,11 +7,12 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::client::{Client, DurationText, Error, Place};
-use crate::ctl::output::{escaped, print_note, table};
+use crate::ctl::output::table;
 use crate::ctl::session::{ADDRESS_PREFIX, Session};
 use crate::supervisor::address::{AddressOptions, Followed, Interface, load, removal_warning};
 use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
 use crate::supervisor::serve_address;
+use crate::support::terminal::{escaped, print_note};
 
 const DIRECTORY: &str = "/etc/quorumd/addresses";
 

@@ -10,10 +10,12 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::client::{BarrierOptions, BarrierState, BarrierView, WriteOptions};
-use crate::ctl::output::{bytes_of, escaped, place_line, print_note};
+use crate::ctl::output::bytes_of;
 use crate::ctl::session::{Session, duration};
+use crate::supervisor::candidate::queue::place_line;
 use crate::supervisor::exit::{CANNOT_RUN, COMMAND_NOT_FOUND, Failure, SUCCESS};
 use crate::support::os::script_fault;
+use crate::support::terminal::{escaped, print_note};
 
 #[derive(Args, Debug)]
 #[command(after_help = "\

@@ -3,10 +3,11 @@
 use clap::Subcommand;
 
 use crate::client::{CaAnswer, CaMemberView, CaPhase};
-use crate::ctl::output::{escaped, table};
+use crate::ctl::output::table;
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
 use crate::support::os::millis_since_1970;
+use crate::support::terminal::escaped;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\

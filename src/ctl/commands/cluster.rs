@@ -2,9 +2,10 @@
 
 use super::node::{role_name, size};
 use crate::client::{ClusterAnswer, ClusterMemberView, MemberRole, StatusAnswer};
-use crate::ctl::output::{escaped, table};
+use crate::ctl::output::table;
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{Failure, SUCCESS};
+use crate::support::terminal::escaped;
 
 pub(crate) async fn cluster_status(session: &Session) -> Result<u8, Failure> {
     let answer = session.client.cluster().await?;

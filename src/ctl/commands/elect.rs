@@ -7,16 +7,17 @@ use bytes::Bytes;
 use clap::Args;
 
 use super::history::history_page;
+use super::work::{Ttl, WorkOptions};
 use crate::client::{
     CampaignOptions, ElectionMessage, ElectionView, ElectionWatch, Error, Place, WriteOptions,
 };
 use crate::ctl::confirm::confirm_takeover;
-use crate::ctl::output::{bytes_of, escaped, place_line, print_note};
+use crate::ctl::output::bytes_of;
 use crate::ctl::session::{Session, duration};
+use crate::supervisor::candidate::queue::place_line;
+use crate::supervisor::candidate::request::HoldRequest;
 use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::supervisor::{
-    CandidateOptions, CommandOptions, HoldRequest, Ttl, UnitOptions, wait_and_hold,
-};
+use crate::support::terminal::{escaped, print_note};
 
 /// The daemon sends a message at least every 10 s. After this much silence, the client reconnects.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -67,11 +68,7 @@ pub(crate) struct Elect {
     #[arg(long, requires = "resign")]
     yes: bool,
     #[command(flatten)]
-    run: CommandOptions,
-    #[command(flatten)]
-    unit: UnitOptions,
-    #[command(flatten)]
-    host: CandidateOptions,
+    work: WorkOptions,
 }
 
 impl Elect {
@@ -109,11 +106,7 @@ impl Elect {
             info: self.info,
             outlives_process: false,
         });
-        let candidate = self.host.candidate(request, &name);
-        match self.unit.job() {
-            Some(job) => self.unit.run(session, job, candidate).await,
-            None => wait_and_hold(session, candidate, &self.run).await,
-        }
+        self.work.run(session, request, &name).await
     }
 }
 

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::ctl::files;
-use crate::ctl::output::print_note;
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
+use crate::support::terminal::print_note;
 
 #[derive(Args, Debug)]
 pub(crate) struct Files {

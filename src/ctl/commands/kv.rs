@@ -11,10 +11,11 @@ use crate::client::{
     DeleteOptions, GetOptions, HexId, ListOptions, PutCondition, PutOptions, ReadOptions, Record,
     TxnAnswer, TxnRequest, TxnResult,
 };
-use crate::ctl::output::{Output, bytes_of, escaped, print_note, print_raw, record_page};
+use crate::ctl::output::{Output, bytes_of, print_raw, record_page};
 use crate::ctl::session::{Session, WriteArgs};
 use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use crate::support::os::decode_text;
+use crate::support::terminal::{escaped, print_note};
 
 fn read_options(local: bool) -> ReadOptions {
     if local { ReadOptions::local() } else { ReadOptions::default() }

@@ -8,9 +8,10 @@ use crate::client::{
     Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, ReadOptions,
 };
 use crate::ctl::confirm::confirm_takeover;
-use crate::ctl::output::{escaped, table};
+use crate::ctl::output::table;
 use crate::ctl::session::{Session, WriteArgs, duration};
 use crate::supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
+use crate::support::terminal::escaped;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\

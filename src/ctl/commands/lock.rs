@@ -6,14 +6,15 @@ use std::time::Duration;
 use clap::Args;
 
 use super::history::history_page;
+use super::work::{Ttl, WorkOptions};
 use crate::client::{AcquireOptions, LockView, Mode, WriteOptions};
 use crate::ctl::confirm::confirm_takeover;
-use crate::ctl::output::{bytes_of, escaped, place_line};
+use crate::ctl::output::bytes_of;
 use crate::ctl::session::{Session, duration};
+use crate::supervisor::candidate::queue::place_line;
+use crate::supervisor::candidate::request::HoldRequest;
 use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::supervisor::{
-    CandidateOptions, CommandOptions, HoldRequest, Ttl, UnitOptions, wait_and_hold,
-};
+use crate::support::terminal::escaped;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -59,11 +60,7 @@ pub(crate) struct Lock {
     #[arg(long, requires = "release")]
     yes: bool,
     #[command(flatten)]
-    run: CommandOptions,
-    #[command(flatten)]
-    unit: UnitOptions,
-    #[command(flatten)]
-    host: CandidateOptions,
+    work: WorkOptions,
 }
 
 impl Lock {
@@ -95,11 +92,7 @@ impl Lock {
             info: self.info,
             outlives_process: false,
         });
-        let candidate = self.host.candidate(request, &name);
-        match self.unit.job() {
-            Some(job) => self.unit.run(session, job, candidate).await,
-            None => wait_and_hold(session, candidate, &self.run).await,
-        }
+        self.work.run(session, request, &name).await
     }
 }
 

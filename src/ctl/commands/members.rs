@@ -12,9 +12,10 @@ use crate::client::{
     MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,
 };
 use crate::ctl::confirm::{ask_to_continue, has_terminal};
-use crate::ctl::output::{Output, print_note, table};
+use crate::ctl::output::{Output, table};
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+use crate::support::terminal::print_note;
 
 /// Without a subcommand, the members are listed.
 #[derive(Args, Debug)]

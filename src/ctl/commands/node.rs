@@ -8,10 +8,10 @@ use serde::Serialize;
 
 use super::address::{Location, locations, locations_table};
 use super::members::members_table;
-use super::pause::Paused;
 use crate::client::{DurationText, NodeRole, NodeState, StatusAnswer};
 use crate::ctl::output::table;
 use crate::ctl::session::Session;
+use crate::supervisor::candidate::pause::Paused;
 use crate::supervisor::exit::{Failure, SUCCESS};
 
 /// The status of the node, and what runs on the cluster. A list is `None` if the daemon is still

@@ -1,22 +1,20 @@
 //! `quorumctl pause` and `quorumctl resume`: a service that runs on no host for a while.
-//!
-//! A pause is the key `_paused/NAME`, which the candidates watch (`under_hold/need.rs`).
 
 use std::ffi::OsString;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use clap::Args;
-use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::client::{Client, Code, Error, ListOptions, Place, ReadOptions, Record};
-use crate::ctl::output::{bytes_of, escaped, place_line, print_note, time_text};
+use crate::client::{Client, Code, Place};
+use crate::ctl::output::{bytes_of, time_text};
 use crate::ctl::session::{ADDRESS_PREFIX, Session, duration};
 use crate::supervisor::Queue;
+use crate::supervisor::candidate::pause::pause_key;
+use crate::supervisor::candidate::queue::place_line;
 use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
-
-const PREFIX: &[u8] = b"_paused/";
+use crate::support::terminal::{escaped, print_note};
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -106,34 +104,5 @@ impl Resume {
         };
         session.output.print(&answer, format!("\"{name}\" may run again"))?;
         Ok(SUCCESS)
-    }
-}
-
-pub(crate) fn pause_key(name: &[u8]) -> Bytes {
-    [PREFIX, name].concat().into()
-}
-
-/// A name that is paused.
-#[derive(Debug, Serialize)]
-pub(crate) struct Paused {
-    name: String,
-    /// Since when, and why.
-    note: String,
-}
-
-impl Paused {
-    pub(crate) fn of(record: &Record) -> Self {
-        let name = escaped(record.key.strip_prefix(PREFIX).unwrap_or_default());
-        Self { name, note: escaped(record.value.as_deref().unwrap_or_default()) }
-    }
-
-    /// Returns all pauses that this node knows.
-    pub(crate) async fn all(client: &Client) -> Result<Vec<Self>, Error> {
-        let options = ListOptions { read: ReadOptions::local(), ..ListOptions::default() };
-        Ok(client.list_all_with(PREFIX, options).await?.iter().map(Self::of).collect())
-    }
-
-    pub(crate) fn line(&self) -> String {
-        format!("\"{}\" is paused {}", self.name, self.note)
     }
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use clap::{Subcommand, ValueEnum};
 
 use crate::client::{DurationText, MemberRole, TokenPhase, TokenRequest, TokenView};
-use crate::ctl::output::{escaped, print_note, table};
+use crate::ctl::output::table;
 use crate::ctl::session::{Session, duration};
 use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use crate::support::terminal::{escaped, print_note};
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\

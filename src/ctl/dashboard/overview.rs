@@ -13,8 +13,8 @@ use crate::client::{
     ElectionsAnswer, Error, LeaseView, LeasesAnswer, LocksAnswer, MemberRole, MemberView, Mode,
     Place, StatusAnswer, WatchEvent, WatchEventKind,
 };
-use crate::ctl::output::escaped;
 use crate::ctl::session::ADDRESS_PREFIX;
+use crate::support::terminal::escaped;
 
 /// Maximum number of events that are remembered.
 const EVENTS_MAX: usize = 50;

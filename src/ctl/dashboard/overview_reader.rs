@@ -12,7 +12,7 @@ use super::overview::{Answers, Observations, Overview};
 use crate::client::{
     Client, Code, Error, Target, Watch, WatchEvent, WatchMessage, WatchOptions, WatchStep,
 };
-use crate::ctl::commands::pause::Paused;
+use crate::supervisor::candidate::pause::Paused;
 use crate::supervisor::exit::{Failure, UNAVAILABLE};
 
 /// Time between two rounds of requests if nothing changes.

@@ -33,10 +33,10 @@ use super::overview_reader::OverviewReader;
 use crate::client::{Client, ListOptions, ReadOptions, StatusAnswer};
 use crate::ctl::commands::node::size;
 use crate::ctl::http_server::serve;
-use crate::ctl::output::{escaped, print_note};
 use crate::ctl::session::Session;
 use crate::supervisor::exit::Failure;
 use crate::support::os::random_bytes;
+use crate::support::terminal::{escaped, print_note};
 
 const PAGE: &str = include_str!("ui.html");
 /// Number of keys on a page of the key browser.

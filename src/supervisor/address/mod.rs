@@ -1,8 +1,7 @@
-//! An IP address that moves between hosts: its file, and what the kernel and the neighbours are
-//! told about it.
+//! A virtual IP as the work under an election.
 //!
-//! Nothing here knows the cluster. `supervisor/address/work.rs` decides when this host has the
-//! address, and `lifetime.rs` explains why it is gone before another host has it.
+//! `work.rs` adds and removes the address, and `lifetime.rs` explains why it is gone before another
+//! host has it. The other files read its configuration, and talk to the kernel and the neighbours.
 
 mod announce;
 mod file;

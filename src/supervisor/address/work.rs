@@ -11,21 +11,20 @@ use std::time::Duration;
 use rustix::process::Signal;
 use sd_notify::NotifyState;
 
+use super::{AddressOptions, Announcer, Assignment, Followed, Interface, Renewal, SUCCESSOR_WAITS};
 use crate::client::{BootInstant, CampaignOptions, Client, Hold, Place};
-use crate::supervisor::address::{
-    AddressOptions, Announcer, Assignment, Followed, Interface, Renewal, SUCCESSOR_WAITS,
-};
 use crate::supervisor::candidate::Candidate;
 use crate::supervisor::candidate::need::Need;
 use crate::supervisor::candidate::preference::Preference;
 use crate::supervisor::candidate::queue::{Queue, RETRY_PAUSE};
-use crate::supervisor::exit::{FAILED, Failure, OUTCOME_UNKNOWN, SUCCESS, UNAVAILABLE};
-use crate::supervisor::hold::HoldRequest;
-use crate::supervisor::keep::{Ended, Keeper, Work};
+use crate::supervisor::candidate::request::HoldRequest;
+use crate::supervisor::exit::{FAILED, Failure, SUCCESS, UNAVAILABLE};
+use crate::supervisor::machine::{Cause, Outcome};
 use crate::supervisor::notices::Notices;
 use crate::supervisor::rounds::{Next, Task};
-use crate::supervisor::signals::{Signals, ends_waiting};
-use crate::supervisor::stopping::StopTime;
+use crate::supervisor::runner::{Runner, Work};
+use crate::supervisor::signals::ends_waiting;
+use crate::supervisor::timing::WorkKind;
 use crate::supervisor::watchdog::{Watchdog, notify, report};
 
 /// How long the other hosts go first after the kernel has refused the address.
@@ -45,18 +44,11 @@ pub(crate) async fn serve_address(
         Failure::new(FAILED, format!("cannot announce addresses: {error}; {remedy}"))
     })?;
     let notices = &Notices::start();
-    let mut keeper = Keeper { client, notices, signals: Signals::listen()? };
+    let mut runner = Runner::new(client, notices)?;
     let _watchdog = Watchdog::start(None);
     notify(&[NotifyState::Ready]);
-    let mut task = AddressTask {
-        options,
-        notices,
-        announcer,
-        held: None,
-        is_asked_to_end: false,
-        status: String::new(),
-    };
-    keeper.run_rounds(candidate(election, options), &mut task).await
+    let mut task = AddressTask { options, notices, announcer, held: None, status: String::new() };
+    runner.run_rounds(candidate(election, options), &mut task).await
 }
 
 fn candidate(election: &str, options: &AddressOptions) -> Candidate {
@@ -83,7 +75,6 @@ struct AddressTask<'a> {
     notices: &'a Notices,
     announcer: Announcer,
     held: Option<Held>,
-    is_asked_to_end: bool,
     /// The last line that was reported.
     status: String,
 }
@@ -141,32 +132,20 @@ impl AddressTask<'_> {
 }
 
 impl Work for AddressTask<'_> {
-    fn stop_time(&self) -> StopTime {
-        StopTime::Address
+    fn kind(&self) -> WorkKind {
+        WorkKind::Address
     }
 
-    /// The heir is the kernel, which the next renewal informs.
-    fn inform_heir(&mut self, hold: &Hold) {
+    /// The guard is the kernel, which the next renewal informs.
+    fn inform_guard(&mut self, hold: &Hold) {
         if let Some(held) = &mut self.held {
             held.valid_until = hold.valid_until();
             held.renew_at.get_or_insert_with(BootInstant::now);
         }
     }
 
-    fn signal(&mut self, signal: Signal) -> io::Result<()> {
-        if ends_waiting(signal) {
-            self.is_asked_to_end = true;
-            self.remove("this host was asked to let go")?;
-        }
-        Ok(())
-    }
-
-    fn give_way(&mut self, reason: String) -> io::Result<()> {
-        self.remove(&reason)
-    }
-
-    fn terminate(&mut self) -> io::Result<()> {
-        self.remove("the hold was lost, or was not confirmed in time")
+    fn terminate(&mut self, cause: Cause) -> io::Result<()> {
+        self.remove(&cause.to_string())
     }
 
     fn kill(&mut self) -> io::Result<bool> {
@@ -218,12 +197,12 @@ impl Task for AddressTask<'_> {
         Ok(())
     }
 
-    fn after(&mut self, round: Result<Ended, Failure>) -> Result<Next, Failure> {
+    fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure> {
         match round {
-            Ok(_) if self.is_asked_to_end => Ok(Next::Exit(SUCCESS)),
-            Ok(Ended { status: SUCCESS, .. }) => Ok(Next::Again(Duration::ZERO)),
+            Ok(Outcome { signal: Some(_), .. }) => Ok(Next::Exit(SUCCESS)),
+            Ok(Outcome { status: SUCCESS, .. }) => Ok(Next::Again(Duration::ZERO)),
             Ok(_) => Ok(Next::Again(REFUSED_PAUSE)),
-            Err(failure) if matches!(failure.status, UNAVAILABLE | OUTCOME_UNKNOWN) => {
+            Err(failure) if failure.is_transient() => {
                 self.report_obstacle(&failure.message);
                 Ok(Next::Again(RETRY_PAUSE))
             }

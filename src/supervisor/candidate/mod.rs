@@ -3,58 +3,31 @@
 //! Only a *service* gives way: work under an election, a unit, a command with `--restart` or one of
 //! the options here, and an address. Any other command under a lock is a job that runs once.
 
-pub(super) mod need;
-pub(super) mod preference;
-pub(super) mod queue;
+pub(crate) mod need;
+pub(crate) mod pause;
+pub(crate) mod preference;
+pub(crate) mod queue;
+pub(crate) mod request;
 
 use std::future::{pending, poll_fn};
 use std::task::Poll;
 
 use bytes::Bytes;
-use clap::{ArgGroup, Args};
 
-use super::candidate::need::Need;
-use super::candidate::preference::{Preference, better_behind, preempting};
-use super::candidate::queue::{Places, Queue};
-use super::hold::HoldRequest;
-use crate::client::{Client, Error, HexId, Place};
-use crate::supervisor::address::interface_name;
-
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Choosing the host")]
-#[command(group(ArgGroup::new("work").args(["command", "unit", "as_unit"])))]
-pub(crate) struct CandidateOptions {
-    /// Go before waiting candidates with a lower number, up to 65535 [default: 0]
-    #[arg(long, value_name = "N", requires = "work")]
-    priority: Option<u16>,
-    /// Also take over from a running candidate with a lower priority
-    #[arg(long, requires = "priority")]
-    preempt: bool,
-    /// Be a candidate only while this network interface has a carrier
-    #[arg(long, value_name = "NAME", value_parser = interface_name, requires = "work")]
-    interface: Option<String>,
-}
-
-impl CandidateOptions {
-    pub(crate) fn candidate(self, request: HoldRequest, name: &[u8]) -> Candidate {
-        let is_election = matches!(request, HoldRequest::Election(_));
-        let mut candidate = Candidate::new(request, name);
-        if is_election || self.priority.is_some() || self.interface.is_some() {
-            let priority = self.priority.unwrap_or_default();
-            *candidate.make_service() = Preference { priority, preempts: self.preempt };
-        }
-        candidate.needs.extend(self.interface.map(Need::Carrier));
-        candidate
-    }
-}
+use self::need::Need;
+use self::preference::{Preference, better_behind, preempting};
+use self::queue::{Places, Queue};
+use self::request::HoldRequest;
+use super::notices::Notices;
+use crate::client::{Acquiring, Client, Error, HexId, Place, Turn};
 
 /// A request for a hold, with the conditions under which this host wants it.
 pub(crate) struct Candidate {
-    pub(super) request: HoldRequest,
-    pub(super) queue: Queue,
+    pub(crate) request: HoldRequest,
+    pub(crate) queue: Queue,
     /// `None` unless this is a service.
-    pub(super) preference: Option<Preference>,
-    pub(super) needs: Vec<Need>,
+    pub(crate) preference: Option<Preference>,
+    pub(crate) needs: Vec<Need>,
 }
 
 impl Candidate {
@@ -69,7 +42,7 @@ impl Candidate {
     }
 
     /// Lets this candidate obey pauses and priorities.
-    pub(super) fn make_service(&mut self) -> &mut Preference {
+    pub(crate) fn make_service(&mut self) -> &mut Preference {
         if self.preference.is_none() {
             self.needs.push(Need::NotPaused(self.queue.name().clone()));
         }
@@ -77,7 +50,7 @@ impl Candidate {
     }
 
     /// Returns the first need that is not met, and why.
-    pub(super) async fn obstacle(&self, client: &Client) -> Result<Option<(&Need, String)>, Error> {
+    pub(crate) async fn obstacle(&self, client: &Client) -> Result<Option<(&Need, String)>, Error> {
         for need in &self.needs {
             if let Some(reason) = need.obstacle(client).await? {
                 return Ok(Some((need, reason)));
@@ -88,7 +61,7 @@ impl Candidate {
 
     /// Returns true if the work may start under `lease`, which has just begun to hold. This asks
     /// the cluster, because a watch may not have reported a pause or a better candidate yet.
-    pub(super) async fn may_start(&self, client: &Client, lease: HexId) -> Result<bool, Error> {
+    pub(crate) async fn may_start(&self, client: &Client, lease: HexId) -> Result<bool, Error> {
         if self.preference.is_none() {
             return Ok(true);
         }
@@ -98,12 +71,12 @@ impl Candidate {
     }
 
     /// Waits until the place of `lease`, under which nothing runs, should be left.
-    pub(super) async fn must_leave(&self, client: &Client, lease: HexId) {
+    pub(crate) async fn must_leave(&self, client: &Client, lease: HexId) {
         self.must_give_way(client, |places| better_behind(places, lease)).await;
     }
 
     /// Waits until the work under `lease` should stop, and returns the reason.
-    pub(super) async fn must_stop(&self, client: &Client, lease: HexId) -> String {
+    pub(crate) async fn must_stop(&self, client: &Client, lease: HexId) -> String {
         self.must_give_way(client, |places| preempting(places, lease)).await
     }
 
@@ -127,5 +100,42 @@ impl Candidate {
                 format!("{} has a higher priority", node.as_deref().unwrap_or("another host"))
             }
         }
+    }
+}
+
+/// Returns the next turn. Waits for a daemon that is away, as long as `--wait` allows.
+pub(crate) async fn next_turn(acquiring: &mut Acquiring, notices: &Notices) -> Result<Turn, Error> {
+    loop {
+        match acquiring.next().await {
+            Err(error @ Error::TimedOut { .. }) => {
+                let error = acquiring.take_refusal().unwrap_or(error);
+                if acquiring.is_overdue() {
+                    return Err(error);
+                }
+                notices.print_note(&format!("still waiting: {error}"));
+            }
+            turn => return turn,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::client::{AcquireOptions, Reply, ScriptedDaemon, lease_granted, lease_revoked};
+
+    #[tokio::test]
+    async fn a_waiter_reports_why_the_daemon_refuses_it() {
+        let daemon = ScriptedDaemon::start(|seen| match seen.method.as_str() {
+            "DELETE" => lease_revoked(),
+            _ if seen.target == "/v1/leases" => lease_granted(),
+            _ => Reply::problem(503, "unavailable", "no"),
+        });
+        let options = AcquireOptions { wait: Some(Duration::from_secs(2)), ..Default::default() };
+        let mut acquiring = Client::new(&daemon.socket).acquire("l", &options).await.unwrap();
+        let error = next_turn(&mut acquiring, &Notices::start()).await.unwrap_err();
+        assert_eq!(error.to_string(), "unavailable: said so");
     }
 }

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use tokio::time::sleep;
 
+use super::pause::{Paused, pause_key};
 use super::queue::{Queue, RETRY_PAUSE, watch_until};
 use crate::client::{Client, Code, Error, Target};
-use crate::ctl::commands::pause::{Paused, pause_key};
-use crate::ctl::output::escaped;
 use crate::supervisor::address::{Interface, LinkChanges, interface_with};
+use crate::support::terminal::escaped;
 
 /// One condition. While the daemon cannot tell, nothing changes: then the lease decides.
 #[derive(Clone, Debug)]

@@ -1,12 +1,16 @@
 //! A lock or an election from the outside: its places, and waiting until they are as wanted.
 
+use std::fmt::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::time::sleep;
 
-use crate::client::{Client, Code, Error, Place, Target, WatchMessage, WatchOptions, WatchStep};
+use crate::client::{
+    Client, Code, Error, Mode, Place, Target, WatchMessage, WatchOptions, WatchStep,
+};
+use crate::support::terminal::escaped;
 
 /// The bytes of a name that are escaped in the keys of places.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'~').remove(b'-');
@@ -83,4 +87,40 @@ pub(crate) async fn watch_until<T>(
         }
         sleep(if is_refused { REFUSED_PAUSE } else { RETRY_PAUSE }).await;
     }
+}
+
+/// Formats the position of a waiter on one line.
+pub(crate) fn waiting_line(position: u64, holders: &[Place]) -> String {
+    let holders: Vec<String> = holders.iter().map(place_line).collect();
+    let behind = if holders.is_empty() { "" } else { ", behind " };
+    format!("waiting, position {position}{behind}{}", holders.join("; "))
+}
+
+/// Formats a place in a queue on one line.
+pub(crate) fn place_line(place: &Place) -> String {
+    let node = place.node.as_deref().unwrap_or("?");
+    let holder = holder(node, place.pid, place.uid);
+    let mut line = format!("token {} on {holder} lease {}", place.token, place.lease);
+    if place.mode == Some(Mode::Shared) {
+        line.push_str(" shared");
+    }
+    if let Some(value) = &place.value {
+        let _ = write!(line, " value {}", escaped(value));
+    }
+    if !place.info.is_empty() {
+        let _ = write!(line, " ({})", escaped(place.info.as_bytes()));
+    }
+    line
+}
+
+/// Formats the host, process and user of a holder, as far as they are known.
+pub(crate) fn holder(node: &str, pid: Option<u32>, uid: Option<u32>) -> String {
+    let mut text = node.to_owned();
+    for (name, id) in [("pid", pid), ("uid", uid)] {
+        if let Some(id) = id {
+            // Writing to a String cannot fail.
+            let _ = write!(text, " {name} {id}");
+        }
+    }
+    text
 }

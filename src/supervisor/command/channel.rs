@@ -29,7 +29,8 @@ use rustix::net::{
 use tokio::io::Interest;
 
 use crate::client::{BootInstant, HexId, Hold, HoldNote};
-use crate::supervisor::stopping::{StopTime, Stopping};
+use crate::supervisor::machine::{Event, Supervisor};
+use crate::supervisor::timing::Validity;
 
 /// Longest order in bytes. It has room for a name of 4 KiB and two paths, in hexadecimal.
 const ORDER_BYTES_MAX: usize = 64 * 1024;
@@ -47,13 +48,13 @@ pub(crate) struct OrderReceiver {
     /// The lease of `quorumctl`, and the socket of its daemon.
     pub(crate) lease: Option<(HexId, PathBuf)>,
     /// When to take over. `None`: only when `quorumctl` ends.
-    pub(crate) until: Option<BootInstant>,
+    until: Option<BootInstant>,
     /// `None` if the command runs under no hold.
     pub(crate) hold: Option<HoldNote>,
     /// True if `quorumctl` has sent SIGTERM to the command.
     pub(crate) is_terminating: bool,
     /// True if `quorumctl` has ended.
-    pub(crate) is_closed: bool,
+    is_closed: bool,
 }
 
 /// The order to start the command.
@@ -120,7 +121,7 @@ impl OrderSender {
 
 fn hold_orders(hold: &Hold) -> String {
     let note = serde_json::to_string(&hold.note()).expect("a note has only text and numbers");
-    let until = Stopping::new(hold.ttl(), hold.valid_until(), StopTime::Command).take_over_at();
+    let until = Validity::of(hold).take_over_at();
     format!("hold {note}\nuntil {}\n", until.since_boot().as_nanos())
 }
 
@@ -158,8 +159,16 @@ impl OrderReceiver {
         self.apply_orders();
     }
 
-    /// Returns true if `quorumctl` has ended, or has let its latest deadline pass.
-    pub(crate) fn is_abandoned(&mut self) -> bool {
+    /// Waits until `quorumctl` has ended.
+    pub(crate) async fn closed(&mut self) -> Event {
+        while !self.is_closed {
+            self.next().await;
+        }
+        Event::SupervisorEnded
+    }
+
+    /// Tells the guard's state machine when `quorumctl` counts as failed.
+    pub(crate) fn report_to(&mut self, supervisor: &mut Supervisor) {
         // If this process was stopped for a while, there may be orders that it has not read yet.
         while !self.is_closed {
             match receive(&self.stream, &mut self.buffer, &mut self.input) {
@@ -168,7 +177,11 @@ impl OrderReceiver {
                 Ok(0) | Err(_) => self.is_closed = true,
             }
         }
-        self.is_closed || self.until.is_some_and(|at| at <= BootInstant::now())
+        if self.is_closed {
+            supervisor.handle(BootInstant::now(), Event::SupervisorEnded);
+        } else if let Some(until) = self.until {
+            supervisor.handle(BootInstant::now(), Event::TakeOverAt(until));
+        }
     }
 
     fn apply_orders(&mut self) {
@@ -270,6 +283,12 @@ mod tests {
         }
     }
 
+    fn is_abandoned(receiver: &mut OrderReceiver) -> bool {
+        let mut guard = Supervisor::guard();
+        receiver.report_to(&mut guard);
+        guard.must_take_over(BootInstant::now())
+    }
+
     #[tokio::test]
     async fn only_later_deadlines_count() {
         let (orders, theirs) = OrderSender::pair().unwrap();
@@ -278,14 +297,14 @@ mod tests {
         let now = BootInstant::now();
         orders.send(&until(now));
         receiver.next().await;
-        assert!(receiver.is_abandoned());
+        assert!(is_abandoned(&mut receiver));
         // The guard reads these orders only after the earlier deadline.
         orders.send(&until(now + Duration::from_secs(3_600)));
         orders.send("of a later version\n");
         orders.send(&until(now));
-        assert!(!receiver.is_abandoned());
+        assert!(!is_abandoned(&mut receiver));
         drop(orders);
         receiver.next().await;
-        assert!(receiver.is_closed && receiver.is_abandoned());
+        assert!(receiver.is_closed && is_abandoned(&mut receiver));
     }
 }

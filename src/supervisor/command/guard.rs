@@ -2,7 +2,7 @@
 //!
 //! There are two hidden commands. `__guard` is the process between `quorumctl` and the command. It
 //! passes signals on and reaps descendants. `__exec` replaces itself with the command. As long as
-//! `quorumctl` works, `command.rs` stops the command.
+//! `quorumctl` works, `mod.rs` stops the command.
 
 use std::ffi::OsString;
 use std::io;
@@ -10,7 +10,6 @@ use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use clap::Args;
 use rustix::process::{
     Pid, Signal, getpid, getppid, kill_process, kill_process_group, set_child_subreaper,
     set_parent_process_death_signal, setpgid, setsid,
@@ -21,80 +20,64 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::channel::{OrderReceiver, StartOrder};
 use super::guarded::OwnProgram;
 use super::processes::{Descendants, group_of, is_stopped, reap};
-use crate::client::{BootInstant, Client, Hold};
-use crate::ctl::output::print_note;
+use crate::client::{BootInstant, Client};
 use crate::supervisor::exit::{CANNOT_RUN, COMMAND_NOT_FOUND, Failure, HOLD_LOST};
-use crate::supervisor::keep::{Keeper, Work, revoke};
+use crate::supervisor::machine::{Action, Cause, Event, Supervisor};
 use crate::supervisor::notices::Notices;
-use crate::supervisor::signals::Signals;
-use crate::supervisor::stopping::{KILL_AGAIN_AFTER, StopTime};
+use crate::supervisor::runner::{Runner, Work, reached, revoke};
+use crate::supervisor::timing::{KILL_AGAIN_AFTER, WorkKind};
 use crate::support::os::script_fault;
+use crate::support::terminal::print_note;
 
-/// The arguments of `__guard`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct GuardArgs {
-    #[arg(last = true, required = true)]
-    command: Vec<OsString>,
+/// Runs `__guard`: waits for the order to begin, and runs the command. Returns the exit status of
+/// the command after all its descendants have ended too.
+pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure> {
+    set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
+    leave_terminal();
+    let mut orders = OrderReceiver::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
+    let begin = orders.begin().await;
+    let (lease, socket) = orders.lease.take().unzip();
+    let client = &socket.map_or_else(Client::from_env, Client::new);
+    let Some(begin) = begin else {
+        if let Some(lease) = lease {
+            revoke(client, lease).await;
+        }
+        return Ok(CANNOT_RUN);
+    };
+    let notices = &Notices::start();
+    let runner = Runner::new(client, notices)?;
+    let children = signal(SignalKind::child())?;
+    let mut supervisor = Supervisor::guard();
+    orders.report_to(&mut supervisor);
+    let command = if supervisor.must_take_over(BootInstant::now()) {
+        CommandState::Ended(HOLD_LOST)
+    } else {
+        CommandState::Running(Pid::from_child(&start(own, command, begin)?))
+    };
+    let mut guarded = Guarded {
+        command,
+        children,
+        notices,
+        has_got_sigterm: false,
+        sweep_at: None,
+        search: None,
+        found: Descendants::default(),
+    };
+    guarded.watch(runner, supervisor, orders).await.or_else(|error| {
+        // An exit status would tell `quorumctl` that no descendant is left.
+        print_note(&format!("cannot guard the command: {error}"));
+        kill_process(getpid(), Signal::KILL).map_err(io::Error::from)?;
+        Err(error.into())
+    })
 }
 
-/// The arguments of `__exec`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct ExecArgs {
-    /// Process id of the guard. If the guard is no longer the parent, the command is not run.
-    #[arg(long)]
-    parent: i32,
-    #[arg(last = true, required = true)]
-    command: Vec<OsString>,
-}
-
-impl GuardArgs {
-    /// Waits for the order to begin, and runs the command. Returns the exit status of the command
-    /// after all its descendants have ended too.
-    pub(crate) async fn guard(self, own: &OwnProgram) -> Result<u8, Failure> {
-        set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
-        leave_terminal();
-        let mut orders = OrderReceiver::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
-        let begin = orders.begin().await;
-        let (lease, socket) = orders.lease.take().unzip();
-        let client = &socket.map_or_else(Client::from_env, Client::new);
-        let Some(begin) = begin else {
-            if let Some(lease) = lease {
-                revoke(client, lease).await;
-            }
-            return Ok(CANNOT_RUN);
-        };
-        let notices = &Notices::start();
-        let keeper = Keeper { client, notices, signals: Signals::listen()? };
-        let children = signal(SignalKind::child())?;
-        let command = match orders.is_abandoned() {
-            true => CommandState::Ended(HOLD_LOST),
-            false => CommandState::Running(Pid::from_child(&self.start(own, begin)?)),
-        };
-        let mut guarded = Guarded {
-            command,
-            children,
-            orders,
-            notices,
-            sweep_at: None,
-            search: None,
-            found: Descendants::default(),
-        };
-        guarded.watch(keeper).await.or_else(|error| {
-            // An exit status would tell `quorumctl` that no descendant is left.
-            print_note(&format!("cannot guard the command: {error}"));
-            kill_process(getpid(), Signal::KILL).map_err(io::Error::from)?;
-            Err(error.into())
-        })
-    }
-
-    fn start(&self, own: &OwnProgram, begin: StartOrder) -> Result<Child, Failure> {
-        let mut exec = own.command("__exec");
-        exec.arg("--parent").arg(getpid().as_raw_pid().to_string()).arg("--").args(&self.command);
-        exec.stdin(Stdio::from(begin.input)).envs(begin.environment);
-        exec.spawn().map_err(|error| {
-            Failure::new(CANNOT_RUN, format!("cannot start {:?}: {error}", self.command[0]))
-        })
-    }
+fn start(own: &OwnProgram, command: &[OsString], begin: StartOrder) -> Result<Child, Failure> {
+    let mut exec = own.command("__exec");
+    exec.arg("--parent").arg(getpid().as_raw_pid().to_string()).arg("--").args(command);
+    exec.stdin(Stdio::from(begin.input)).envs(begin.environment);
+    exec.spawn().map_err(|error| {
+        Failure::new(CANNOT_RUN, format!("cannot start {:?}: {error}", command[0]))
+    })
 }
 
 #[derive(Clone, Copy)]
@@ -108,8 +91,9 @@ enum CommandState {
 struct Guarded<'a> {
     command: CommandState,
     children: Arrivals,
-    orders: OrderReceiver,
     notices: &'a Notices,
+    /// True if `quorumctl` has sent SIGTERM before this guard took over.
+    has_got_sigterm: bool,
     /// When to search for descendants and kill them. `None` until killing has begun.
     sweep_at: Option<BootInstant>,
     /// A search has its own thread, so that it delays neither a renewal nor SIGKILL.
@@ -120,31 +104,43 @@ struct Guarded<'a> {
 
 impl Guarded<'_> {
     /// Returns the exit status when all have ended. Takes over if `quorumctl` fails before.
-    async fn watch(&mut self, mut keeper: Keeper<'_>) -> io::Result<u8> {
-        loop {
-            let status = self.reap()?;
-            if self.orders.is_abandoned() {
-                break;
+    async fn watch(
+        &mut self,
+        mut runner: Runner<'_>,
+        mut supervisor: Supervisor,
+        mut orders: OrderReceiver,
+    ) -> io::Result<u8> {
+        'guarding: loop {
+            let (status, now) = (self.reap()?, BootInstant::now());
+            orders.report_to(&mut supervisor);
+            if let Some(status) = status {
+                supervisor.handle(now, Event::WorkEnded(status));
+                if getppid().is_some_and(is_stopped) {
+                    supervisor.handle(now, Event::SupervisorStopped);
+                }
             }
-            match status {
-                Some(_) if getppid().is_some_and(is_stopped) => break,
-                Some(status) => return Ok(status),
-                None => {}
+            for action in supervisor.poll(BootInstant::now()) {
+                match action {
+                    Action::Forward(signal) => self.forward(signal)?,
+                    Action::Exit(status) => return Ok(status),
+                    Action::TakeOver => break 'guarding,
+                    other => unreachable!("{other:?} before the takeover"),
+                }
             }
-            let until = self.orders.until;
             tokio::select! {
                 _ = self.children.recv() => {}
-                signal = keeper.signals.next() => self.signal(signal)?,
-                () = self.orders.next() => {}
-                () = reached(until) => {}
+                signal = runner.signals.next() => supervisor.handle(now, Event::Signal(signal)),
+                () = orders.next() => {}
+                () = reached(supervisor.next_deadline(now)) => {}
             }
         }
-        let Some(note) = self.orders.hold.take() else {
+        let Some(note) = orders.hold.take() else {
             self.kill()?;
             return self.ended().await;
         };
-        let ended = keeper.keep(keeper.client.adopt_hold(note), self).await?;
-        Ok(if ended.is_lost { HOLD_LOST } else { ended.status })
+        self.has_got_sigterm = orders.is_terminating;
+        let outcome = runner.adopt(supervisor, note, self, orders.closed()).await?;
+        Ok(if outcome.is_lost { HOLD_LOST } else { outcome.status })
     }
 
     /// Sends the signal that is due to the processes that a search has found.
@@ -152,7 +148,7 @@ impl Guarded<'_> {
         if self.sweep_at.is_some() {
             found.signal(&[Signal::KILL]);
             self.sweep_at = Some(BootInstant::now() + KILL_AGAIN_AFTER);
-        } else if !self.orders.is_terminating {
+        } else if !self.has_got_sigterm {
             self.notices.print_note("the lease is not renewed: stopping the command with SIGTERM");
             found.terminate();
         }
@@ -179,14 +175,11 @@ impl Guarded<'_> {
 }
 
 impl Work for Guarded<'_> {
-    fn stop_time(&self) -> StopTime {
-        StopTime::Command
+    fn kind(&self) -> WorkKind {
+        WorkKind::Command
     }
 
-    /// A guard has no heir.
-    fn inform_heir(&mut self, _: &Hold) {}
-
-    fn signal(&mut self, signal: Signal) -> io::Result<()> {
+    fn forward(&mut self, signal: Signal) -> io::Result<()> {
         match self.command {
             CommandState::Running(pid) => forward_signal(signal, pid),
             CommandState::Ended(_) => Descendants::of(getpid())?.signal(&[signal]),
@@ -194,7 +187,7 @@ impl Work for Guarded<'_> {
         Ok(())
     }
 
-    fn terminate(&mut self) -> io::Result<()> {
+    fn terminate(&mut self, _: Cause) -> io::Result<()> {
         self.search = Some(spawn_blocking(|| Descendants::of(getpid())));
         Ok(())
     }
@@ -216,13 +209,9 @@ impl Work for Guarded<'_> {
             if let Some(status) = self.reap()? {
                 return Ok(status);
             }
-            if self.orders.is_closed {
-                self.kill()?;
-            }
             let is_searching = self.search.is_some();
             tokio::select! {
                 _ = self.children.recv() => {}
-                () = self.orders.next(), if !self.orders.is_closed => {}
                 () = reached(self.sweep_at), if !is_searching => {
                     self.search = Some(spawn_blocking(|| Descendants::of(getpid())));
                 }
@@ -242,37 +231,29 @@ fn leave_terminal() {
     }
 }
 
-async fn reached(deadline: Option<BootInstant>) {
-    match deadline {
-        Some(deadline) => deadline.reached().await,
-        None => std::future::pending().await,
+/// Runs `__exec`: replaces this process with the command, if `parent` is still its parent. Returns
+/// only if that fails.
+pub(crate) fn exec(parent: i32, command: &[OsString]) -> Failure {
+    // The kernel forgets this when a set-user-ID program is executed (prctl(2)).
+    if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
+        return Failure::new(CANNOT_RUN, format!("cannot tie CMD to its guard: {error}"));
     }
-}
-
-impl ExecArgs {
-    /// Replaces this process with the command. Returns only if that fails.
-    pub(crate) fn exec(self) -> Failure {
-        // The kernel forgets this when a set-user-ID program is executed (prctl(2)).
-        if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-            return Failure::new(CANNOT_RUN, format!("cannot tie CMD to its guard: {error}"));
-        }
-        if getppid().map(Pid::as_raw_pid) != Some(self.parent) {
-            return Failure::new(CANNOT_RUN, "cannot run CMD: its guard process has ended");
-        }
-        // The command gets its own session, not only its own process group. The terminal stops a
-        // background group that reads from it, but not a process that has no controlling terminal.
-        if let Err(error) = setsid() {
-            return Failure::new(CANNOT_RUN, format!("cannot create a session: {error}"));
-        }
-        let (program, arguments) = self.command.split_first().expect("clap requires a command");
-        let error = Command::new(program).args(arguments).exec();
-        let status = match error.kind() {
-            io::ErrorKind::NotFound => COMMAND_NOT_FOUND,
-            _ => CANNOT_RUN,
-        };
-        let reason = script_fault(program).unwrap_or_else(|| error.to_string());
-        Failure::new(status, format!("cannot run {}: {reason}", program.to_string_lossy()))
+    if getppid().map(Pid::as_raw_pid) != Some(parent) {
+        return Failure::new(CANNOT_RUN, "cannot run CMD: its guard process has ended");
     }
+    // The command gets its own session, not only its own process group. The terminal stops a
+    // background group that reads from it, but not a process that has no controlling terminal.
+    if let Err(error) = setsid() {
+        return Failure::new(CANNOT_RUN, format!("cannot create a session: {error}"));
+    }
+    let (program, arguments) = command.split_first().expect("clap requires a command");
+    let error = Command::new(program).args(arguments).exec();
+    let status = match error.kind() {
+        io::ErrorKind::NotFound => COMMAND_NOT_FOUND,
+        _ => CANNOT_RUN,
+    };
+    let reason = script_fault(program).unwrap_or_else(|| error.to_string());
+    Failure::new(status, format!("cannot run {}: {reason}", program.to_string_lossy()))
 }
 
 fn forward_signal(signal: Signal, command: Pid) {

@@ -17,7 +17,7 @@ use super::channel::OrderSender;
 use super::processes::{Descendants, is_stopped, reap};
 use crate::client::{HexId, Hold};
 use crate::supervisor::exit::FAILED;
-use crate::supervisor::stopping::KILL_AGAIN_AFTER;
+use crate::supervisor::timing::KILL_AGAIN_AFTER;
 
 /// How this program starts itself again.
 #[derive(Clone, Debug)]

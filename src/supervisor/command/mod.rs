@@ -1,8 +1,26 @@
-//! A command as the work under a hold: its environment, its exit status, and `--restart`.
+//! A command as the work under a lock: its environment, its exit status, and `--restart`.
+//!
+//! A command runs below two processes:
+//!
+//! ```text
+//! quorumctl lock        forwards signals, and stops CMD with all its descendants (guarded.rs)
+//!   quorumctl __guard   runs until the last descendant of CMD has ended (guard.rs)
+//!     quorumctl __exec  becomes CMD, in its own session; the kernel kills it when the guard dies
+//! ```
+//!
+//! Both are subreapers (prctl(2), PR_SET_CHILD_SUBREAPER), so that no descendant escapes by forking
+//! twice, or by leaving its process group or session. When a subreaper has no children left, no
+//! descendant is left either.
+//!
+//! Only the fencing token in `QUORUMD_TOKEN` protects the resource in these cases:
+//!
+//! - Both get SIGKILL at once: CMD dies, but its descendants keep running.
+//! - Both get SIGSTOP: CMD keeps running while the lease expires.
+//! - CMD changes to another user: it cannot be signalled.
 
 pub(super) mod channel;
-pub(super) mod guard;
-pub(super) mod guarded;
+pub(crate) mod guard;
+pub(crate) mod guarded;
 #[cfg(test)]
 mod lock_scene;
 #[cfg(test)]
@@ -18,110 +36,107 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-use clap::Args;
 use rustix::process::Signal;
 
+use self::guarded::{OwnProgram, Supervised};
 use super::candidate::Candidate;
-use super::command::guarded::Supervised;
-use super::hold::waiting_line;
-use super::keep::{Ended, Keeper, Work};
+use super::candidate::queue::waiting_line;
+use super::exit::{CANNOT_RUN, Failure, HOLD_LOST};
+use super::machine::{Cause, Outcome};
+use super::notices::Notices;
 use super::rounds::{Next, Task};
-use super::stopping::{COMMAND_TTL, KILL_AGAIN_AFTER, StopTime};
-use crate::client::{BootInstant, HexId, Hold, Place};
-use crate::ctl::output::escaped;
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{CANNOT_RUN, Failure, HOLD_LOST, OUTCOME_UNKNOWN, UNAVAILABLE};
-use crate::supervisor::notices::Notices;
-use crate::supervisor::signals::{Signals, asks_to_end, ends_waiting, status_of};
+use super::runner::{Runner, Work};
+use super::signals::{asks_to_end, ends_waiting, status_of};
+use super::timing::{COMMAND_TTL, WorkKind};
+use crate::client::{BootInstant, Client, HexId, Hold, Place};
 use crate::support::os::Backoff;
+use crate::support::terminal::escaped;
 
 /// The pauses before restarts. They start over after a run that outlasted the longest.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), PAUSE_LONGEST);
 const PAUSE_LONGEST: Duration = Duration::from_secs(10);
-/// How long a command that gives way may take after SIGTERM: as long as systemd gives a service.
-const GIVE_WAY_WITHIN: Duration = Duration::from_secs(90);
 
-#[derive(Args, Clone, Debug)]
-pub(crate) struct CommandOptions {
-    /// Wait and run CMD again when it fails or when the hold is lost
-    #[arg(long, requires = "command")]
-    restart: bool,
-    /// Command to run while holding; it is stopped before anybody else can hold
-    #[arg(last = true, value_name = "CMD")]
-    pub(super) command: Vec<OsString>,
+/// When a command runs again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Restart {
+    /// Only after it has yielded to another host.
+    Never,
+    /// Also after it has failed or has lost the lock.
+    OnFailure,
 }
 
 /// Waits for the lock or the election, runs the command, and repeats both if asked to. Returns the
 /// exit status.
-pub(super) async fn run_while_holding(
-    session: &Session,
+pub(crate) async fn run_command(
+    client: &Client,
+    own: &OwnProgram,
     mut candidate: Candidate,
-    options: &CommandOptions,
+    command: &[OsString],
+    restart: Restart,
 ) -> Result<u8, Failure> {
-    if options.restart {
+    if restart == Restart::OnFailure {
         candidate.make_service();
     }
-    let name = &candidate.queue.name().clone();
-    let notices = &Notices::start();
-    let mut keeper = Keeper { client: &session.client, notices, signals: Signals::listen()? };
-    let mut task = CommandTask {
-        session,
-        name,
-        options,
-        notices,
-        supervised: Supervised::new(session.own.clone())?,
-        started_at: None,
-        last_signal: None,
-        kill_at: None,
-        pauses: PAUSES,
-    };
-    keeper.run_rounds(candidate, &mut task).await
+    let (name, notices) = (&candidate.queue.name().clone(), &Notices::start());
+    let mut runner = Runner::new(client, notices)?;
+    let mut task = CommandTask { restart, ..CommandTask::new(&runner, own, name, command)? };
+    runner.run_rounds(candidate, &mut task).await
 }
 
-struct CommandTask<'a> {
-    session: &'a Session,
+pub(super) struct CommandTask<'a> {
+    client: &'a Client,
+    notices: &'a Notices,
     /// The name of the lock or election.
     name: &'a [u8],
-    options: &'a CommandOptions,
-    notices: &'a Notices,
+    command: &'a [OsString],
+    /// Environment variables besides those that describe the lock.
+    pub(super) variables: Vec<(&'static str, OsString)>,
+    restart: Restart,
     supervised: Supervised,
     started_at: Option<BootInstant>,
-    /// The last signal of this round that may end the command.
-    last_signal: Option<Signal>,
-    /// When a command that gives way is killed.
-    kill_at: Option<BootInstant>,
     pauses: Backoff,
 }
 
+impl<'a> CommandTask<'a> {
+    pub(super) fn new(
+        runner: &Runner<'a>,
+        own: &OwnProgram,
+        name: &'a [u8],
+        command: &'a [OsString],
+    ) -> io::Result<Self> {
+        Ok(Self {
+            client: runner.client,
+            notices: runner.notices,
+            name,
+            command,
+            variables: Vec::new(),
+            restart: Restart::Never,
+            supervised: Supervised::new(own.clone())?,
+            started_at: None,
+            pauses: PAUSES,
+        })
+    }
+}
+
 impl Work for CommandTask<'_> {
-    fn stop_time(&self) -> StopTime {
-        StopTime::Command
+    fn kind(&self) -> WorkKind {
+        WorkKind::Command
     }
 
-    fn inform_heir(&mut self, hold: &Hold) {
+    fn inform_guard(&mut self, hold: &Hold) {
         self.supervised.inform_guard(hold);
     }
 
-    fn signal(&mut self, signal: Signal) -> io::Result<()> {
+    fn forward(&mut self, signal: Signal) -> io::Result<()> {
         self.supervised.forward(signal);
-        if ends_waiting(signal) {
-            self.last_signal = Some(signal);
-        }
         Ok(())
     }
 
-    fn give_way(&mut self, reason: String) -> io::Result<()> {
-        self.notices.print_note(&format!("stopping the command with SIGTERM: {reason}"));
-        self.kill_at = Some(BootInstant::now() + GIVE_WAY_WITHIN);
-        self.supervised.terminate()
-    }
-
-    fn terminate(&mut self) -> io::Result<()> {
-        if self.kill_at.is_some() {
-            // Many programs take a second SIGTERM as the order to skip their cleanup.
-            return Ok(());
-        }
-        self.notices.print_note("stopping the command with SIGTERM, before anybody else can hold");
+    fn terminate(&mut self, cause: Cause) -> io::Result<()> {
+        self.notices.print_note(&match cause {
+            Cause::Yield(reason) => format!("stopping the command with SIGTERM: {reason}"),
+            _ => "stopping the command with SIGTERM, before anybody else can hold".to_owned(),
+        });
         self.supervised.terminate()
     }
 
@@ -130,15 +145,6 @@ impl Work for CommandTask<'_> {
     }
 
     async fn ended(&mut self) -> io::Result<u8> {
-        while let Some(kill_at) = self.kill_at {
-            tokio::select! {
-                biased;
-                status = self.supervised.ended() => return status,
-                () = kill_at.reached() => {}
-            }
-            self.supervised.kill()?;
-            self.kill_at = Some(BootInstant::now() + KILL_AGAIN_AFTER);
-        }
         self.supervised.ended().await
     }
 }
@@ -157,12 +163,13 @@ impl Task for CommandTask<'_> {
     }
 
     fn prepare(&mut self, lease: HexId) -> Result<(), Failure> {
-        let socket = self.session.client.socket();
-        self.supervised.prepare(&self.options.command, socket, lease).map_err(cannot_start)
+        let socket = self.client.socket();
+        self.supervised.prepare(self.command, socket, lease).map_err(cannot_start)
     }
 
     fn report_waiting(&mut self, position: u64, holders: &[Place]) {
-        self.notices.print_note(&waiting_line(self.name, position, holders));
+        let line = waiting_line(position, holders);
+        self.notices.print_note(&format!("\"{}\": {line}", escaped(self.name)));
     }
 
     fn report_obstacle(&mut self, reason: &str) {
@@ -170,28 +177,29 @@ impl Task for CommandTask<'_> {
     }
 
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
-        (self.started_at, self.last_signal, self.kill_at) = (Some(BootInstant::now()), None, None);
+        self.started_at = Some(BootInstant::now());
         self.prepare(hold.lease())?;
         // An absolute path, because the command may change its directory.
-        let socket = std::path::absolute(self.session.client.socket())?;
+        let socket = std::path::absolute(self.client.socket())?;
         let (token, lease) = (hold.token().to_string(), hold.lease().to_string());
-        let environment: [(&str, &OsStr); 4] = [
+        let mut environment: Vec<(&str, &OsStr)> = vec![
             ("QUORUMD_LEASE", lease.as_ref()),
             ("QUORUMD_NAME", OsStr::from_bytes(hold.name())),
             ("QUORUMD_SOCKET", socket.as_os_str()),
             ("QUORUMD_TOKEN", token.as_ref()),
         ];
+        environment.extend(self.variables.iter().map(|(name, value)| (*name, &**value)));
         self.supervised
-            .start(&self.options.command, &environment, io::stdin().as_fd(), Some(hold))
+            .start(self.command, &environment, io::stdin().as_fd(), Some(hold))
             .map_err(cannot_start)
     }
 
-    fn after(&mut self, round: Result<Ended, Failure>) -> Result<Next, Failure> {
-        let restarts = self.options.restart;
+    fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure> {
+        let restarts = self.restart == Restart::OnFailure;
         let reason = match round {
-            Ok(Ended { mut status, is_lost, gave_way }) => {
-                let was_asked = self.last_signal.is_some_and(|it| is_answer_to(it, status));
-                if gave_way && !was_asked {
+            Ok(Outcome { mut status, is_lost, has_yielded, signal }) => {
+                let was_asked = signal.is_some_and(|it| has_ended_by(it, status));
+                if has_yielded && !was_asked {
                     return Ok(Next::Again(Duration::ZERO));
                 }
                 if is_lost {
@@ -206,9 +214,7 @@ impl Task for CommandTask<'_> {
                 format!("status {status}")
             }
             // Nothing is held, so asking again is safe whether or not the last request succeeded.
-            Err(failure) if restarts && matches!(failure.status, UNAVAILABLE | OUTCOME_UNKNOWN) => {
-                failure.message
-            }
+            Err(failure) if restarts && failure.is_transient() => failure.message,
             Err(failure) => return Err(failure),
         };
         if self.started_at.take().is_some_and(|at| BootInstant::now().since(at) > PAUSE_LONGEST) {
@@ -225,7 +231,7 @@ fn cannot_start(error: io::Error) -> Failure {
 }
 
 /// Returns true if a command that ended with `status` ended because of `signal`.
-fn is_answer_to(signal: Signal, status: u8) -> bool {
+fn has_ended_by(signal: Signal, status: u8) -> bool {
     asks_to_end(signal) || (signal == Signal::HUP && status == status_of(signal))
 }
 
@@ -233,11 +239,11 @@ fn is_answer_to(signal: Signal, status: u8) -> bool {
 mod tests {
     use rustix::process::Signal;
 
-    use super::is_answer_to;
+    use super::has_ended_by;
 
     #[test]
     fn a_command_may_survive_a_hangup() {
-        assert!(is_answer_to(Signal::TERM, 0));
-        assert!(is_answer_to(Signal::HUP, 129) && !is_answer_to(Signal::HUP, 1));
+        assert!(has_ended_by(Signal::TERM, 0));
+        assert!(has_ended_by(Signal::HUP, 129) && !has_ended_by(Signal::HUP, 1));
     }
 }

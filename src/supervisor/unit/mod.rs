@@ -2,134 +2,92 @@
 //!
 //! `lock NAME --unit UNIT` and `elect NAME --unit UNIT` start and stop UNIT. With `--as-unit`,
 //! `quorumctl` is the unit that others are bound to, and stops these. Whatever ends `quorumctl`,
-//! systemd then runs its heir `unit-stop` as `ExecStopPost=`.
+//! systemd then runs its guard `unit-stop` as `ExecStopPost=`.
 
 pub(super) mod changes;
-pub(super) mod group;
+pub(crate) mod group;
 pub(super) mod notes;
+pub(super) mod single_run;
 pub(super) mod state;
 pub(super) mod systemctl;
 
 use std::convert::Infallible;
+use std::future::pending;
 use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
-use clap::Args;
 use rustix::process::Signal;
 use sd_notify::NotifyState;
 
+use self::group::{Job, UnitGroup};
+use self::notes::Notes;
+use self::systemctl::Killer;
 use super::candidate::Candidate;
-use super::keep::{Ended, Keeper, Work};
+use super::exit::{Failure, HOLD_LOST, SUCCESS};
+use super::machine::{Cause, Event, Outcome, Supervisor};
+use super::notices::Notices;
 use super::rounds::{Next, Task};
-use super::stopping::{StopTime, UNITS_TTL_MIN, units_ttl};
-use super::unit::group::{Job, UnitGroup};
-use super::unit::notes::Notes;
-use super::unit::systemctl::Killer;
+use super::runner::{Runner, Work};
+use super::signals::asks_to_end;
+use super::timing::{UNITS_TTL_MIN, WorkKind, units_ttl};
 use super::watchdog::{Watchdog, notify, report};
-use crate::client::{DurationText, Hold, Place};
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::exit::{Failure, HOLD_LOST, OUTCOME_UNKNOWN, SUCCESS, UNAVAILABLE};
-use crate::supervisor::notices::Notices;
-use crate::supervisor::signals::{Signals, asks_to_end};
+use crate::client::{BootInstant, Client, DurationText, Hold, Place};
 
 /// Pause before a daemon that does not answer is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Pause before this host waits for the hold again after its unit has ended.
+/// Pause before this host waits for the lock again after its unit has ended.
 const PAUSE_DEFAULT: Duration = Duration::from_secs(10);
 
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Running a systemd unit")]
-pub(crate) struct UnitOptions {
-    /// Start this systemd unit while holding, and stop it before anybody else can hold
-    #[arg(long, value_name = "UNIT", conflicts_with_all = ["command", "wait"])]
-    unit: Option<String>,
-    /// Run as this systemd unit: report ready while holding, and stop the units that are bound to
-    /// it before anybody else can hold
-    #[arg(long, value_name = "UNIT", conflicts_with_all = ["command", "wait", "unit"])]
-    as_unit: Option<String>,
-    /// How long the other hosts go first after the unit has ended [default: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "unit")]
-    pause: Option<Duration>,
-    #[command(flatten)]
-    notes: NotesOption,
-}
-
-#[derive(Args, Clone, Debug)]
-struct NotesOption {
-    /// Directory for the note that `unit-stop` reads; it must be emptied when the host boots
-    #[arg(long, value_name = "DIR", env = "RUNTIME_DIRECTORY", hide_env = true)]
+/// Acquires the lock and runs the unit again and again, until a signal asks for the end. Returns
+/// the exit status. `pause` is how long the other hosts go first after the unit has ended.
+pub(crate) async fn run_unit(
+    client: &Client,
+    mut candidate: Candidate,
+    job: Job,
     notes: Option<PathBuf>,
-}
-
-/// The options of `unit-stop`, which systemd runs as `ExecStopPost=`.
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples (in a systemd unit that runs `quorumctl elect` or `quorumctl lock`):
-  ExecStopPost=/usr/bin/quorumctl unit-stop")]
-pub(crate) struct UnitStop {
-    #[command(flatten)]
-    notes: NotesOption,
-}
-
-impl UnitOptions {
-    /// Returns the unit to run, if there is one.
-    pub(crate) fn job(&self) -> Option<Job> {
-        let own = self.as_unit.clone().map(Job::Is);
-        self.unit.clone().map(Job::Runs).or(own)
+    pause: Option<Duration>,
+) -> Result<u8, Failure> {
+    let notices = &Notices::start();
+    let mut runner = Runner::new(client, notices)?;
+    notify(&[NotifyState::Status("starting")]);
+    let _watchdog = Watchdog::start(candidate.request.ttl().or(Some(UNITS_TTL_MIN)));
+    if notes.is_none() {
+        notices.print_note("no --notes: if this process is killed, nothing stops its unit");
     }
-
-    /// Holds and runs the unit again and again, until a signal asks for the end. Returns the exit
-    /// status.
-    pub(crate) async fn run(
-        self,
-        session: &Session,
-        job: Job,
-        mut candidate: Candidate,
-    ) -> Result<u8, Failure> {
-        let notices = &Notices::start();
-        let mut keeper = Keeper { client: &session.client, notices, signals: Signals::listen()? };
-        notify(&[NotifyState::Status("starting")]);
-        let _watchdog = Watchdog::start(candidate.request.ttl().or(Some(UNITS_TTL_MIN)));
-        if self.notes.notes.is_none() {
-            notices.print_note("no --notes: if this process is killed, nothing stops its unit");
-        }
-        let notes = Notes::new(self.notes.notes);
-        if let Some(status) = inherit(&mut keeper, &notes).await? {
-            return Ok(status);
-        }
-        if let Job::Runs(_) = job {
-            notify(&[NotifyState::Ready]);
-        }
-        let units = UnitGroup::new(job);
-        let pause = self.pause.unwrap_or(PAUSE_DEFAULT);
-        let mut task = UnitTask { pause, ..UnitTask::new(&units, &notes, notices) };
-        candidate.make_service();
-        keeper.run_rounds(candidate, &mut task).await
+    let notes = Notes::new(notes);
+    if stop_leftovers(&mut runner, &notes).await?.is_some() {
+        return Ok(SUCCESS);
     }
+    if let Job::Runs(_) = job {
+        notify(&[NotifyState::Ready]);
+    }
+    let units = UnitGroup::new(job);
+    let pause = pause.unwrap_or(PAUSE_DEFAULT);
+    let mut task = UnitTask { pause, ..UnitTask::new(&units, &notes, notices) };
+    candidate.make_service();
+    runner.run_rounds(candidate, &mut task).await
 }
 
-impl UnitStop {
-    /// Stops the unit of the note, and then releases the hold.
-    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let notices = &Notices::start();
-        let mut keeper = Keeper { client: &session.client, notices, signals: Signals::listen()? };
-        inherit(&mut keeper, &Notes::new(self.notes.notes)).await?;
-        Ok(SUCCESS)
-    }
+/// Runs `unit-stop`, the guard of a unit.
+pub(crate) async fn guard_unit(client: &Client, notes: Option<PathBuf>) -> Result<u8, Failure> {
+    stop_leftovers(&mut Runner::new(client, &Notices::start())?, &Notes::new(notes)).await?;
+    Ok(SUCCESS)
 }
 
-/// Stops what an earlier process has left running, and releases its hold. Returns an exit status if
-/// a signal has asked for the end meanwhile.
-async fn inherit(keeper: &mut Keeper<'_>, notes: &Notes) -> io::Result<Option<u8>> {
+/// Stops what an earlier process has left running, and releases its lock. Returns a signal that has
+/// asked for the end meanwhile.
+async fn stop_leftovers(runner: &mut Runner<'_>, notes: &Notes) -> io::Result<Option<Signal>> {
     let Some(note) = notes.read()? else { return Ok(None) };
     let units = UnitGroup::new(note.job);
-    let mut task = UnitTask::new(&units, notes, keeper.notices);
-    task.stop("quorumctl has ended".to_owned());
-    keeper.keep(keeper.client.adopt_hold(note.hold), &mut task).await?;
+    let phase = Phase::Running(Box::pin(pending()));
+    let mut task = UnitTask { phase, ..UnitTask::new(&units, notes, runner.notices) };
+    let mut supervisor = Supervisor::new(task.kind());
+    supervisor.handle(BootInstant::now(), Event::SupervisorEnded);
+    let outcome = runner.adopt(supervisor, note.hold, &mut task, pending()).await?;
     notes.remove();
-    Ok(task.is_asked_to_end.then_some(SUCCESS))
+    Ok(outcome.signal)
 }
 
 type Activity<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -151,7 +109,6 @@ struct UnitTask<'a> {
     pause: Duration,
     phase: Phase<'a>,
     killer: Killer,
-    is_asked_to_end: bool,
     /// What this host does, and why the units last stopped here.
     status: String,
     last_stop: Option<String>,
@@ -166,7 +123,6 @@ impl<'a> UnitTask<'a> {
             pause: PAUSE_DEFAULT,
             phase: Phase::Idle(Box::pin(units.keep_stopped())),
             killer: Killer::default(),
-            is_asked_to_end: false,
             status: "waiting".to_owned(),
             last_stop: None,
         }
@@ -198,31 +154,23 @@ impl<'a> UnitTask<'a> {
 }
 
 impl Work for UnitTask<'_> {
-    fn stop_time(&self) -> StopTime {
-        StopTime::Units(self.units.stop_time())
+    fn kind(&self) -> WorkKind {
+        WorkKind::Units(self.units.stop_time())
     }
 
-    fn inform_heir(&mut self, hold: &Hold) {
+    fn inform_guard(&mut self, hold: &Hold) {
         // With an older note, `unit-stop` only stops the unit sooner.
         let _ = self.notes.write(&self.units.job, hold);
     }
 
-    fn signal(&mut self, signal: Signal) -> io::Result<()> {
-        if asks_to_end(signal) {
-            self.is_asked_to_end = true;
-            self.stop("this host was asked to let go".to_owned());
-        }
-        Ok(())
-    }
-
-    fn terminate(&mut self) -> io::Result<()> {
-        self.give_way("the hold was lost, or was not confirmed in time".to_owned())
-    }
-
-    fn give_way(&mut self, reason: String) -> io::Result<()> {
+    fn terminate(&mut self, cause: Cause) -> io::Result<()> {
         let (units, was_running) = (self.units, matches!(self.phase, Phase::Running(_)));
-        self.stop(reason);
-        if was_running && let Job::Is(own) = &units.job {
+        self.stop(cause.to_string());
+        let will_return = matches!(cause, Cause::LeaseEnding | Cause::Yield(_));
+        if was_running
+            && will_return
+            && let Job::Is(own) = &units.job
+        {
             // systemd then starts the bound units again when this host holds the next time.
             self.phase = Phase::Stopping(Box::pin(async move {
                 systemctl::queue_restart(own).await;
@@ -305,28 +253,28 @@ impl Task for UnitTask<'_> {
             }
             if let Job::Is(_) = units.job {
                 notify(&[NotifyState::Ready, NotifyState::Status(&held)]);
-                return std::future::pending().await;
+                return pending().await;
             }
             units.run(|state| report(notices, &format!("{held}; {state}"))).await
         }));
         Ok(())
     }
 
-    fn after(&mut self, round: Result<Ended, Failure>) -> Result<Next, Failure> {
+    fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure> {
         self.notes.remove();
         match round {
-            Ok(_) if self.is_asked_to_end => {
+            Ok(Outcome { signal: Some(_), .. }) => {
                 report(self.notices, &format!("{} has stopped on this host", self.units.name()));
                 Ok(Next::Exit(SUCCESS))
             }
             // systemd restarts this unit.
             Ok(_) if matches!(self.units.job, Job::Is(_)) => Ok(Next::Exit(HOLD_LOST)),
-            Ok(Ended { gave_way: true, .. }) => Ok(Next::Again(Duration::ZERO)),
+            Ok(Outcome { has_yielded: true, .. }) => Ok(Next::Again(Duration::ZERO)),
             Ok(_) => {
                 self.set_status(format!("other hosts go first for {}", DurationText(self.pause)));
                 Ok(Next::Again(self.pause))
             }
-            Err(failure) if matches!(failure.status, UNAVAILABLE | OUTCOME_UNKNOWN) => {
+            Err(failure) if failure.is_transient() => {
                 self.set_status(format!("waiting; {}", failure.message));
                 Ok(Next::Again(RETRY_PAUSE))
             }
@@ -337,7 +285,7 @@ impl Task for UnitTask<'_> {
 
 /// Says what to set, unless the units get all the time to stop that they have asked for.
 fn stop_time_advice(unit: &str, wanted: Duration, ttl: Duration) -> Option<String> {
-    let given = StopTime::Units(wanted).within(ttl);
+    let given = WorkKind::Units(wanted).stop_time(ttl);
     let remedy = match wanted.checked_mul(2) {
         Some(Duration::ZERO) | None => {
             "if that is too short, set TimeoutStopSec= in the service, and TTL to twice as much"

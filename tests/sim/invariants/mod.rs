@@ -30,6 +30,7 @@
 //! | K6 | linearizable reads see all acknowledged writes | `read_confirmed`, `histories` |
 //! | K7 | after the faults the cluster heals and answers every request | `run.rs` |
 //! | L1 | a lease does not end before its time | `holder_exclusive` |
+//! | L2 | no supervised work outlives its lease | `supervisors.rs` |
 //! | L2 | a lease that nobody keeps alive ends in time | `lease_ends`, `run.rs` |
 //! | L3 | a deposed leader ends no lease | `lock_order` |
 //! | L5 | a lock has no more holders than slots, and tokens increase | `lock_order` |

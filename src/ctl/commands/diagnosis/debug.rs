@@ -16,10 +16,10 @@ use time::format_description::well_known::Rfc3339;
 use super::archive::archive;
 use super::doctor::{ConfigArgs, collect, output_of, page};
 use super::findings::findings;
-use crate::ctl::output::escaped;
 use crate::ctl::session::{Session, VERSION};
 use crate::supervisor::exit::{Failure, SUCCESS};
 use crate::support::os::{replace_file, since_1970};
+use crate::support::terminal::escaped;
 
 /// Prints the recent messages of the daemon. It writes those of the level `info` with the priority
 /// `notice`, and those of the level `debug` with a lower one.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::client::{ClusterAnswer, ClusterMemberView, DurationText, MemberRole, StatusAnswer};
-use crate::ctl::output::escaped;
+use crate::support::terminal::escaped;
 
 /// Clocks that differ by less than this are not reported. A member has three seconds to answer, so
 /// the difference is known exactly enough.

@@ -5,9 +5,10 @@ use serde_json::json;
 
 use super::runs::{Run, Runs, State};
 use crate::ctl::json_key::JsonKey;
-use crate::ctl::output::{escaped, table};
+use crate::ctl::output::table;
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{Failure, SUCCESS};
+use crate::support::terminal::escaped;
 
 pub(super) async fn show_history(session: &Session, key: &JsonKey<'_>) -> Result<u8, Failure> {
     // The lock comes first, because a run that ends in between would seem interrupted.

@@ -12,12 +12,12 @@ use super::runs::{CLOCK_DIFFERENCE_MAX, Decision, Guarantee, Moment, Run, Runs, 
 use super::schedule::Schedule;
 use crate::client::{Hold, LockView, StatusAnswer};
 use crate::ctl::json_key::JsonKey;
-use crate::ctl::output::print_note;
-use crate::ctl::patience::patiently;
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{FAILED, Failure, OUTCOME_UNKNOWN, SUCCESS};
 use crate::supervisor::notices::Notices;
+use crate::supervisor::retry::patiently;
 use crate::supervisor::{Program, SingleRun};
+use crate::support::terminal::print_note;
 
 /// How many starts on one host wait for a long run: one to repeat it, and one for the due times
 /// that pass meanwhile. More would only pile up behind a job that hangs.
@@ -42,7 +42,8 @@ impl Job<'_> {
     pub(super) async fn run(&self) -> Result<u8, Failure> {
         let called = Timestamp::now();
         let notices = Notices::start();
-        let mut single = SingleRun::new(self.session, &notices, self.ttl)?;
+        let mut single =
+            SingleRun::new(&self.session.client, &self.session.own, &notices, self.ttl)?;
         let look = patiently(self.retry_for, async || self.reason_to_leave(called).await);
         if let Some(reason) = single.unless_signalled(look).await? {
             tell(&reason);

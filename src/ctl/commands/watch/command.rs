@@ -11,9 +11,10 @@ use super::exec::{ExecOptions, watch_and_run};
 use crate::client::{
     Record, Target, WatchEvent, WatchEventKind, WatchMessage, WatchOptions, WatchStep,
 };
-use crate::ctl::output::{Output, bytes_of, escaped, print_note};
+use crate::ctl::output::{Output, bytes_of};
 use crate::ctl::session::Session;
 use crate::supervisor::exit::Failure;
+use crate::support::terminal::{escaped, print_note};
 
 #[derive(Args, Debug)]
 #[command(after_help = "\

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::supervisor::exit::{FAILED, Failure, USAGE};
 
-use crate::ctl::output::for_terminal;
 use crate::support::os::replace_file;
+use crate::support::terminal::for_terminal;
 
 /// The content of the state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

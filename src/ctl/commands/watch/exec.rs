@@ -22,13 +22,13 @@ use tokio::time::Instant;
 use super::cursor::CursorFile;
 use super::event::{Event, Reason};
 use crate::client::{Code, Error, Record, Target, Watch, WatchMessage, WatchOptions, WatchStep};
-use crate::ctl::output::escaped;
 use crate::ctl::session::Session;
 use crate::supervisor::Supervised;
 use crate::supervisor::exit::{CANNOT_RUN, Failure, SUCCESS};
 use crate::supervisor::notices::Notices;
 use crate::supervisor::signals::{Signals, ends_waiting};
 use crate::support::os::Backoff;
+use crate::support::terminal::escaped;
 
 /// The pauses before a failed command runs again.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::output::print_note;
-use crate::supervisor::exit::{Failure, OUTCOME_UNKNOWN, UNAVAILABLE};
-use crate::supervisor::signals::{Signals, ends_waiting, status_of};
+use super::exit::Failure;
+use super::signals::{Signals, ends_waiting, status_of};
+use crate::support::terminal::print_note;
 
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -19,7 +19,7 @@ pub(crate) async fn patiently<T>(
     let mut failing_since = None;
     loop {
         let failure = match attempt().await {
-            Err(failure) if matches!(failure.status, UNAVAILABLE | OUTCOME_UNKNOWN) => failure,
+            Err(failure) if failure.is_transient() => failure,
             result => return result,
         };
         let is_first = failing_since.is_none();

@@ -1,0 +1,133 @@
+//! The options that `lock` and `elect` share: what runs while they hold, and on which host.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+
+use super::hold::hold_until_interrupted;
+use crate::ctl::session::{Session, duration};
+use crate::supervisor::address::interface_name;
+use crate::supervisor::candidate::Candidate;
+use crate::supervisor::candidate::need::Need;
+use crate::supervisor::candidate::preference::Preference;
+use crate::supervisor::candidate::request::HoldRequest;
+use crate::supervisor::command::{Restart, run_command};
+use crate::supervisor::exit::Failure;
+use crate::supervisor::unit::group::Job;
+use crate::supervisor::unit::{guard_unit, run_unit};
+
+/// The value of `--ttl`. `None` is `auto`, by which a unit file asks for the default.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ttl(pub(crate) Option<Duration>);
+
+impl Ttl {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        (text != "auto").then(|| duration(text)).transpose().map(Self)
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct WorkOptions {
+    /// Wait and run CMD again when it fails or when the hold is lost
+    #[arg(long, requires = "command")]
+    restart: bool,
+    /// Command to run while holding; it is stopped before anybody else can hold
+    #[arg(last = true, value_name = "CMD")]
+    command: Vec<OsString>,
+    #[command(flatten)]
+    unit: UnitOptions,
+    #[command(flatten)]
+    host: CandidateOptions,
+}
+
+impl WorkOptions {
+    /// Waits for the lock or the election, and runs the work. Returns the exit status.
+    pub(super) async fn run(
+        self,
+        session: &Session,
+        request: HoldRequest,
+        name: &[u8],
+    ) -> Result<u8, Failure> {
+        let UnitOptions { unit, as_unit, pause, notes } = self.unit;
+        let client = &session.client;
+        if let Some(job) = unit.map(Job::Runs).or(as_unit.map(Job::Is)) {
+            run_unit(client, self.host.candidate(request, name), job, notes.notes, pause).await
+        } else if self.command.is_empty() {
+            hold_until_interrupted(session, &request, name).await
+        } else {
+            let restart = if self.restart { Restart::OnFailure } else { Restart::Never };
+            let candidate = self.host.candidate(request, name);
+            run_command(client, &session.own, candidate, &self.command, restart).await
+        }
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Running a systemd unit")]
+struct UnitOptions {
+    /// Start this systemd unit while holding, and stop it before anybody else can hold
+    #[arg(long, value_name = "UNIT", conflicts_with_all = ["command", "wait"])]
+    unit: Option<String>,
+    /// Run as this systemd unit: report ready while holding, and stop the units that are bound to
+    /// it before anybody else can hold
+    #[arg(long, value_name = "UNIT", conflicts_with_all = ["command", "wait", "unit"])]
+    as_unit: Option<String>,
+    /// How long the other hosts go first after the unit has ended [default: 10s]
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "unit")]
+    pause: Option<Duration>,
+    #[command(flatten)]
+    notes: NotesOption,
+}
+
+#[derive(Args, Clone, Debug)]
+struct NotesOption {
+    /// Directory for the note that `unit-stop` reads; it must be emptied when the host boots
+    #[arg(long, value_name = "DIR", env = "RUNTIME_DIRECTORY", hide_env = true)]
+    notes: Option<PathBuf>,
+}
+
+/// The options of `unit-stop`, which systemd runs as `ExecStopPost=`.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples (in a systemd unit that runs `quorumctl elect` or `quorumctl lock`):
+  ExecStopPost=/usr/bin/quorumctl unit-stop")]
+pub(crate) struct UnitStop {
+    #[command(flatten)]
+    notes: NotesOption,
+}
+
+impl UnitStop {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        guard_unit(&session.client, self.notes.notes).await
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Choosing the host")]
+#[command(group(ArgGroup::new("work").args(["command", "unit", "as_unit"])))]
+struct CandidateOptions {
+    /// Go before waiting candidates with a lower number, up to 65535 [default: 0]
+    #[arg(long, value_name = "N", requires = "work")]
+    priority: Option<u16>,
+    /// Also take over from a running candidate with a lower priority
+    #[arg(long, requires = "priority")]
+    preempt: bool,
+    /// Be a candidate only while this network interface has a carrier
+    #[arg(long, value_name = "NAME", value_parser = interface_name, requires = "work")]
+    interface: Option<String>,
+}
+
+impl CandidateOptions {
+    fn candidate(self, request: HoldRequest, name: &[u8]) -> Candidate {
+        let is_election = matches!(request, HoldRequest::Election(_));
+        let mut candidate = Candidate::new(request, name);
+        if is_election || self.priority.is_some() || self.interface.is_some() {
+            let priority = self.priority.unwrap_or_default();
+            *candidate.make_service() = Preference { priority, preempts: self.preempt };
+        }
+        candidate.needs.extend(self.interface.map(Need::Carrier));
+        candidate
+    }
+}

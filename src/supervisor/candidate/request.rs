@@ -1,0 +1,57 @@
+//! The request with which a candidate enters the queue of a lock or an election.
+
+use std::time::Duration;
+
+use super::preference::Preference;
+use crate::client::{AcquireOptions, Acquiring, CampaignOptions, Client};
+
+/// A request for a lock or an election.
+#[derive(Clone, Debug)]
+pub(crate) enum HoldRequest {
+    Election(CampaignOptions),
+    Lock(AcquireOptions),
+}
+
+impl HoldRequest {
+    /// Returns a place that has not been asked for yet.
+    pub(crate) fn place(&self, client: &Client, name: &[u8]) -> Acquiring {
+        match self {
+            Self::Election(options) => Acquiring::for_election(client, name, options),
+            Self::Lock(options) => Acquiring::for_lock(client, name, options),
+        }
+    }
+
+    /// Returns the time to live, unless it is left to the daemon.
+    pub(crate) fn ttl(&self) -> Option<Duration> {
+        match self {
+            Self::Election(options) => options.ttl,
+            Self::Lock(options) => options.ttl,
+        }
+    }
+
+    /// Returns how long to wait for the hold. `None`: without limit.
+    pub(crate) fn wait(&self) -> Option<Duration> {
+        match self {
+            Self::Election(options) => options.wait,
+            Self::Lock(options) => options.wait,
+        }
+    }
+
+    /// Returns the request for one place of a candidate that has `waited` already. The hold
+    /// outlives this process, for its time to live.
+    pub(crate) fn for_work(
+        &self,
+        preference: Option<Preference>,
+        default_ttl: Option<Duration>,
+        waited: Duration,
+    ) -> Self {
+        let mut request = self.clone();
+        let (Self::Election(CampaignOptions { ttl, wait, info, outlives_process, .. })
+        | Self::Lock(AcquireOptions { ttl, wait, info, outlives_process, .. })) = &mut request;
+        *ttl = ttl.or(default_ttl);
+        *wait = wait.map(|wait| wait.saturating_sub(waited));
+        *info = preference.unwrap_or_default().describe(info.take());
+        *outlives_process = true;
+        request
+    }
+}

@@ -1,0 +1,185 @@
+//! Carries out what `machine.rs` decides, with real clocks, signals and leases.
+
+use std::future::{pending, ready};
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tokio::time::timeout;
+
+use super::machine::{Action, Cause, Event, Outcome, Supervisor};
+use super::notices::Notices;
+use super::signals::Signals;
+use super::timing::{Validity, WorkKind};
+use crate::client::{
+    BootInstant, Client, Condition, HexId, Hold, HoldNote, HoldState, WriteOptions,
+};
+
+/// How long to wait for the daemon to confirm a release. Without one, the lease expires.
+const RELEASE_WITHIN: Duration = Duration::from_secs(3);
+
+/// What runs under a lock. The methods carry out the [`Action`]s of the same names. Only
+/// [`Work::ended`] waits, so that nothing delays a deadline.
+pub(super) trait Work {
+    fn kind(&self) -> WorkKind;
+
+    fn inform_guard(&mut self, _: &Hold) {}
+
+    fn forward(&mut self, _: Signal) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn terminate(&mut self, cause: Cause) -> io::Result<()>;
+
+    /// Returns false if nothing was left.
+    fn kill(&mut self) -> io::Result<bool>;
+
+    /// Waits until nothing of the work runs, and returns its exit status. This future may be
+    /// dropped at any time.
+    async fn ended(&mut self) -> io::Result<u8>;
+}
+
+/// A process that supervises work: `quorumctl`, or its guard.
+pub(super) struct Runner<'a> {
+    pub(super) client: &'a Client,
+    pub(super) notices: &'a Notices,
+    pub(super) signals: Signals,
+}
+
+impl<'a> Runner<'a> {
+    pub(super) fn new(client: &'a Client, notices: &'a Notices) -> io::Result<Self> {
+        Ok(Self { client, notices, signals: Signals::listen()? })
+    }
+
+    /// Supervises running work until it has ended, and returns the hold for its release.
+    /// `interruption` is one more event, which may come at any time.
+    pub(super) async fn supervise(
+        &mut self,
+        mut supervisor: Supervisor,
+        mut hold: Hold,
+        work: &mut impl Work,
+        interruption: impl Future<Output = Event>,
+    ) -> io::Result<(Hold, Outcome)> {
+        match self.run(&mut supervisor, &mut hold, work, interruption).await {
+            Ok(outcome) => Ok((hold, outcome)),
+            Err(error) => {
+                // The work may still run, and dropping the hold would release the lock. This
+                // process ends with the error, which leaves both to the guard.
+                std::mem::forget(hold);
+                Err(error)
+            }
+        }
+    }
+
+    /// Supervises the work that another process has started, and then releases its lock.
+    pub(super) async fn adopt(
+        &mut self,
+        mut supervisor: Supervisor,
+        note: HoldNote,
+        work: &mut impl Work,
+        interruption: impl Future<Output = Event>,
+    ) -> io::Result<Outcome> {
+        let hold = self.client.adopt_hold(note);
+        supervisor.handle(BootInstant::now(), Event::Adopted(Validity::of(&hold)));
+        let (hold, outcome) = self.supervise(supervisor, hold, work, interruption).await?;
+        self.release(hold).await;
+        Ok(outcome)
+    }
+
+    async fn run(
+        &mut self,
+        supervisor: &mut Supervisor,
+        hold: &mut Hold,
+        work: &mut impl Work,
+        interruption: impl Future<Output = Event>,
+    ) -> io::Result<Outcome> {
+        let mut interruption = pin!(interruption);
+        let (mut is_interrupted, mut has_killed) = (false, false);
+        loop {
+            supervisor.set_kind(work.kind());
+            for action in supervisor.poll(BootInstant::now()) {
+                match action {
+                    Action::InformGuard => work.inform_guard(hold),
+                    Action::Report(state) => self.notices.print_note(&change_line(&state)),
+                    Action::Forward(signal) => work.forward(signal)?,
+                    Action::Terminate(cause) => work.terminate(cause)?,
+                    Action::Kill => {
+                        if work.kill()? && !has_killed {
+                            self.notices.print_note("killing what is left with SIGKILL");
+                        }
+                        has_killed = true;
+                    }
+                    Action::Release(outcome) => return Ok(outcome),
+                    other => unreachable!("{other:?} while the work runs"),
+                }
+            }
+            let event = tokio::select! {
+                biased;
+                status = work.ended() => {
+                    supervisor.handle(BootInstant::now(), Event::WorkEnded(status?));
+                    continue;
+                }
+                () = reached(supervisor.next_deadline(BootInstant::now())) => None,
+                signal = self.signals.next() => Some(Event::Signal(signal)),
+                state = hold.changed() => Some(Event::Lease(state)),
+                event = &mut interruption, if !is_interrupted => {
+                    is_interrupted = true;
+                    Some(event)
+                }
+            };
+            // If this process was stopped for a while, the work may have ended long before.
+            let ended = tokio::select! {
+                biased;
+                status = work.ended() => Some(Event::WorkEnded(status?)),
+                () = ready(()) => None,
+            };
+            for event in event.into_iter().chain(ended) {
+                supervisor.handle(BootInstant::now(), event);
+            }
+        }
+    }
+
+    /// Releases a lock under which nothing runs, even if the daemon restarts at this moment.
+    pub(super) async fn release(&self, hold: Hold) {
+        let (lease, valid_until) = (hold.lease(), hold.valid_until());
+        if let Ok(Err(error)) = timeout(RELEASE_WITHIN, hold.release()).await
+            && error.is_transient()
+        {
+            let _ = timeout(valid_until.remaining(), revoke(self.client, lease)).await;
+        }
+    }
+}
+
+/// Returns a supervisor whose work must be started now, or `None` if it is too late for that.
+pub(super) fn granted(hold: &Hold, kind: WorkKind) -> Option<Supervisor> {
+    let (mut supervisor, now) = (Supervisor::new(kind), BootInstant::now());
+    supervisor.handle(now, Event::Granted(Validity::of(hold)));
+    supervisor.handle(now, Event::Lease(hold.state()));
+    supervisor.poll(now).contains(&Action::Start).then_some(supervisor)
+}
+
+/// Waits for a deadline, or forever if there is none.
+pub(super) async fn reached(deadline: Option<BootInstant>) {
+    match deadline {
+        Some(deadline) => deadline.reached().await,
+        None => pending().await,
+    }
+}
+
+/// Revokes a lease. If that fails, the lease has ended or will expire.
+pub(super) async fn revoke(client: &Client, lease: HexId) {
+    let retrying = WriteOptions::retrying(RELEASE_WITHIN);
+    let _ = timeout(RELEASE_WITHIN, client.revoke_lease(lease, &retrying)).await;
+}
+
+fn change_line(state: &HoldState) -> String {
+    match &state.condition {
+        Condition::AtRisk { reason } => {
+            let left = state.valid_until.remaining().as_millis();
+            format!("at risk, nobody else can hold for {left} ms: {reason}")
+        }
+        Condition::Held => "no longer at risk".to_owned(),
+        Condition::Lost(loss) => format!("lost: {}", loss.reason()),
+    }
+}

@@ -1,0 +1,94 @@
+//! Computes when work gets SIGTERM and SIGKILL if its lease is not renewed.
+//!
+//! The daemon guarantees that nobody else can acquire the lock before `valid_until`. It adds a
+//! margin of a sixteenth of the time to live, at least 50 ms, and the client adds about as much for
+//! a clock that NTP slows down. The lease is renewed several times within its time to live, so
+//! `valid_until` normally lies more than half of it ahead. Without renewals, the work gets:
+//!
+//! - SIGKILL a twentieth of the time to live before `valid_until`. For 10 s: 0.5 s before it, so
+//!   that 1.125 s remain with the margin.
+//! - SIGTERM its [stop time](WorkKind::stop_time) before that. For a command and 10 s: 2 s.
+
+use std::time::Duration;
+
+use crate::client::{BootInstant, Hold};
+
+/// Pause between two rounds of killing. Each round also finds the processes that were forked during
+/// the round before.
+pub(super) const KILL_AGAIN_AFTER: Duration = Duration::from_millis(10);
+
+/// The time to live of a command that is a service: the shortest one that leaves it two seconds
+/// after SIGTERM, and lets it run on while the cluster elects a leader or a daemon is restarted.
+pub(super) const COMMAND_TTL: Duration = Duration::from_secs(6);
+const COMMAND_STOP_TIME: Duration = Duration::from_secs(2);
+/// The same for units, which get three seconds. They get a longer lease if they ask for more.
+pub(super) const UNITS_TTL_MIN: Duration = Duration::from_secs(8);
+const UNITS_TTL_MAX: Duration = Duration::from_secs(15);
+const UNITS_STOP_TIME: Duration = Duration::from_secs(3);
+
+/// Returns the time to live of units that want this much time to stop, in whole seconds.
+pub(super) fn units_ttl(wanted: Duration) -> Duration {
+    let ttl = wanted.saturating_mul(2).clamp(UNITS_TTL_MIN, UNITS_TTL_MAX);
+    Duration::from_secs(ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0))
+}
+
+/// What runs under a lock. The kind decides how the work is stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WorkKind {
+    /// A virtual IP, which is removed at once.
+    Address,
+    /// A command gets a fifth of the time to live to stop, and at least two seconds from
+    /// `COMMAND_TTL` on. No renewal prolongs that, because a command may ignore SIGTERM.
+    Command,
+    /// Units get the time that they ask for, from a fifth to half of the time to live, and at least
+    /// three seconds from `UNITS_TTL_MIN` on. They get more if the lease is renewed again, because
+    /// systemd has its own limit.
+    Units(Duration),
+}
+
+impl WorkKind {
+    /// Returns the time between SIGTERM and SIGKILL if the lease is not renewed again.
+    pub(super) fn stop_time(self, ttl: Duration) -> Duration {
+        // What a lease is shorter than the default is taken from the time to stop.
+        let least = |time: Duration, default: Duration| {
+            time.saturating_sub(default.saturating_sub(ttl)).max(ttl / 5)
+        };
+        match self {
+            Self::Address => ttl / 20,
+            Self::Command => least(COMMAND_STOP_TIME, COMMAND_TTL),
+            Self::Units(wanted) => wanted.clamp(least(UNITS_STOP_TIME, UNITS_TTL_MIN), ttl / 2),
+        }
+    }
+}
+
+/// For how long a supervisor may rely on its lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Validity {
+    /// The time to live of the lease.
+    pub ttl: Duration,
+    /// Nobody else can acquire the lock before this time.
+    pub until: BootInstant,
+}
+
+impl Validity {
+    pub(super) fn of(hold: &Hold) -> Self {
+        Self { ttl: hold.ttl(), until: hold.valid_until() }
+    }
+
+    pub(super) fn kill_at(self) -> BootInstant {
+        mutant!(SupervisorKillsLate, return self.until + self.ttl / 2);
+        self.until - self.ttl / 20
+    }
+
+    /// Returns when the guard of a command takes over if it hears of no renewal: shortly after a
+    /// working supervisor has sent SIGTERM, and early enough to renew the lease.
+    pub fn take_over_at(self) -> BootInstant {
+        self.kill_at() - WorkKind::Command.stop_time(self.ttl) + self.ttl / 20
+    }
+
+    /// Returns the time between SIGTERM and SIGKILL after a forced takeover, when another host may
+    /// hold the lock at once: half of the daemon's margin (`base::limits::promise_margin`).
+    pub(super) fn time_after_loss(self) -> Duration {
+        (self.ttl / 16).max(Duration::from_millis(50)) / 2
+    }
+}

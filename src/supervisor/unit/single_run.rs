@@ -1,0 +1,99 @@
+//! A service that runs once to its end, as the work of a job.
+
+use std::io;
+use std::path::Path;
+
+use rustix::process::Signal;
+
+use super::Activity;
+use super::changes::UnitChanges;
+use super::group::UnitGroup;
+use super::notes::{ENVIRONMENT, Notes};
+use super::systemctl::{self, Killer};
+use crate::client::Hold;
+use crate::supervisor::exit::{FAILED, SUCCESS};
+use crate::supervisor::machine::Cause;
+use crate::supervisor::notices::Notices;
+use crate::supervisor::runner::Work;
+use crate::supervisor::signals::status_of;
+use crate::supervisor::timing::WorkKind;
+use crate::support::os::replace_file;
+
+pub(crate) struct UnitRun<'a> {
+    units: &'a UnitGroup,
+    pub(crate) notes: Notes,
+    killer: Killer,
+    /// Runs or stops the units. Ends with the exit status, when none of them runs.
+    activity: Activity<'a, io::Result<u8>>,
+}
+
+impl<'a> UnitRun<'a> {
+    /// Writes the files for the guard and for the unit, which gets the `variable` too.
+    pub(crate) fn start(
+        units: &'a UnitGroup,
+        directory: &Path,
+        hold: &Hold,
+        (name, value): (&str, String),
+        notices: &'a Notices,
+    ) -> io::Result<Self> {
+        let notes = Notes::new(Some(directory.to_owned()));
+        notes.write(&units.job, hold)?;
+        let (lease, token) = (hold.lease(), hold.token());
+        let lines = format!("{name}={value}\nQUORUMD_LEASE={lease}\nQUORUMD_TOKEN={token}\n");
+        replace_file(&directory.join(ENVIRONMENT), 0o600, lines.as_bytes())?;
+        let activity = Box::pin(run_to_end(units, notices));
+        Ok(Self { units, notes, killer: Killer::default(), activity })
+    }
+}
+
+impl Work for UnitRun<'_> {
+    fn kind(&self) -> WorkKind {
+        WorkKind::Units(self.units.stop_time())
+    }
+
+    fn inform_guard(&mut self, hold: &Hold) {
+        // With an older note, `unit-stop` only stops the unit sooner.
+        let _ = self.notes.write(&self.units.job, hold);
+    }
+
+    fn terminate(&mut self, _: Cause) -> io::Result<()> {
+        let units = self.units;
+        self.activity = Box::pin(async move {
+            units.stop().await;
+            Ok(status_of(Signal::TERM))
+        });
+        Ok(())
+    }
+
+    fn kill(&mut self) -> io::Result<bool> {
+        self.killer.kill(&self.units.with_processes());
+        Ok(true)
+    }
+
+    async fn ended(&mut self) -> io::Result<u8> {
+        self.activity.as_mut().await
+    }
+}
+
+/// Starts a service of any type, and waits until it has done its work.
+async fn run_to_end(units: &UnitGroup, notices: &Notices) -> io::Result<u8> {
+    if let Some(line) = units.stop_strays().await {
+        notices.print_note(&line);
+    }
+    let mut changes = UnitChanges::new();
+    let has_started = systemctl::start(units.name()).await?;
+    let state = loop {
+        let states = systemctl::show(&[units.name().to_owned()]).await.unwrap_or_default();
+        match states.into_iter().next() {
+            // With `RemainAfterExit=`, a service stays active.
+            Some(state) if state.is_at_rest() || state.sub_state == "exited" => break state,
+            _ => changes.next().await,
+        }
+    };
+    notices.print_note(&state.end(has_started));
+    units.stop().await;
+    if systemctl::is_shutting_down().await {
+        return Ok(status_of(Signal::TERM));
+    }
+    Ok(if has_started && !state.has_failed() { SUCCESS } else { FAILED })
+}

@@ -1,0 +1,424 @@
+//! Simulates work that runs under a lock on each host: a command with its guard, a unit or an
+//! address. The real [`Supervisor`] decides, on a clock that NTP slews.
+//!
+//! Supervisors and guards are killed and stopped at random, but never both at once. All faults of
+//! the cluster happen too. No work may run after its lease has ended.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorumd::base::{LeaseId, Span, Token};
+use quorumd::client::{BootInstant, Condition, HoldState, Loss};
+use quorumd::engine::replica::{self, RequestError, Ticket};
+use quorumd::engine::state::{Bind, Holder, Mode, NewLease, Operation, Outcome, WaitPolicy};
+use quorumd::engine::state::{QueueKind, QueueName};
+use quorumd::supervisor::{Action, Event, Supervisor, Validity, WorkKind};
+use rustix::process::Signal;
+
+use crate::cluster::{Cluster, SimEvent};
+use crate::lockers::{Lock, enter};
+use crate::workload::read;
+
+const MILLISECOND: u64 = 1_000;
+
+/// The candidates of all hosts.
+#[derive(Debug, Default)]
+pub struct Supervisors {
+    /// The current round of each host.
+    rounds: BTreeMap<usize, Round>,
+    requests: BTreeMap<Ticket, Request>,
+    /// How often each action was carried out.
+    pub counts: BTreeMap<&'static str, u64>,
+}
+
+/// One wait for the lock, and the work under it.
+#[derive(Debug)]
+struct Round {
+    /// The true time at which the round began, which tells it apart from earlier ones.
+    began: u64,
+    kind: WorkKind,
+    ttl: Duration,
+    lease: Option<LeaseId>,
+    token: Option<Token>,
+    is_granted: bool,
+    supervisor: Process,
+    guard: Process,
+    /// What the supervisor has last told its guard.
+    note: Option<Validity>,
+    work: Work,
+    fault_at: u64,
+    wake_at: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Supervisor,
+    Guard,
+}
+
+#[derive(Debug, Default)]
+struct Process {
+    /// `None` before the process has begun, and after it has ended.
+    machine: Option<Supervisor>,
+    stopped_until: u64,
+    inbox: Vec<Event>,
+    /// When the process sends its next keepalive. `None`: it has no lease.
+    renew_at: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Work {
+    NotStarted,
+    /// The guard will start the command when it runs.
+    Ordered,
+    /// The work runs until this true time, unless a signal ends it earlier.
+    Until(u64),
+}
+
+enum Call {
+    Keepalive { lease: LeaseId, holds: bool },
+    Submit(Operation),
+}
+
+#[derive(Debug)]
+struct Request {
+    round_began: u64,
+    role: Role,
+    sent: BootInstant,
+    /// True if the supervisor has seen that it is first in the queue.
+    holds: bool,
+}
+
+fn lock() -> Lock {
+    let queue = QueueName { kind: QueueKind::Lock, name: "work".into() };
+    Lock { queue, slots: 1, mode: Mode::Exclusive }
+}
+
+impl Round {
+    fn process(&mut self, role: Role) -> &mut Process {
+        match role {
+            Role::Supervisor => &mut self.supervisor,
+            Role::Guard => &mut self.guard,
+        }
+    }
+
+    fn work_runs(&self, now: u64) -> bool {
+        matches!(self.work, Work::Until(end) if now < end)
+    }
+
+    fn end_work_by(&mut self, time: u64) {
+        if let Work::Until(end) = &mut self.work {
+            *end = time.min(*end);
+        }
+    }
+
+    /// Returns what a process finds out about the other one and about the work.
+    fn observations(&self, role: Role, now: u64) -> Vec<Event> {
+        let has_guard = self.guard.machine.is_some();
+        let has_ended = match self.work {
+            Work::NotStarted => false,
+            Work::Ordered => !has_guard,
+            Work::Until(end) => now >= end,
+        };
+        // The supervisor of a command waits for the exit of its guard.
+        let sees_end = has_ended && (role == Role::Guard || !has_guard);
+        let mut events = Vec::from_iter(sees_end.then_some(Event::WorkEnded(1)));
+        if role == Role::Guard && self.supervisor.machine.is_none() {
+            events.push(Event::SupervisorEnded);
+        } else if role == Role::Guard && now < self.supervisor.stopped_until {
+            events.push(Event::SupervisorStopped);
+        }
+        events
+    }
+}
+
+impl Cluster {
+    fn round(&mut self, host: usize) -> &mut Round {
+        self.supervisors.rounds.get_mut(&host).expect("this host has a round")
+    }
+
+    /// Checks that no work runs whose lease has ended, and that no two hosts work.
+    pub(crate) fn check_supervised_work(&self) {
+        let rounds = self.supervisors.rounds.iter();
+        let mut working = rounds.filter(|(_, round)| round.work_runs(self.now));
+        let Some((host, round)) = working.next() else { return };
+        let has_ended = round.lease.is_some_and(|lease| self.oracle.has_ended(lease));
+        crate::ensure!(!has_ended, "work_within_lease", "host {host} still works: {round:?}");
+        let other = working.next();
+        crate::ensure!(other.is_none(), "work_within_lease", "{round:?} beside {other:?}");
+    }
+
+    /// Ends all processes of a host that loses power.
+    pub(crate) fn end_supervised_work(&mut self, host: usize) {
+        if self.supervisors.rounds.remove(&host).is_some() {
+            self.plan(100 * MILLISECOND, SimEvent::Supervise(host));
+        }
+    }
+
+    /// Lets the processes of a host run, and plans their next step.
+    pub(crate) fn supervise(&mut self, host: usize) {
+        if !self.supervisors.rounds.contains_key(&host) {
+            if self.workload.is_stopped {
+                return;
+            }
+            self.begin_round(host);
+        }
+        for role in [Role::Supervisor, Role::Guard, Role::Supervisor] {
+            self.run_process(host, role);
+        }
+        if self.now >= self.round(host).fault_at {
+            self.disturb(host);
+            self.plan(0, SimEvent::Supervise(host));
+        }
+        let (now, round) = (self.now, &self.supervisors.rounds[&host]);
+        let processes = [&round.supervisor, &round.guard];
+        if processes.iter().all(|it| it.machine.is_none()) && !round.work_runs(now) {
+            return self.end_supervised_work(host);
+        }
+        let clock = &self.nodes[host].clock;
+        let times = processes.into_iter().flat_map(|process| {
+            let deadline =
+                process.machine.as_ref().and_then(|it| it.next_deadline(clock.boottime(now)));
+            let times = [deadline.map(|at| clock.truth_of_boottime(at)), process.renew_at];
+            let times = times.into_iter().flatten().chain(process.inbox.first().map(|_| now));
+            times.map(|time| time.max(process.stopped_until))
+        });
+        let work_end = if let Work::Until(end) = round.work { Some(end) } else { None };
+        let next = times.chain(work_end.filter(|&end| end > now)).fold(round.fault_at, u64::min);
+        let next = next.max(now + 1);
+        if round.wake_at <= now || next < round.wake_at {
+            self.round(host).wake_at = next;
+            self.plan(next - now, SimEvent::Supervise(host));
+        }
+    }
+
+    fn begin_round(&mut self, host: usize) {
+        let ttl = Duration::from_millis(self.rng.between(1_000, 2_500));
+        let units = WorkKind::Units(Duration::from_millis(self.rng.below(2_000)));
+        let kinds = [WorkKind::Address, units, WorkKind::Command, WorkKind::Command];
+        let kind = kinds[self.rng.below(4) as usize];
+        let machine = Some(Supervisor::new(kind));
+        let round = Round {
+            began: self.now,
+            kind,
+            ttl,
+            lease: None,
+            token: None,
+            is_granted: false,
+            supervisor: Process { machine, renew_at: Some(self.now), ..Process::default() },
+            guard: Process::default(),
+            note: None,
+            work: Work::NotStarted,
+            fault_at: self.now + self.rng.below(2_000 * MILLISECOND),
+            wake_at: 0,
+        };
+        self.supervisors.rounds.insert(host, round);
+    }
+
+    /// Kills, stops or signals a process, as long as the other one can run.
+    fn disturb(&mut self, host: usize) {
+        let (now, fault, is_over) = (self.now, self.rng.below(8), self.workload.is_stopped);
+        let until = now + self.rng.below(3_000 * MILLISECOND);
+        let next = now + self.rng.below(2_000 * MILLISECOND);
+        let round = self.round(host);
+        round.fault_at = next;
+        let can_run = |process: &Process| process.machine.is_some() && now >= process.stopped_until;
+        let has_no_work = round.work == Work::NotStarted;
+        let is_guarded = can_run(&round.guard) || has_no_work;
+        // systemd starts the guard of a unit only when its supervisor has ended.
+        let is_unit = matches!(round.kind, WorkKind::Units(_));
+        match fault {
+            _ if is_over && has_no_work => round.supervisor = Process::default(),
+            0 if is_guarded || is_unit => {
+                round.supervisor = Process::default();
+                if let Some(note) = round.note.filter(|_| is_unit && round.guard.machine.is_none())
+                {
+                    round.guard.machine = Some(Supervisor::new(round.kind));
+                    round.guard.inbox = vec![Event::Adopted(note)];
+                    round.guard.renew_at = Some(now);
+                }
+            }
+            1..=3 if is_guarded => round.supervisor.stopped_until = until,
+            4 if can_run(&round.supervisor) => round.guard = Process::default(),
+            5 if can_run(&round.supervisor) => round.guard.stopped_until = until,
+            6 if !has_no_work => round.supervisor.inbox.push(Event::Signal(Signal::TERM)),
+            7 if !has_no_work => round.supervisor.inbox.push(Event::Yield(String::new())),
+            _ => return,
+        }
+        self.log(|| format!("w{host}: fault {fault}, a stop lasts until {until}"));
+    }
+
+    fn run_process(&mut self, host: usize, role: Role) {
+        let (now, local) = (self.now, self.nodes[host].clock.boottime(self.now));
+        let length = self.rng.between(300, 6_000) * MILLISECOND;
+        let round = self.round(host);
+        let (observations, is_ordered) =
+            (round.observations(role, now), round.work == Work::Ordered);
+        let process = round.process(role);
+        let Some(machine) = process.machine.as_mut().filter(|_| now >= process.stopped_until)
+        else {
+            process.inbox.retain(|_| now < process.stopped_until);
+            return;
+        };
+        for event in process.inbox.drain(..).chain(observations) {
+            machine.handle(local, event);
+        }
+        let is_too_late = machine.must_take_over(local);
+        let (actions, must_renew) =
+            (machine.poll(local), process.renew_at.is_some_and(|at| at <= now));
+        if role == Role::Guard && is_ordered {
+            round.work = Work::Until(if is_too_late { now } else { now + length });
+        }
+        if must_renew {
+            round.process(role).renew_at = Some(now + round.ttl.as_micros() as u64 / 10);
+            self.send_next_request(host, role);
+        }
+        for action in actions {
+            self.carry_out(host, role, &action, now + length);
+        }
+    }
+
+    fn carry_out(&mut self, host: usize, role: Role, action: &Action, work_ends_at: u64) {
+        let now = self.now;
+        // Half of the work ignores SIGTERM.
+        let stops_at = now + self.rng.below(200 * MILLISECOND);
+        let stops_at = if self.rng.chance(1, 2) { stops_at } else { u64::MAX };
+        let dies_at = now + self.rng.below(5 * MILLISECOND);
+        let round = self.round(host);
+        let name = match action {
+            Action::Start if round.kind == WorkKind::Command => {
+                round.guard.machine = Some(Supervisor::guard());
+                round.work = Work::Ordered;
+                "work started"
+            }
+            Action::Start => {
+                round.work = Work::Until(work_ends_at);
+                "work started"
+            }
+            Action::Terminate(_) | Action::Forward(_) => {
+                round.end_work_by(if round.kind == WorkKind::Address { now } else { stops_at });
+                "work terminated"
+            }
+            Action::Kill => {
+                round.end_work_by(dies_at);
+                "work killed"
+            }
+            Action::TakeOver => {
+                round.guard.inbox.extend(round.note.map(Event::Adopted));
+                round.guard.renew_at = Some(now);
+                "guards took over"
+            }
+            Action::Decline | Action::Exit(_) | Action::Release(_) => {
+                *round.process(role) = Process::default();
+                if let Some(lease) = round.lease.filter(|_| !matches!(action, Action::Exit(_))) {
+                    let revoke = Operation::RevokeLeases { leases: vec![lease], by: None };
+                    self.request(host, role, Call::Submit(revoke));
+                }
+                "supervisors ended"
+            }
+            Action::InformGuard | Action::Report(_) => "",
+        };
+        if role == Role::Supervisor && matches!(action, Action::Start | Action::InformGuard) {
+            self.inform_guard(host);
+        }
+        if !name.is_empty() {
+            self.log(|| format!("w{host} {role:?}: {action:?}"));
+            *self.supervisors.counts.entry(name).or_default() += 1;
+        }
+    }
+
+    fn inform_guard(&mut self, host: usize) {
+        let round = self.round(host);
+        round.note = round.supervisor.machine.as_ref().map(Supervisor::validity);
+        if round.guard.machine.is_some() {
+            round.guard.inbox.extend(round.note.map(|note| Event::TakeOverAt(note.take_over_at())));
+        }
+    }
+
+    /// Asks for a lease, then for the lock, and from then on renews the lease.
+    fn send_next_request(&mut self, host: usize, role: Role) {
+        let round = &self.supervisors.rounds[&host];
+        let Some(lease) = round.lease else {
+            let (ttl, info) = (Span::from_duration(round.ttl), String::new());
+            let lease = NewLease { ttl, bind: Bind::None, pid: None, uid: 7, info, process: None };
+            return self.request(host, role, Call::Submit(Operation::GrantLease(lease)));
+        };
+        let view = self.nodes[host].process.as_ref().map(|process| read(&process.view));
+        let entry =
+            view.zip(round.token).and_then(|(view, it)| view.machine.place(&lock().queue, it));
+        if round.token.is_none() {
+            let acquire = enter(&lock(), Holder::Existing(lease), WaitPolicy::Wait);
+            self.request(host, role, Call::Submit(acquire));
+        }
+        let holds = entry.is_some_and(|entry| entry.ahead == 0);
+        self.request(host, role, Call::Keepalive { lease, holds });
+    }
+
+    fn request(&mut self, host: usize, role: Role, call: Call) {
+        self.workload.last_number += 1;
+        let (ticket, deadline) = (Ticket(self.workload.last_number), self.deadline(host));
+        let Some(process) = &mut self.nodes[host].process else { return };
+        process.waiting.insert(ticket);
+        let (round_began, sent) =
+            (self.round(host).began, self.nodes[host].clock.boottime(self.now));
+        let holds = matches!(call, Call::Keepalive { holds: true, .. });
+        self.supervisors.requests.insert(ticket, Request { round_began, role, sent, holds });
+        let (idempotency, uid) = (None, None);
+        let event = match call {
+            Call::Keepalive { lease, .. } => replica::Event::Keepalive { ticket, lease, deadline },
+            Call::Submit(operation) => {
+                replica::Event::Submit { ticket, operation, idempotency, uid, deadline }
+            }
+        };
+        self.handle(host, event);
+    }
+
+    /// Passes a response to the supervisor or guard that waits for it, if there is one.
+    pub(crate) fn respond_to_supervisor(
+        &mut self,
+        host: usize,
+        ticket: Ticket,
+        result: &Result<Outcome, RequestError>,
+    ) {
+        let Some(request) = self.supervisors.requests.remove(&ticket) else { return };
+        let round = self.supervisors.rounds.get_mut(&host);
+        let Some(round) = round.filter(|it| it.began == request.round_began) else { return };
+        let (node, now) = (&self.nodes[host], self.now);
+        let view = read(&node.process.as_ref().expect("it has responded").view);
+        let promise = round.lease.and_then(|it| view.promises.promise(it, node.clock.instant(now)));
+        let valid_for = promise.map_or(Duration::ZERO, |it| it.valid_for.as_duration());
+        let valid_until = request.sent.plus_validity(valid_for);
+        drop(view);
+        let event = match result {
+            &Ok(Outcome::Granted { lease, .. }) => {
+                round.lease.get_or_insert(lease);
+                None
+            }
+            &Ok(Outcome::Acquired { token, .. }) => {
+                round.token = Some(token);
+                None
+            }
+            Ok(Outcome::Done { .. }) if round.is_granted => {
+                Some(Event::Lease(HoldState { condition: Condition::Held, valid_until }))
+            }
+            Ok(Outcome::Done { .. }) if request.holds => {
+                round.is_granted = true;
+                if self.rng.chance(1, 8) {
+                    round.supervisor.stopped_until = now + self.rng.below(4_000 * MILLISECOND);
+                }
+                Some(Event::Granted(Validity { ttl: round.ttl, until: valid_until }))
+            }
+            Ok(Outcome::Refused(_)) if round.is_granted => {
+                let condition = Condition::Lost(Loss::Reported { reason: String::new() });
+                Some(Event::Lease(HoldState { condition, valid_until: BootInstant::default() }))
+            }
+            Ok(Outcome::Refused(_)) => {
+                round.supervisor = Process::default();
+                None
+            }
+            _ => None,
+        };
+        round.process(request.role).inbox.extend(event);
+        self.plan(0, SimEvent::Supervise(host));
+    }
+}
