@@ -32,12 +32,14 @@ impl Replica {
         self.expiry = Some(ExpiryTable::open(&self.leases.times, leaderless, now));
         let own = Vote { is_granted: true, members: self.settled_members(), times: own };
         self.leases.votes.insert((term, self.node), own);
-        self.count_from_best_quorum();
+        // This leader has renewed nothing yet.
+        self.count_from_best_quorum(Instant::from_micros(u64::MAX));
     }
 
     /// Counts each lease from the earliest time for which any quorum vouches. The voters that were
     /// fastest, and this node itself, may have restarted or fallen behind, and know little.
-    fn count_from_best_quorum(&mut self) {
+    /// Times from `own_renewals` on stay, because this leader may have confirmed them.
+    fn count_from_best_quorum(&mut self, own_renewals: Instant) {
         // A voter with the same configuration has allowed for the changes that led to it.
         let (term, members) = (self.raft.term(), self.settled_members());
         let Some(expiry) = self.expiry.as_mut().filter(|_| members.is_some()) else { return };
@@ -46,7 +48,7 @@ impl Replica {
         let votes = votes.map(|(&(_, voter), vote)| (voter, &vote.times)).collect();
         mutant!(ElectionForgetsAges, return);
         let best = ReportedTimes::of_best_quorum(&votes, self.raft.membership());
-        self.leases.times.lower(&best, self.leases.role_since);
+        self.leases.times.lower(&best, own_renewals);
         expiry.reschedule(&self.leases.times);
     }
 
@@ -146,7 +148,7 @@ impl Replica {
                 .entry((term, vote.from))
                 .or_insert(Vote { is_granted: false, members, times })
                 .is_granted |= is_granted;
-            self.count_from_best_quorum();
+            self.count_from_best_quorum(self.leases.role_since);
         }
     }
 }
