@@ -1,4 +1,4 @@
-//! Sets of names: the keys that belong to the daemon, and the patterns of access rules.
+//! Sets of names: node names, the keys that belong to the daemon, and the patterns of access rules.
 //!
 //! The rules themselves are evaluated in `host/` for the processes of a host, and in `replica/` for
 //! the nodes of a cluster.
@@ -18,6 +18,17 @@ pub const REBOOT_KEY: &str = "quorumd-reboot";
 /// Returns true if the key records the runs of a job, or the reboot slots.
 pub fn is_activity_record(key: &[u8]) -> bool {
     key.starts_with(JOB_KEY_PREFIX.as_bytes()) || key == REBOOT_KEY.as_bytes()
+}
+
+/// Describes the names that [`is_node_name`] accepts, for error messages.
+pub const NODE_NAME_RULE: &str =
+    "1 to 63 letters, digits, \"-\", \"_\" or \".\", the first a letter or digit";
+
+/// Returns true if `text` can be the name of a node or a cluster.
+pub fn is_node_name(text: &str) -> bool {
+    text.len() <= 63
+        && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 /// Returns true if a key belongs to the daemon: it begins with `_` and a lowercase letter. In

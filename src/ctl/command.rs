@@ -214,59 +214,45 @@ pub(super) fn definition() -> clap::Command {
 
 /// Runs a command line, whose first argument is the name of the program. Returns the exit status.
 pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8 {
-    let arguments = match in_own_words(arguments.into_iter().collect()) {
-        Ok(arguments) => arguments,
+    let mut arguments: Vec<OsString> = arguments.into_iter().collect();
+    let line = match parse(&mut arguments) {
+        Ok(Ok(line)) => line,
+        Ok(Err(error)) => return print_help_or_error(error, &arguments),
         Err(advice) => return tell(Output::Text, &Failure::new(USAGE, advice)),
     };
-    let mut line = match CommandLine::try_parse_from(&arguments) {
-        Ok(line) => line,
-        Err(error) => {
-            // Only help and errors need the definition with the sections, which is slow to build.
-            let error = definition().try_get_matches_from(&arguments).err().unwrap_or(error);
-            // This fails only if the output is closed.
-            let _ = error.print();
-            if error.use_stderr() {
-                return USAGE;
-            }
-            // No script must believe that `put KEY --help` has stored this value.
-            let failure = in_place_of_value(&arguments).map(Put::value_is_option);
-            return failure.map_or(SUCCESS, |failure| tell(Output::Text, &failure));
-        }
-    };
-    if let Command::Put(put) = &mut line.command
-        && !put.has_value()
-    {
-        put.in_place_of_value = in_place_of_value(&arguments).cloned();
-    }
     let output = line.output;
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return tell(Output::Text, &Failure::from(error)),
     };
-    match runtime.block_on(line.run(own)) {
-        Ok(status) => status,
-        Err(failure) => tell(output, &failure),
+    runtime.block_on(line.run(own, &arguments)).unwrap_or_else(|failure| tell(output, &failure))
+}
+
+/// Parses a command line. An invalid one is first translated from the words of other tools, or
+/// refused with advice.
+pub(super) fn parse(
+    arguments: &mut Vec<OsString>,
+) -> Result<clap::error::Result<CommandLine>, String> {
+    match CommandLine::try_parse_from(&*arguments) {
+        Err(error) if error.use_stderr() => {
+            *arguments = habits::translate(CommandLine::command(), arguments)?;
+            Ok(CommandLine::try_parse_from(&*arguments))
+        }
+        parsed => Ok(parsed),
     }
 }
 
-/// Returns a valid line as it is, and translates any other from the words of other tools.
-pub(super) fn in_own_words(arguments: Vec<OsString>) -> Result<Vec<OsString>, String> {
-    match CommandLine::try_parse_from(&arguments) {
-        Err(error) if error.use_stderr() => habits::translate(CommandLine::command(), &arguments),
-        _ => Ok(arguments),
+fn print_help_or_error(error: clap::Error, arguments: &[OsString]) -> u8 {
+    // Only help and errors need the definition with the sections, which is slow to build.
+    let error = definition().try_get_matches_from(arguments).err().unwrap_or(error);
+    // This fails only if the output is closed.
+    let _ = error.print();
+    if error.use_stderr() {
+        return USAGE;
     }
-}
-
-/// Returns the argument after `put KEY` if it is a whole option by itself, as `put KEY "$value"`
-/// can produce one. An option in two arguments, such as `--lease ID`, was meant as an option.
-fn in_place_of_value(arguments: &[OsString]) -> Option<&OsString> {
-    let parse = |end| CommandLine::try_parse_from(&arguments[..end]).map(|line| line.command);
-    let at = (1..arguments.len()).find(|end| matches!(parse(*end), Ok(Command::Put(_))))?;
-    let is_option = match parse(at + 1) {
-        Ok(command) => matches!(command, Command::Put(put) if !put.has_value()),
-        Err(error) => !error.use_stderr(),
-    };
-    is_option.then(|| &arguments[at])
+    // No script must believe that `put KEY --help` has stored this value.
+    Put::check_value(CommandLine::command(), arguments)
+        .map_or_else(|it| tell(Output::Text, &it), |()| SUCCESS)
 }
 
 fn tell(output: Output, failure: &Failure) -> u8 {
@@ -286,7 +272,7 @@ fn tell(output: Output, failure: &Failure) -> u8 {
 }
 
 impl CommandLine {
-    async fn run(self, own: OwnProgram) -> Result<u8, Failure> {
+    async fn run(self, own: OwnProgram, arguments: &[OsString]) -> Result<u8, Failure> {
         let session = Session { client: Client::new(self.socket), output: self.output, own };
         let session = &session;
         match self.command {
@@ -321,7 +307,9 @@ impl CommandLine {
             Command::Members(members) => members.run(session).await,
             Command::Once(once) => once.run(session).await,
             Command::Pause(pause) => pause.run(session).await,
-            Command::Put(put) => put.run(session).await,
+            Command::Put(put) => {
+                put.run(session, || Put::check_value(Self::command(), arguments)).await
+            }
             Command::Reboot(command) => command.run(session).await,
             Command::Reload => reload(session).await,
             Command::Resume(resume) => resume.run(session).await,

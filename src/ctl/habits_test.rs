@@ -4,14 +4,14 @@ use std::ffi::OsString;
 
 use clap::Parser as _;
 
-use super::command::{CommandLine, in_own_words};
+use super::command::{CommandLine, parse};
 
 fn words(line: &str) -> Vec<OsString> {
     ["quorumctl"].into_iter().chain(line.split(' ')).map(OsString::from).collect()
 }
 
 fn meaning(line: &str) -> Result<String, String> {
-    let parsed = CommandLine::try_parse_from(in_own_words(words(line))?);
+    let parsed = parse(&mut words(line))?;
     parsed.map(|line| format!("{line:?}")).map_err(|error| error.to_string())
 }
 

@@ -12,12 +12,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+
+use crate::support::accept::next_connection;
 
 /// Maximum number of open connections. Further ones are closed.
 const CONNECTIONS_MAX: usize = 64;
-/// Pause after a connection that could not be accepted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum time until a connection has sent the head of its next request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -33,11 +32,7 @@ where
 {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            // The peer has closed the connection, or this process has too many open files.
-            sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
+        let (stream, _) = next_connection(|| listener.accept(), |_| {}).await;
         let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
         let answer = connected(&stream);
         let service = service_fn(move |request| {

@@ -4,13 +4,10 @@ use std::ffi::OsStr;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write as _};
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
 
 use bytes::Bytes;
 use clap::ValueEnum;
 use serde::Serialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::yaml;
 use crate::client::Record;
@@ -86,14 +83,6 @@ pub(crate) fn record_page(record: &Record) -> String {
         let _ = write!(page, "\nvalue: {}", escaped(value));
     }
     page
-}
-
-/// Formats a time since 1970 as in RFC 3339, with whole seconds.
-pub(crate) fn time_text(since: Duration) -> String {
-    let seconds = i64::try_from(since.as_secs()).unwrap_or(i64::MAX);
-    let time = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    // This format has no years after 9999.
-    time.format(&Rfc3339).unwrap_or_else(|_| "unknown".to_owned())
 }
 
 /// Formats rows of cells as aligned columns, two spaces apart.

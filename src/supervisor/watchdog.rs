@@ -2,17 +2,11 @@
 
 use std::time::Duration;
 
-use sd_notify::NotifyState;
-
 use crate::supervisor::notices::Notices;
+use crate::support::systemd::{NotifyState, notify, watchdog_limit};
 
 /// Longest pause between two watchdog messages.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// Sends a message to systemd. Does nothing outside systemd.
-pub(super) fn notify(states: &[NotifyState<'_>]) {
-    let _ = sd_notify::notify(states);
-}
 
 /// Writes a line to the journal, and shows it in `systemctl status`.
 pub(super) fn report(notices: &Notices, line: &str) {
@@ -28,7 +22,7 @@ impl Watchdog {
     /// Shortens a limit that would leave the heir too little of the time to live. Returns `None` if
     /// systemd does not watch this process.
     pub(super) fn start(ttl: Option<Duration>) -> Option<Self> {
-        let mut limit = sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero())?;
+        let mut limit = watchdog_limit()?;
         if let Some(shorter) = ttl.map(|ttl| ttl / 3).filter(|third| *third < limit) {
             limit = shorter;
             notify(&[NotifyState::Custom(&format!("WATCHDOG_USEC={}", limit.as_micros()))]);

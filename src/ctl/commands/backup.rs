@@ -20,11 +20,12 @@ use self::progress::Progress;
 use super::node::size;
 use crate::client::{ReadOptions, RestoreAnswer};
 use crate::ctl::confirm::ask_to_continue;
-use crate::ctl::output::{table, time_text};
+use crate::ctl::output::table;
 use crate::ctl::session::Session;
 use crate::engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};
 use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
 use crate::support::os::ReplacedFile;
+use crate::support::os::time_text;
 use crate::support::terminal::escaped;
 
 /// Number of bytes that are read from a file at once.

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use crate::client::{EndReason, PastHolder, Place};
-use crate::ctl::output::{table, time_text};
+use crate::ctl::output::table;
 use crate::supervisor::candidate::queue::holder;
+use crate::support::os::time_text;
 use crate::support::terminal::escaped;
 
 /// Stands for a host that is no longer a member.

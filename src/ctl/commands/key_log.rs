@@ -7,9 +7,10 @@ use clap::Args;
 use nix::unistd::User;
 
 use crate::client::{Code, KeyChange, KeyChangeKind, LogOptions, ReadOptions, Target, UndoOptions};
-use crate::ctl::output::{Output, bytes_of, table, time_text};
+use crate::ctl::output::{Output, bytes_of, table};
 use crate::ctl::session::{Session, WriteArgs};
 use crate::supervisor::exit::{Failure, NOT_FOUND, SUCCESS, USAGE};
+use crate::support::os::time_text;
 use crate::support::terminal::{escaped, print_note};
 
 /// Number of characters of a value that the table shows.

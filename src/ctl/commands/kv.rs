@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, IsTerminal as _, Read as _};
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Arg, Args, Command};
 
 use crate::client::{
     DeleteOptions, GetOptions, HexId, ListOptions, PutCondition, PutOptions, ReadOptions, Record,
@@ -54,33 +54,50 @@ pub(crate) struct Put {
     if_absent: bool,
     #[command(flatten)]
     write_args: WriteArgs,
-    /// The option that follows the key, if it may have been meant as the value.
-    #[arg(skip)]
-    pub(crate) in_place_of_value: Option<OsString>,
 }
 
 impl Put {
-    pub(crate) fn has_value(&self) -> bool {
-        self.value.is_some()
+    /// Fails if a whole option stands in place of the value, as `put KEY "$value"` can produce one.
+    /// An option in two arguments, such as `--lease ID`, was meant as an option.
+    pub(crate) fn check_value(
+        mut definition: Command,
+        arguments: &[OsString],
+    ) -> Result<(), Failure> {
+        definition.build();
+        let put = definition.find_subcommand("put").expect("this command exists");
+        let (mut words, mut operands) = (arguments.iter().skip(1), Vec::new());
+        while let Some(word) = words.next() {
+            match option_length(put, &word.to_string_lossy()) {
+                1 if operands.len() == 2 && operands[0] == "put" => {
+                    let message = format!(
+                        "nothing was stored: \"{}\" was read as an option, and there is no value. \
+                         Write `put KEY -- VALUE` if it begins with a dash, and `put KEY \"\"` for \
+                         an empty one",
+                        escaped(&bytes_of(word))
+                    );
+                    return Err(Failure::new(USAGE, message));
+                }
+                _ if operands.len() == 2 => break,
+                0 => operands.push(word),
+                1 => {}
+                _ => drop(words.next()),
+            }
+        }
+        Ok(())
     }
 
-    /// Returns the failure for an option that stands where the value was expected.
-    pub(crate) fn value_is_option(option: &OsString) -> Failure {
-        let message = format!(
-            "nothing was stored: \"{}\" was read as an option, and there is no value. Write \
-             `put KEY -- VALUE` if it begins with a dash, and `put KEY \"\"` for an empty one",
-            escaped(&bytes_of(option))
-        );
-        Failure::new(USAGE, message)
-    }
-
-    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+    /// `check_value` is called if the value is missing, and the standard input is empty.
+    pub(crate) async fn run(
+        self,
+        session: &Session,
+        check_value: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<u8, Failure> {
         let value = match self.value.as_ref().filter(|value| *value != "-") {
             Some(value) => bytes_of(value),
             None => standard_input()?.into(),
         };
-        if let Some(option) = self.in_place_of_value.as_ref().filter(|_| value.is_empty()) {
-            return Err(Self::value_is_option(option));
+        if self.value.is_none() && value.is_empty() {
+            check_value()?;
         }
         let condition = match (self.if_revision, self.if_absent) {
             (Some(revision), _) => PutCondition::Revision(revision),
@@ -92,6 +109,21 @@ impl Put {
         session.output.print(&answer, format!("revision {}", answer.revision))?;
         Ok(SUCCESS)
     }
+}
+
+/// Returns the number of arguments of the option that begins with `word`, or 0 for an operand.
+fn option_length(command: &Command, word: &str) -> usize {
+    let length = |option: &Arg| {
+        let long = option.get_long().map(|long| format!("--{long}"));
+        let short = option.get_short().map(|short| format!("-{short}"));
+        let is_named = |name: &Option<String>| name.as_deref() == Some(word);
+        if is_named(&long) || is_named(&short) {
+            return Some(1 + usize::from(option.get_action().takes_values()));
+        }
+        let mut with_value = long.map(|long| long + "=").into_iter().chain(short);
+        with_value.any(|start| word.starts_with(&start)).then_some(1)
+    };
+    command.get_arguments().find_map(length).unwrap_or(usize::from(word == "--"))
 }
 
 #[derive(Args, Debug)]

@@ -8,12 +8,13 @@ use clap::Args;
 use tokio::time::timeout;
 
 use crate::client::{Client, Code, Place};
-use crate::ctl::output::{bytes_of, time_text};
+use crate::ctl::output::bytes_of;
 use crate::ctl::session::{ADDRESS_PREFIX, Session, duration};
 use crate::supervisor::Queue;
 use crate::supervisor::candidate::pause::pause_key;
 use crate::supervisor::candidate::queue::place_line;
 use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
+use crate::support::os::time_text;
 use crate::support::terminal::{escaped, print_note};
 
 #[derive(Args, Debug)]

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::{Client, Target, WatchMessage, WatchOptions};
+use crate::support::os::Backoff;
 
 use super::options::EntryOptions;
 use super::publisher::Publisher;
@@ -21,11 +22,9 @@ use super::status::Status;
 
 /// Longest time between two turns: a rendered file may have been changed by another program.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Shortest pause after a failure. Each further failure doubles the pause, up to [`IDLE_MAX`].
-const RETRY_MIN: Duration = Duration::from_secs(1);
-/// Shortest pause while a file is still being written, doubled up to [`SETTLE_MAX`].
-const SETTLE_MIN: Duration = Duration::from_millis(200);
-const SETTLE_MAX: Duration = Duration::from_secs(5);
+/// The pauses after failures, and while a file is still being written.
+const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), IDLE_MAX);
+const SETTLE_PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// Least time between two turns of a published directory. Each turn lists all its keys.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 /// Turns that `--once` gives an entry whose files are still being written.
@@ -76,18 +75,19 @@ impl Entry {
     /// published directory.
     pub(super) async fn follow(mut self, status: Status, files: Arc<Notify>) {
         let mut keys = KeyWatches::start(&self.client, Vec::new());
-        let mut backoff = Duration::ZERO;
+        let (mut retry, mut settle) = (RETRY_PAUSES, SETTLE_PAUSES);
         loop {
             let begun = Instant::now();
             let turn = self.turn().await;
-            let (min, max) = match &turn {
-                Ok(Next::Change) => (IDLE_MAX, IDLE_MAX),
-                Ok(Next::Settle) => (SETTLE_MIN, SETTLE_MAX),
-                Ok(Next::Dispute) | Err(_) => (RETRY_MIN, IDLE_MAX),
+            let pause = match &turn {
+                Ok(Next::Change) => {
+                    (retry, settle) = (RETRY_PAUSES, SETTLE_PAUSES);
+                    IDLE_MAX
+                }
+                Ok(Next::Settle) => settle.pause(),
+                Ok(Next::Dispute) | Err(_) => retry.pause(),
             };
-            let pause = (backoff * 2).clamp(min, max);
             let is_disputed = turn == Ok(Next::Dispute);
-            backoff = if turn == Ok(Next::Change) { Duration::ZERO } else { pause };
             status.set(&self.name, self.failure(turn));
             let targets = self.targets();
             if targets != keys.targets {
@@ -109,7 +109,7 @@ impl Entry {
             if turn != Ok(Next::Settle) {
                 break;
             }
-            sleep(SETTLE_MIN).await;
+            sleep(SETTLE_PAUSES.clone().pause()).await;
             turn = self.turn().await;
         }
         status.set(
@@ -172,6 +172,6 @@ async fn watch(client: Client, target: Target, changed: Arc<Notify>) {
             }
         }
         // The turn itself reports the reason, such as a daemon that does not run.
-        sleep(RETRY_MIN).await;
+        sleep(RETRY_PAUSES.clone().pause()).await;
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sd_notify::NotifyState;
+use crate::support::systemd::{NotifyState, notify};
 
 /// The last result of each entry. Clones share the results.
 #[derive(Clone, Debug, Default)]
@@ -53,12 +53,5 @@ impl Status {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Option<String>>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Sends a state to systemd (sd_notify(3)). Does nothing if another program started this process.
-pub(super) fn notify(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
-        tracing::debug!("cannot notify systemd: {error}");
     }
 }

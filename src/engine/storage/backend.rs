@@ -261,6 +261,25 @@ impl MonitoredBackend {
     }
 }
 
+/// Implements the methods by which a backend only passes file locks on to the one in a field.
+macro_rules! forward_locks {
+    ($file:ident) => {
+        forward_locks!($file: try_lock_range -> bool, try_lock_shared_range -> bool);
+        forward_locks!($file: lock_range -> (), lock_shared_range -> ());
+        forward_locks!($file: unlock_range -> (), query_lock_range -> bool);
+
+        fn close(&self) -> io::Result<()> {
+            self.$file.close()
+        }
+    };
+    ($file:ident: $($method:ident -> $result:ty),*) => {$(
+        fn $method(&self, start: Bound<u64>, end: Bound<u64>) -> Result<$result, BackendError> {
+            self.$file.$method(start, end)
+        }
+    )*};
+}
+pub(super) use forward_locks;
+
 impl StorageBackend for MonitoredBackend {
     fn len(&self) -> Result<u64, io::Error> {
         self.note(Operation::Other, self.inner.len())
@@ -284,35 +303,5 @@ impl StorageBackend for MonitoredBackend {
         self.note(Operation::Write, self.inner.write(offset, data))
     }
 
-    fn close(&self) -> Result<(), io::Error> {
-        self.inner.close()
-    }
-
-    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.inner.try_lock_range(start, end)
-    }
-
-    fn try_lock_shared_range(
-        &self,
-        start: Bound<u64>,
-        end: Bound<u64>,
-    ) -> Result<bool, BackendError> {
-        self.inner.try_lock_shared_range(start, end)
-    }
-
-    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.inner.lock_range(start, end)
-    }
-
-    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.inner.lock_shared_range(start, end)
-    }
-
-    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.inner.unlock_range(start, end)
-    }
-
-    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.inner.query_lock_range(start, end)
-    }
+    forward_locks!(inner);
 }

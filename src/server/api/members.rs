@@ -321,15 +321,9 @@ pub(super) async fn identify_node(
 }
 
 fn check_at(at: &MemberAddress) -> Result<(), ApiError> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if at.name.is_empty()
-        || at.name.len() > limits::NODE_NAME_BYTES_MAX
-        || !at.name.bytes().all(plain)
-    {
-        return Err(ApiError::invalid(format!(
-            "\"name\": {:?} is not 1 to 253 letters, digits, dots, hyphens and underscores",
-            at.name
-        )));
+    if !crate::base::is_node_name(&at.name) {
+        let rule = crate::base::NODE_NAME_RULE;
+        return Err(ApiError::invalid(format!("\"name\": {:?} is not {rule}", at.name)));
     }
     let port = at.address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
     let port = port.and_then(|(_, port)| port.parse::<u16>().ok());

@@ -240,6 +240,13 @@ fn settings_are_checked_together() {
     );
 }
 
+/// Other parsers refuse these forms, or panic.
+#[test]
+fn yaml_that_only_libyaml_reads_is_accepted() {
+    good(&format!("{MINIMAL}log: {{\nlevel: \"info\"#comment\n}}"));
+    good(&format!("{MINIMAL}log:\n  level: |-\n    info"));
+}
+
 #[test]
 fn invalid_yaml_is_refused_with_its_place() {
     check(

@@ -14,8 +14,6 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, anyhow};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::base::ClusterId;
 use crate::client::messages::Incarnation;
@@ -28,6 +26,7 @@ use crate::server::config::Config;
 use crate::server::node::Clock;
 use crate::server::node::refuse_diverged;
 use crate::support::os::random_u64;
+use crate::support::os::{since_1970, time_text};
 
 use super::check::read;
 use super::exit::{ExitCode, Failure, print_line, report_result};
@@ -247,9 +246,12 @@ fn describe_data(last_member: &LastMember, written: Option<SystemTime>) -> Strin
     line("committed", format!("index {}, as far as this node knows", committed.index));
     line("not committed", uncommitted(last_member));
     line("state", describe_state(&all));
-    line("last written", written.map_or("unknown".to_owned(), time));
+    line("last written", written.map_or("unknown".to_owned(), |at| time_text(since_1970(at))));
     let stamp = UNIX_EPOCH + std::time::Duration::from_millis(all.wall.0);
-    line("newest command", if all.wall.0 == 0 { "none".to_owned() } else { time(stamp) });
+    line(
+        "newest command",
+        if all.wall.0 == 0 { "none".to_owned() } else { time_text(since_1970(stamp)) },
+    );
     text.truncate(text.trim_end().len());
     text
 }
@@ -353,24 +355,4 @@ fn describe_result(config: &Config, last_member: &LastMember, cluster: ClusterId
 
 fn last_written(config: &Config) -> Option<SystemTime> {
     fs::metadata(config.data_dir.join("raft.log")).and_then(|data| data.modified()).ok()
-}
-
-/// Formats a time as in RFC 3339: in UTC, with whole seconds.
-fn time(at: SystemTime) -> String {
-    let second =
-        OffsetDateTime::from(at).replace_nanosecond(0).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    // This format has no years after 9999.
-    second.format(&Rfc3339).unwrap_or_else(|_| "unknown".to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::{Duration, UNIX_EPOCH};
-
-    #[test]
-    fn times_are_formatted_as_in_rfc_3339() {
-        let written = |seconds| super::time(UNIX_EPOCH + Duration::from_secs(seconds));
-        assert_eq!(written(0), "1970-01-01T00:00:00Z");
-        assert_eq!(written(1_798_761_599), "2026-12-31T23:59:59Z");
-    }
 }

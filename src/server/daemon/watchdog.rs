@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::server::node::Node;
+use crate::support::systemd::watchdog_limit;
 
 use super::notify;
 
@@ -47,8 +48,7 @@ impl WatchdogTask {
 /// Returns the time between two notifications: a third of the watchdog's limit, so that one late
 /// response does not end the process. `None` if the unit has no watchdog.
 fn notify_interval() -> Option<Duration> {
-    let limit = sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero())?;
-    Some(limit / 3)
+    Some(watchdog_limit()? / 3)
 }
 
 async fn notify_at_intervals(notify_interval: Duration) {

@@ -19,13 +19,13 @@ use crate::server::node::{
     Member, MembersAction, MembersRefusal, MembersReply, Membership, Node, NodeStatus,
     WantedMembers,
 };
+use crate::support::os::Backoff;
 
 /// Wait between two checks of the joining hosts.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// Wait before a host that did not answer is dialed again. Doubled after each failure.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(300);
-/// Longest wait between two attempts to dial a host.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The pauses before a host that did not respond is dialed again.
+const DIAL_PAUSES: Backoff = Backoff::new(Duration::from_millis(300), PAUSE_LONGEST);
+const PAUSE_LONGEST: Duration = Duration::from_secs(5);
 /// Timeout of one change of the membership.
 const ORDER_TIMEOUT: Span = Span::from_secs(10);
 /// Number of hosts that are dialed at the same time.
@@ -65,10 +65,10 @@ pub(super) fn awaited(node: &Node) -> Option<String> {
         .then(|| format!("joined, but not a member until its daemon answers: {}", hosts.join(", ")))
 }
 
-/// The next time at which each unreachable host is dialed, and the wait before it.
+/// The next time at which each unreachable host is dialed, and its further pauses.
 #[derive(Default)]
 struct DialSchedule {
-    next: BTreeMap<String, (Instant, Duration)>,
+    next: BTreeMap<String, (Instant, Backoff)>,
 }
 
 impl DialSchedule {
@@ -77,9 +77,8 @@ impl DialSchedule {
     }
 
     fn failed(&mut self, name: String, now: Instant) {
-        let pause = self.next.get(&name).map_or(RETRY_DELAY_MIN, |(_, pause)| *pause * 2);
-        let pause = pause.min(RETRY_DELAY_MAX);
-        self.next.insert(name, (now + pause, pause));
+        let (at, pauses) = self.next.entry(name).or_insert((now, DIAL_PAUSES));
+        *at = now + pauses.pause();
     }
 }
 
@@ -253,7 +252,7 @@ async fn order(node: &Node, edit: impl Fn(&Membership, &mut WantedMembers)) -> b
             tracing::warn!(%refusal, "cannot add joining hosts");
             // The reason for the refusal will last for a while. The wait avoids several log lines a
             // second.
-            sleep(RETRY_DELAY_MAX).await;
+            sleep(PAUSE_LONGEST).await;
             false
         }
         Err(error) => {

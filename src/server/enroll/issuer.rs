@@ -38,8 +38,6 @@ const TOKEN_READ_ATTEMPTS: usize = 10;
 const TOKEN_READ_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of attempts to admit a host, while other signers change the same records.
 const ADMIT_ATTEMPTS: usize = 4;
-/// Longest name in a certificate, in bytes: the same limit as for `name` in the configuration.
-const NAME_BYTES_MAX: usize = 63;
 
 /// Answers requests for certificates and for the status of this node.
 pub(super) struct Issuer {
@@ -97,7 +95,7 @@ impl Issuer {
         order: &JoinWithToken,
     ) -> Result<JoinAnswer, JoinRefusal> {
         let is_sound = is_token_id(&order.token)
-            && is_member_name(&order.name)
+            && crate::base::is_node_name(&order.name)
             && is_member_address(&order.address);
         let request = CheckedRequest::read(&order.request).filter(|_| is_sound);
         let request = request.ok_or(JoinRefusal::Malformed)?;
@@ -303,14 +301,6 @@ fn check_token(
         (Role::Voter, true) => Ok(Role::Voter),
         (_, false) => Ok(Role::Learner),
     }
-}
-
-/// Returns true if the configuration allows this name for a node.
-pub(super) fn is_member_name(name: &str) -> bool {
-    let good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-    name.bytes().next().is_some_and(|byte| byte.is_ascii_alphanumeric())
-        && name.len() <= NAME_BYTES_MAX
-        && name.bytes().all(good)
 }
 
 /// Returns true if members can dial this address.

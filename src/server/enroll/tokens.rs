@@ -9,13 +9,13 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use tokio::time::sleep;
 
 use crate::base::{Revision, Span, limits};
+use crate::server::enroll::EnrollError;
 use crate::server::enroll::records::{
     Phase, ROTATION, Role, RotationRecord, SIGNERS, SignerRecord, TOKENS, TokenRecord, TokenState,
 };
 use crate::server::enroll::store::{
     Change, Stored, find, has_expired, list, now_ms, wait_until_current,
 };
-use crate::server::enroll::{EnrollError, issuer};
 use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{JoinToken, Pin, is_token_id};
 
@@ -70,7 +70,7 @@ pub async fn create_token(
     if !lives.contains(&order.life) {
         return Err(EnrollError::Invalid("a join token must live from 1s to 24h".to_owned()));
     }
-    if order.name.as_deref().is_some_and(|name| !issuer::is_member_name(name)) {
+    if order.name.as_deref().is_some_and(|name| !crate::base::is_node_name(name)) {
         return Err(EnrollError::Invalid("\"name\" is not a valid name of a node".to_owned()));
     }
     if order.replace && order.name.is_none() {

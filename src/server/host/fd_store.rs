@@ -7,18 +7,14 @@
 
 use std::env;
 use std::ffi::OsStr;
-use std::io::{self, IoSlice};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, BorrowedFd};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 
-use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use tokio::sync::mpsc;
 
 use crate::server::host::{Process, ProcessIdentity};
+use crate::support::systemd::{self, NotifyState};
 
 /// The prefix in the names of stored pidfds. The identity of the process follows it.
 pub const STORED_PROCESS_PREFIX: &str = "process-";
@@ -49,18 +45,10 @@ impl FdStore {
         if env::var_os("FDSTORE").as_deref().and_then(number) == Some(0) {
             return Self { orders: None };
         }
-        let Some(address) = env::var_os("NOTIFY_SOCKET") else { return Self { orders: None } };
-        match connect(&address) {
-            Ok(socket) => {
-                let (orders, received) = mpsc::channel(ORDERS_MAX);
-                tokio::spawn(serve(socket, received));
-                Self { orders: Some(orders) }
-            }
-            Err(error) => {
-                tracing::debug!(%error, "cannot connect to systemd's descriptor store");
-                Self { orders: None }
-            }
-        }
+        let Some(socket) = systemd::connect() else { return Self { orders: None } };
+        let (orders, received) = mpsc::channel(ORDERS_MAX);
+        tokio::spawn(serve(socket, received));
+        Self { orders: Some(orders) }
     }
 
     /// Stores the pidfd of a process under the name of the process, if the next daemon needs it.
@@ -93,53 +81,31 @@ fn stored_name(identity: &ProcessIdentity) -> String {
     format!("{STORED_PROCESS_PREFIX}{identity}")
 }
 
-fn connect(address: &OsStr) -> io::Result<UnixDatagram> {
-    let socket = UnixDatagram::unbound()?;
-    match address.as_bytes().split_first() {
-        Some((b'@', name)) => socket.connect_addr(&SocketAddr::from_abstract_name(name)?)?,
-        _ => socket.connect(address)?,
-    }
-    Ok(socket)
-}
-
 /// Sends the messages one after the other. Runs on a thread for blocking work, because systemd may
 /// be slow.
 async fn serve(socket: UnixDatagram, mut orders: mpsc::Receiver<Order>) {
     let socket = Arc::new(socket);
     while let Some(order) = orders.recv().await {
         let socket = socket.clone();
-        let sent = tokio::task::spawn_blocking(move || send(&socket, &order)).await;
-        if let Ok(Err(error)) = sent {
-            tracing::debug!(%error, "cannot send to systemd's descriptor store");
-        }
+        // This fails only when the runtime ends.
+        let _ = tokio::task::spawn_blocking(move || send(&socket, &order)).await;
     }
 }
 
-fn send(socket: &UnixDatagram, order: &Order) -> io::Result<()> {
+fn send(socket: &UnixDatagram, order: &Order) {
     match order {
         Order::Drop(name) => {
-            socket.send(format!("FDSTOREREMOVE=1\nFDNAME={name}\n").as_bytes())?;
-            Ok(())
+            let text = format!("FDSTOREREMOVE=1\nFDNAME={name}");
+            systemd::send(socket, &[NotifyState::Custom(&text)], &[]);
         }
         Order::Keep(process) => {
             let name = stored_name(process.identity());
             // With polling, systemd would remove the descriptor when the process exits. The next
             // daemon needs it to detect that exit.
-            let text = format!("FDSTORE=1\nFDNAME={name}\nFDPOLL=0\n");
-            send_with(socket, text.as_bytes(), process.as_fd())
+            let text = format!("FDSTORE=1\nFDNAME={name}\nFDPOLL=0");
+            systemd::send(socket, &[NotifyState::Custom(&text)], &[process.as_fd()]);
         }
     }
-}
-
-fn send_with(socket: &UnixDatagram, text: &[u8], descriptor: BorrowedFd<'_>) -> io::Result<()> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = SendAncillaryBuffer::new(&mut space);
-    let descriptors = [descriptor];
-    if !ancillary.push(SendAncillaryMessage::ScmRights(&descriptors)) {
-        return Err(io::ErrorKind::OutOfMemory.into());
-    }
-    sendmsg(socket, &[IoSlice::new(text)], &mut ancillary, SendFlags::empty())?;
-    Ok(())
 }
 
 #[cfg(test)]
@@ -160,7 +126,7 @@ mod tests {
     fn a_pidfd_goes_to_the_store_with_its_name_and_comes_back_as_the_same_process() {
         let (daemon, systemd) = UnixDatagram::pair().unwrap();
         let process = Arc::new(Process::open(std::process::id()).unwrap());
-        send(&daemon, &Order::Keep(process.clone())).unwrap();
+        send(&daemon, &Order::Keep(process.clone()));
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let mut buffer = [0; 512];
@@ -205,7 +171,7 @@ mod tests {
     #[test]
     fn a_descriptor_is_dropped_by_name() {
         let (daemon, systemd) = UnixDatagram::pair().unwrap();
-        send(&daemon, &Order::Drop("process-x".to_owned())).unwrap();
+        send(&daemon, &Order::Drop("process-x".to_owned()));
         let mut buffer = [0; 512];
         let length = systemd.recv(&mut buffer).unwrap();
         assert_eq!(&buffer[..length], b"FDSTOREREMOVE=1\nFDNAME=process-x\n");

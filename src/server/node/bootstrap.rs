@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::task::JoinSet;
 
@@ -17,11 +18,10 @@ use crate::server::node::peer_auth::NodePeerAuth;
 use crate::server::node::{Clock, StartPhase, Starting};
 use crate::server::peer::{PeerAuth, introduce};
 use crate::server::pki::LiveTls;
+use crate::support::os::Backoff;
 
-/// Pause between two rounds of questions.
-const ROUND: Span = Span::from_millis(50);
-/// Longest pause between two rounds. The pause doubles while nothing changes.
-const ROUND_MAX: Span = Span::from_secs(1);
+/// The pauses between two rounds. They grow while nothing changes.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// How long a node with an unknown past listens before it founds a cluster alone. Members dial a
 /// lost peer at least once a second, and give up an attempt after two.
 const LISTEN: Span = Span::from_secs(4);
@@ -87,7 +87,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
         }
         Past::New => {}
     }
-    let mut pause = ROUND;
+    let mut pauses = PAUSES;
     loop {
         for (name, claim) in newcomer.peer_auth.hellos() {
             bootstrap.seen(&name, &claim);
@@ -102,10 +102,9 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
         }
         newcomer.starting.waits(newcomer.phase_after(round, &bootstrap)?);
         tokio::select! {
-            () = tokio::time::sleep(pause.as_duration()) => {}
-            () = newcomer.peer_auth.hellos_changed.notified() => pause = ROUND,
+            () = tokio::time::sleep(pauses.pause()) => {}
+            () = newcomer.peer_auth.hellos_changed.notified() => pauses = PAUSES,
         }
-        pause = pause.times(2).min(ROUND_MAX);
     }
 }
 

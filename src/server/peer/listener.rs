@@ -5,21 +5,18 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use rustix::io::Errno;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::base::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX};
 use crate::server::peer::hello::{self, HANDSHAKE_TIMEOUT, Received, Rejected};
 use crate::server::peer::links::{Shared, lock};
 use crate::server::peer::{PeerError, PeerFault, bulk, join};
-
-/// Pause after a connection could not be accepted for want of file descriptors or memory.
-const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
+use crate::support::accept::next_connection;
 
 /// Accepts connections until it is aborted. Owns the tasks of all connections, which end with it.
 pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
@@ -32,27 +29,18 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
             .acquire_owned()
             .await
             .expect("the semaphore is local and never closed");
-        let accepted = listener.accept().await;
+        let warn = |error: &io::Error| {
+            let reason = PeerError::Unreachable(error.kind());
+            if shared.refusals.record(reason, "accept", Instant::now()) {
+                tracing::warn!(%error, "cannot accept connections; raise LimitNOFILE");
+            }
+        };
+        let (socket, from) = next_connection(|| listener.accept(), warn).await;
         while connections.try_join_next().is_some() {}
-        match accepted {
-            Ok((socket, from)) => {
-                let from = canonical(from);
-                match ConnectionSlot::take(&shared, from.ip(), permit) {
-                    Some(place) => {
-                        connections.spawn(serve(Arc::clone(&shared), socket, from, place));
-                    }
-                    None => refuse(&shared, from, PeerFault::TooManyConnections),
-                }
-            }
-            Err(error) if is_exhaustion(&error) => {
-                let reason = PeerError::Unreachable(error.kind());
-                if shared.refusals.record(reason, "accept", Instant::now()) {
-                    tracing::warn!(%error, "cannot accept connections; raise LimitNOFILE");
-                }
-                sleep(EXHAUSTED_PAUSE).await;
-            }
-            // The connection ended before it was accepted (accept(2)). The next one may succeed.
-            Err(error) => tracing::debug!(%error, "a connection could not be accepted"),
+        let from = canonical(from);
+        match ConnectionSlot::take(&shared, from.ip(), permit) {
+            Some(slot) => drop(connections.spawn(serve(Arc::clone(&shared), socket, from, slot))),
+            None => refuse(&shared, from, PeerFault::TooManyConnections),
         }
     }
 }
@@ -61,11 +49,6 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
 /// address.
 fn canonical(from: SocketAddr) -> SocketAddr {
     SocketAddr::new(from.ip().to_canonical(), from.port())
-}
-
-fn is_exhaustion(error: &io::Error) -> bool {
-    let exhausted = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
-    error.raw_os_error().is_some_and(|code| exhausted.iter().any(|e| e.raw_os_error() == code))
 }
 
 /// Serves one connection from its first byte to its end.

@@ -19,7 +19,7 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use crate::server::pki::identity::{is_name, single_uri};
+use crate::server::pki::identity::single_uri;
 use crate::server::pki::{CheckedRequest, Identity, Pin, PkiError, files};
 use crate::support::os::since_1970;
 
@@ -107,7 +107,7 @@ impl Authority {
         let cluster = single_uri(&certificate)
             .ok()
             .and_then(|uri| uri.strip_prefix("spiffe://").map(str::to_owned))
-            .filter(|cluster| is_name(cluster))
+            .filter(|cluster| crate::base::is_node_name(cluster))
             .ok_or_else(|| unusable(&certificate_path, "authority made by quorumd"))?;
         if !matches_key(&certificate, &key) {
             return Err(PkiError::KeyMismatch { path: certificate_path, key: key_path });
@@ -213,7 +213,7 @@ pub fn is_signed_successor(trusted_pem: &str, successor_pem: &str, signature: &s
 }
 
 fn authority_params(cluster: &str, validity: Validity) -> Result<CertificateParams, PkiError> {
-    if !is_name(cluster) {
+    if !crate::base::is_node_name(cluster) {
         return Err(PkiError::Name { name: cluster.to_owned() });
     }
     let common_name = format!("quorumd authority of {cluster}");

@@ -95,8 +95,8 @@ pub enum PkiError {
     /// A cluster or node name contains characters that are not allowed in certificates, or has a
     /// wrong length.
     #[error(
-        "{name:?} cannot be the name of a cluster or node; use 1 to 253 letters, digits, dots, \
-         hyphens and underscores"
+        "{name:?} cannot be the name of a cluster or node; use {}",
+        crate::base::NODE_NAME_RULE
     )]
     Name {
         /// The refused name.

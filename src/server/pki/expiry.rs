@@ -6,12 +6,11 @@ use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustls::pki_types::CertificateDer;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 use crate::server::pki::Credentials;
+use crate::support::os::{rfc3339, since_1970};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The operator is warned when less than the longest of these times is left, and again at each
@@ -96,8 +95,8 @@ impl Expiry {
 
     /// Returns the expiry as a date in the form of RFC 3339.
     pub fn date(&self) -> String {
-        let date = OffsetDateTime::from(self.not_after);
-        date.format(&Rfc3339).unwrap_or_else(|_| "a date after the year 9999".to_owned())
+        rfc3339(since_1970(self.not_after))
+            .unwrap_or_else(|| "a date after the year 9999".to_owned())
     }
 }
 

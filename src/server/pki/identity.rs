@@ -10,7 +10,6 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
-use crate::base::limits;
 use crate::server::pki::{IdentityFault, PkiError};
 
 /// A node as its certificate names it. Two identities are equal only if all bytes are equal: there
@@ -24,11 +23,11 @@ pub struct Identity {
 impl Identity {
     /// Returns the identity of the node `name` of `cluster`.
     ///
-    /// Refuses names that are not 1 to 253 letters, digits, dots, hyphens and underscores. The
+    /// Refuses names that `is_node_name` refuses. The
     /// allowed names need no escaping in a URI, so equal names have equal bytes.
     pub fn new(cluster: &str, name: &str) -> Result<Identity, PkiError> {
         for part in [cluster, name] {
-            if !is_name(part) {
+            if !crate::base::is_node_name(part) {
                 return Err(PkiError::Name { name: part.to_owned() });
             }
         }
@@ -89,12 +88,6 @@ pub(super) fn single_uri(certificate: &CertificateDer<'_>) -> Result<String, Ide
         return Err(IdentityFault::ManyNames);
     }
     Ok(uri.to_owned())
-}
-
-/// Returns true if `text` can be the name of a cluster or node.
-pub(super) fn is_name(text: &str) -> bool {
-    (1..=limits::NODE_NAME_BYTES_MAX).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
 }
 
 #[cfg(test)]

@@ -23,7 +23,6 @@ use ring::hmac;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
 use crate::base::limits;
-use crate::server::pki::identity::is_name;
 use crate::server::pki::{Pin, TokenFault};
 use crate::support::os::{is_invisible, random_bytes, random_u64};
 
@@ -88,7 +87,7 @@ impl JoinToken {
             (1..=limits::ADDRESS_BYTES_MAX).contains(&address.len())
                 && address.bytes().all(|byte| byte.is_ascii_graphic())
         };
-        if !is_name(cluster) || !is_token_id(id) || !addresses.iter().all(plain) {
+        if !crate::base::is_node_name(cluster) || !is_token_id(id) || !addresses.iter().all(plain) {
             return Err(TokenFault::Form);
         }
         Ok(Self {

@@ -19,8 +19,9 @@ use rustls::{
     SignatureScheme,
 };
 
+use super::tls::tls13_signatures;
+use super::{ALPN_JOIN, Pin, PkiError};
 use crate::base::limits;
-use crate::server::pki::{ALPN_JOIN, Pin, PkiError};
 
 /// Returns the TLS settings for dialing a member without a certificate. The member's authority must
 /// have `pin`.
@@ -72,25 +73,5 @@ impl ServerCertVerifier for PinnedVerifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(PeerIncompatible::Tls12NotOfferedOrEnabled.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+    tls13_signatures!(algorithms);
 }

@@ -107,9 +107,8 @@ impl LogControl {
 
 fn filter(level: LogLevel) -> Result<EnvFilter, LoggingError> {
     match std::env::var(FILTER_VARIABLE) {
-        Ok(directives) => {
-            EnvFilter::try_new(&directives).map_err(|error| LoggingError::Filter(error.to_string()))
-        }
+        Ok(directives) => EnvFilter::try_new(with_groups(&directives))
+            .map_err(|error| LoggingError::Filter(error.to_string())),
         Err(std::env::VarError::NotPresent) => {
             Ok(EnvFilter::default().add_directive(level_filter(level).into()))
         }
@@ -117,6 +116,25 @@ fn filter(level: LogLevel) -> Result<EnvFilter, LoggingError> {
             Err(LoggingError::Filter(error.to_string()))
         }
     }
+}
+
+/// Completes the module paths in directives, in which the group may be left out: `quorumd::raft`
+/// means `quorumd::engine::raft`.
+fn with_groups(directives: &str) -> String {
+    const GROUPS: [(&str, &str); 4] = [
+        ("engine", "raft replica state storage watch wire"),
+        ("server", "api config daemon enroll host node peer pki telemetry"),
+        ("support", "file_watch"),
+        ("ctl", "files"),
+    ];
+    let mut directives = directives.to_owned();
+    for (group, modules) in GROUPS {
+        for module in modules.split(' ') {
+            let path = format!("quorumd::{group}::{module}");
+            directives = directives.replace(&format!("quorumd::{module}"), &path);
+        }
+    }
+    directives
 }
 
 fn level_filter(level: LogLevel) -> LevelFilter {
@@ -181,7 +199,7 @@ mod tests {
 
     use tracing_subscriber::layer::SubscriberExt;
 
-    use super::{LogLevel, level_filter, names_stream};
+    use super::{EnvFilter, LogLevel, level_filter, names_stream, with_groups};
 
     #[test]
     fn the_journal_is_used_only_if_it_reads_this_stream() {
@@ -189,6 +207,17 @@ mod tests {
         for other in ["8:78", "9:77", "8", "", ":", "8:77:1", "a:b"] {
             assert!(!names_stream(other, 8, 77), "{other:?} was accepted as stream 8:77");
         }
+    }
+
+    #[test]
+    fn the_documented_filter_selects_the_messages_of_raft() {
+        let filter = EnvFilter::new(with_groups("info,quorumd::raft=debug"));
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
+            use tracing::{Level, enabled};
+            assert!(enabled!(target: "quorumd::engine::raft::follower", Level::DEBUG));
+            assert!(!enabled!(Level::DEBUG));
+        });
+        assert_eq!(with_groups("quorumd::telemetry::logging::tests"), module_path!());
     }
 
     #[derive(Clone, Default)]

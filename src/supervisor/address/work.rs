@@ -9,7 +9,6 @@ use std::io;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use sd_notify::NotifyState;
 
 use super::{AddressOptions, Announcer, Assignment, Followed, Interface, Renewal, SUCCESSOR_WAITS};
 use crate::client::{BootInstant, CampaignOptions, Client, Hold, Place};
@@ -25,7 +24,8 @@ use crate::supervisor::rounds::{Next, Task};
 use crate::supervisor::runner::{Runner, Work};
 use crate::supervisor::signals::ends_waiting;
 use crate::supervisor::timing::WorkKind;
-use crate::supervisor::watchdog::{Watchdog, notify, report};
+use crate::supervisor::watchdog::{Watchdog, report};
+use crate::support::systemd::{NotifyState, notify};
 
 /// How long the other hosts go first after the kernel has refused the address.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);

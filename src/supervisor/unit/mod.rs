@@ -19,7 +19,6 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use sd_notify::NotifyState;
 
 use self::group::{Job, UnitGroup};
 use self::notes::Notes;
@@ -32,8 +31,9 @@ use super::rounds::{Next, Task};
 use super::runner::{Runner, Work};
 use super::signals::asks_to_end;
 use super::timing::{UNITS_TTL_MIN, WorkKind, units_ttl};
-use super::watchdog::{Watchdog, notify, report};
+use super::watchdog::{Watchdog, report};
 use crate::client::{BootInstant, Client, DurationText, Hold, Place};
+use crate::support::systemd::{NotifyState, notify};
 
 /// Pause before a daemon that does not answer is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

@@ -13,3 +13,5 @@ pub use replace_file::{ReplacedFile, replace_file};
 pub use script::script_fault;
 pub use text::{NotText, decode_text, is_invisible, without_byte_order_mark};
 pub use time::{millis_since_1970, since_1970};
+#[cfg(feature = "daemon")]
+pub(crate) use time::{rfc3339, time_text};

@@ -5,11 +5,7 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use crate::base::Span;
-
-/// Maximum length of the name of a cluster or node, in bytes. The name is part of a certificate's
-/// identity.
-const NAME_BYTES_MAX: usize = 63;
+use crate::base::{NODE_NAME_RULE, Span, is_node_name};
 
 /// Parses a duration, such as `10s`, `250ms` or `1m30s`.
 pub fn duration(text: &str) -> Result<Span, String> {
@@ -53,15 +49,7 @@ pub fn duration_text(span: Span) -> String {
 
 /// Parses the name of a cluster or a node.
 pub fn name(text: &str) -> Result<String, String> {
-    let good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-    let starts_well = text.bytes().next().is_some_and(|byte| byte.is_ascii_alphanumeric());
-    if starts_well && text.len() <= NAME_BYTES_MAX && text.bytes().all(good) {
-        return Ok(text.to_owned());
-    }
-    Err(format!(
-        "a name of 1 to {NAME_BYTES_MAX} letters, digits, \"-\", \"_\" or \".\", \
-         the first a letter or digit"
-    ))
+    is_node_name(text).then(|| text.to_owned()).ok_or_else(|| format!("a name of {NODE_NAME_RULE}"))
 }
 
 /// Parses the address of a member: `10.0.0.1:7400`, `[fd00::1]:7400` or `web1.example.com:7400`.

@@ -6,18 +6,17 @@
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use serde_json::{Map, Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::archive::archive;
 use super::doctor::{ConfigArgs, collect, output_of, page};
 use super::findings::findings;
 use crate::ctl::session::{Session, VERSION};
 use crate::supervisor::exit::{Failure, SUCCESS};
+use crate::support::os::rfc3339;
 use crate::support::os::{replace_file, since_1970};
 use crate::support::terminal::escaped;
 
@@ -136,8 +135,7 @@ fn log_line(entry: &str) -> String {
     };
     let text = |name: &str| entry.get(name).and_then(Value::as_str).unwrap_or("?");
     let time = text("__REALTIME_TIMESTAMP").parse().map(Duration::from_micros);
-    let time = OffsetDateTime::from(UNIX_EPOCH + time.unwrap_or_default());
-    let time = time.format(&Rfc3339).unwrap_or_default();
+    let time = rfc3339(time.unwrap_or_default()).unwrap_or_default();
     let mut line = format!("{time} {}", text("MESSAGE"));
     for (name, value) in entry.iter().filter(|(name, _)| name.starts_with("F_")) {
         // Writing to a String cannot fail.

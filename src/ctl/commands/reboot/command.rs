@@ -15,13 +15,14 @@ use super::fleetlock::FleetLock;
 use super::rules::Answer;
 use super::slots::{self, boot_id, group_name, now_ms};
 use crate::client::messages::{Reboot, Reboots};
-use crate::ctl::output::{table, time_text};
+use crate::ctl::output::table;
 use crate::ctl::session::{Session, duration};
 use crate::supervisor::exit::{
     CANNOT_RUN, COMMAND_NOT_FOUND, CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS,
 };
 use crate::supervisor::retry::{patiently, unless_signalled};
 use crate::supervisor::signals::Signals;
+use crate::support::os::time_text;
 use crate::support::terminal::{escaped, print_note};
 
 /// Pause before a host asks for a slot again, or checks its health again.

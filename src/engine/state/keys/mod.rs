@@ -397,22 +397,22 @@ impl StateMachine {
         key: &Bytes,
         effects: &mut Effects,
     ) -> Result<bool, Refusal> {
-        // The error `None` means that there is nothing to delete.
-        let deleted = self.keys.add(key.clone(), self.revision.next(), effects.author, |newest| {
-            check_condition(condition, newest).map_err(Some)?;
-            match newest {
-                Some(Version { content: Some(_), .. }) => Ok(None),
-                _ => Err(None),
-            }
-        });
-        match deleted {
-            Ok(event) => {
-                self.key_changed(event, effects);
-                Ok(true)
-            }
-            Err(None) => Ok(false),
-            Err(Some(refusal)) => Err(refusal),
+        const TOMBSTONE: Option<Content> = None;
+        enum Unchanged {
+            Absent,
+            Refused(Refusal),
         }
+        let tombstone = |newest: Option<&Version>| {
+            check_condition(condition, newest).map_err(Unchanged::Refused)?;
+            let exists = newest.is_some_and(|version| version.content.is_some());
+            if exists { Ok(TOMBSTONE) } else { Err(Unchanged::Absent) }
+        };
+        match self.keys.add(key.clone(), self.revision.next(), effects.author, tombstone) {
+            Ok(event) => self.key_changed(event, effects),
+            Err(Unchanged::Absent) => return Ok(false),
+            Err(Unchanged::Refused(refusal)) => return Err(refusal),
+        }
+        Ok(true)
     }
 
     /// Updates everything that depends on a key.

@@ -28,6 +28,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::base::limits;
 use crate::server::host::{Caller, Subject, is_reserved_file};
+use crate::support::accept::next_connection;
 
 use super::body::RequestBody;
 use super::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
@@ -97,9 +98,6 @@ impl Entrance {
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Largest number of connections to the port for metrics.
 const METRICS_CONNECTIONS_MAX: usize = 16;
-/// Pause after a connection could not be accepted, for example because no file descriptors are
-/// free.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Longest time for answering a connection that exceeds a limit.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest number of such connections whose request is awaited. Further ones are answered and
@@ -189,49 +187,29 @@ async fn accept(
     let mut sweep = tokio::time::interval_at(Instant::now() + SWEEP_INTERVAL, SWEEP_INTERVAL);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     tokio::pin!(stop);
+    let make_room = |error: &io::Error| {
+        tracing::warn!(%error, "cannot accept a connection to the local API");
+        connections.table().close_most_silent(None);
+    };
     loop {
-        let failed = tokio::select! {
+        tokio::select! {
             () = &mut stop => return,
-            _ = sweep.tick() => {
-                connections.sweep();
-                None
+            _ = sweep.tick() => connections.sweep(),
+            (socket, _) = next_connection(|| listeners.unix.accept(), make_room) => {
+                accept_unix(contexts, connections, socket);
             }
-            accepted = listeners.unix.accept() => match accepted {
-                Ok((socket, _)) => {
-                    accept_unix(contexts, connections, socket);
-                    None
+            (socket, entrance) = next_connection(|| accept_tcp(loopback.as_ref()), make_room) => {
+                admit(contexts, connections, socket, Caller::with_token(), entrance);
+            }
+            (socket, entrance) = next_connection(|| accept_tcp(etcd.as_ref()), make_room) => {
+                match Caller::of_loopback(&socket) {
+                    Ok(caller) => admit(contexts, connections, socket, caller, entrance),
+                    Err(error) => tracing::debug!(%error, "cannot identify a caller"),
                 }
-                Err(error) => Some(error),
-            },
-            accepted = accept_tcp(loopback.as_ref()) => match accepted {
-                Ok((socket, entrance)) => {
-                    admit(contexts, connections, socket, Caller::with_token(), entrance);
-                    None
-                }
-                Err(error) => Some(error),
-            },
-            accepted = accept_tcp(etcd.as_ref()) => match accepted {
-                Ok((socket, entrance)) => {
-                    match Caller::of_loopback(&socket) {
-                        Ok(caller) => admit(contexts, connections, socket, caller, entrance),
-                        Err(error) => tracing::debug!(%error, "cannot identify a caller"),
-                    }
-                    None
-                }
-                Err(error) => Some(error),
-            },
-            accepted = accept_tcp(metrics.as_ref()) => match accepted {
-                Ok((socket, entrance)) => {
-                    admit(contexts, connections, socket, Caller::unknown(), entrance);
-                    None
-                }
-                Err(error) => Some(error),
-            },
-        };
-        if let Some(error) = failed {
-            tracing::warn!(%error, "cannot accept a connection to the local API");
-            connections.table().close_most_silent(None);
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+            (socket, entrance) = next_connection(|| accept_tcp(metrics.as_ref()), make_room) => {
+                admit(contexts, connections, socket, Caller::unknown(), entrance);
+            }
         }
     }
 }

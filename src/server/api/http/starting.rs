@@ -14,10 +14,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::base::{Epoch, Revision, limits};
 use crate::server::node::{StartPhase, StartStatus, Starting};
+use crate::support::accept::next_connection;
 
 use super::answer::{StoreVersion, json};
 use super::body::RequestBody;
@@ -29,9 +30,6 @@ use crate::server::api::status::starting_view;
 /// Largest number of connections that are answered at the same time. Further ones wait in the
 /// backlog of the listener.
 const CONNECTIONS_MAX: usize = 256;
-/// Pause after a connection could not be accepted. If no file descriptors are free, an immediate
-/// retry would fail too.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long callers stay in the backlog while the node loads its files, so that an ordinary restart
 /// only delays them.
 const LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -44,26 +42,19 @@ pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> I
     let waits_for_others = changes.wait_for(|status| !matches!(status.phase, StartPhase::Loading));
     let _ = timeout(LOADING_WAIT_MAX, waits_for_others).await;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let warn = |error: &std::io::Error| tracing::warn!(%error, "cannot accept a connection to the local API");
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             // The semaphore is never closed.
             return std::future::pending().await;
         };
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let starting = starting.clone();
-                tokio::spawn(async move {
-                    // A caller that sends its request too slowly gets no answer, and can try again.
-                    let _ =
-                        timeout(limits::HEAD_TIMEOUT.as_duration(), serve(stream, starting)).await;
-                    drop(permit);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection to the local API");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
+        let (stream, _) = next_connection(|| listener.accept(), warn).await;
+        let starting = starting.clone();
+        tokio::spawn(async move {
+            // A caller that sends its request too slowly gets no answer, and can try again.
+            let _ = timeout(limits::HEAD_TIMEOUT.as_duration(), serve(stream, starting)).await;
+            drop(permit);
+        });
     }
 }
 

@@ -4,19 +4,20 @@
 //! its place to a process, or names an existing lease, receives one response when it holds. Every
 //! other caller receives a stream, and its place ends with the connection.
 
+mod stream;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use tokio::time::{Duration, Instant};
+use tokio::time::Instant;
 
 use crate::base::{LeaseId, Revision, Span, Token, limits};
 use crate::client::messages::{
-    BarrierMessage, BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId,
-    LeaseState, Place, PlaceMessage,
+    BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId, Place,
 };
 use crate::engine::replica::{
-    LOST_MESSAGE_MARGIN, Loss, Promise, Reporting, RequestEnd, RequestError, Standing, Waiter,
+    Loss, Promise, Reporting, RequestEnd, RequestError, Standing, Waiter,
 };
 use crate::engine::state::{
     Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
@@ -26,25 +27,18 @@ use crate::server::host::{Caller, Process, Subject};
 use crate::server::node::{Clock, Consistency, Topic};
 
 use super::bound::ReleaseGuard;
-use super::changes::{Changes, Ending};
+use super::changes::Changes;
 use super::context::Context;
 use super::new_lease::{bind, follow_process, new_lease, target};
 use super::permit::{AccessPermit, Requester};
-use super::promise::{ENDED, LeaseReport, UNCONFIRMED, valid_for, wait_for_promise_end, when};
+use super::promise::valid_for;
 use super::views::place_view;
 use crate::server::api::http::answer::{StoreVersion, json, stamp};
 use crate::server::api::http::connection::Activity;
 use crate::server::api::http::params;
 use crate::server::api::http::problem::{ApiError, idempotency_conflict};
 use crate::server::api::http::request::ApiRequest;
-use crate::server::api::http::stream::{Body, Framing, MessageSender};
-
-/// Shortest time between two `waiting` messages to one caller. The holders of a busy lock change
-/// more often than a person or a program can use.
-const WAITING_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest time between two `waiting` messages. Common HTTP clients cut a connection after five
-/// seconds of silence.
-const WAITING_SILENCE_MAX: Duration = Duration::from_secs(3);
+use crate::server::api::http::stream::{Body, Framing};
 
 /// The longest time for which a request sleeps without looking at its place.
 const FAR: Span = Span::from_secs(3_600);
@@ -359,72 +353,6 @@ impl Waiting {
         }
     }
 
-    /// Sends a message for every change, until the place is lost or its barrier opens.
-    async fn stream(
-        self,
-        sender: &MessageSender,
-        framing: Framing,
-        connection: &Arc<Activity>,
-        guard: &mut ReleaseGuard,
-    ) {
-        let mut changes = self.changes(Topic::Queue(self.waiter.queue.clone()));
-        let mut sent = Sent::Nothing;
-        let last = loop {
-            let (now, seen) = (Instant::now(), self.look());
-            let (message, next) = decide(&sent, &seen, now);
-            if matches!(message, Message::Held(_) | Message::Ready(_))
-                && !matches!(sent, Sent::Held(..))
-            {
-                self.context.metrics.held(self.waiter.queue.kind, self.since.elapsed());
-                if self.outlives_request {
-                    guard.end(RequestEnd::HandedOver);
-                }
-            }
-            match message {
-                Message::Cancel => match self.cancel().await {
-                    Ok(()) => continue,
-                    Err(failure) => break error(failure, framing),
-                },
-                Message::Held(step) => {
-                    guard.report_to(connection);
-                    sender.send(framing.encode(None, &self.held(step, seen.revision))).await;
-                    let valid = step.valid_for.unwrap_or_default().as_millis();
-                    sent = Sent::Held(step.state, now, Duration::from_millis(valid));
-                }
-                Message::Lost(reason) => break lost(reason, framing),
-                Message::Nothing => {}
-                Message::Ready(released) => {
-                    let (token, place) = (released.get(), self.waiter.token.get());
-                    let ready = BarrierMessage::Ready { token, count: self.slots, place };
-                    break framing.encode(None, &ready);
-                }
-                Message::StillWaiting(ahead) | Message::Waiting(ahead) => {
-                    let holders = self.holders();
-                    let tokens: Vec<u64> = holders.iter().map(|holder| holder.token).collect();
-                    if message == Message::StillWaiting(ahead) || !sent.is_waiting(ahead, &tokens) {
-                        sender.send(self.waiting(ahead, holders, framing)).await;
-                        sent = Sent::Waiting { ahead, holders: tokens, at: now };
-                    }
-                }
-            }
-            if !matches!(sent, Sent::Held(..))
-                && let Err(failure) = self.check_not_behind()
-            {
-                break error(failure, framing);
-            }
-            if let Err(Ending { failure, reason }) = changes.next(next).await {
-                // A place that outlives the request is still held.
-                if !matches!(sent, Sent::Held(..)) || self.outlives_request {
-                    break error(failure, framing);
-                }
-                sender.send(lost(reason, framing)).await;
-                wait_for_promise_end(&self.context.node, self.waiter.lease).await;
-                return;
-            }
-        };
-        sender.send(last).await;
-    }
-
     /// Ends a wait on a node that receives no changes. The place would hold without its caller
     /// knowing, and block all others until its lease expires. At a barrier it blocks nobody.
     fn check_not_behind(&self) -> Result<(), ApiError> {
@@ -523,45 +451,6 @@ impl Waiting {
         let view = self.context.node.view();
         view.machine.queue(&self.waiter.queue).map_or(0, |queue| queue.waiters.len() as u64)
     }
-
-    fn waiting(&self, ahead: u64, holders: Vec<Place>, framing: Framing) -> Bytes {
-        let (token, lease) = (self.waiter.token.get(), HexId(self.waiter.lease.get()));
-        if self.waiter.queue.kind != QueueKind::Barrier {
-            let message = PlaceMessage::Waiting { position: ahead, token, lease, holders };
-            return framing.encode(None, &message);
-        }
-        let present = u64::from(self.slots).saturating_sub(ahead);
-        let message = BarrierMessage::Waiting { present, count: self.slots, place: token, lease };
-        framing.encode(None, &message)
-    }
-
-    fn held(&self, step: LeaseReport, revision: Revision) -> PlaceMessage {
-        let (token, lease) = (self.waiter.token.get(), HexId(self.waiter.lease.get()));
-        let valid_for_ms = step.valid_for.unwrap_or_default().as_millis();
-        let revision = revision.get();
-        match (step.state, self.waiter.queue.kind) {
-            (LeaseState::AtRisk, _) => {
-                let reason = step.reason.map(str::to_owned);
-                PlaceMessage::AtRisk { token, lease, valid_for_ms, reason }
-            }
-            (_, QueueKind::Election) => {
-                PlaceMessage::Leader { token, lease, valid_for_ms, revision }
-            }
-            (_, QueueKind::Barrier | QueueKind::Lock) => {
-                PlaceMessage::Held { token, lease, valid_for_ms, revision }
-            }
-        }
-    }
-}
-
-/// Encodes the last message of a stream whose place is lost. Barriers have the same message.
-fn lost(reason: &str, framing: Framing) -> Bytes {
-    framing.encode(None, &PlaceMessage::Lost { reason: reason.to_owned() })
-}
-
-/// Encodes the last message of a stream that failed. Barriers have the same message.
-fn error(failure: ApiError, framing: Framing) -> Bytes {
-    framing.encode(None, &PlaceMessage::Error(failure.with_applied().into_problem()))
 }
 
 /// A place as this node's state has it.
@@ -577,82 +466,6 @@ struct Seen {
     revision: Revision,
 }
 
-/// The last message that the caller received.
-#[derive(Clone, Debug)]
-enum Sent {
-    /// The state of the lease, when the message was sent, and how long the lease was valid then.
-    Held(LeaseState, Instant, Duration),
-    Nothing,
-    Waiting {
-        ahead: u64,
-        /// The tokens of the holders.
-        holders: Vec<u64>,
-        at: Instant,
-    },
-}
-
-impl Sent {
-    fn is_waiting(&self, now_ahead: u64, now_holders: &[u64]) -> bool {
-        match self {
-            Self::Waiting { ahead, holders, .. } => *ahead == now_ahead && holders == now_holders,
-            _ => false,
-        }
-    }
-}
-
-/// The next message to a caller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Message {
-    /// None yet: the wait timed out, and the place must leave the queue first.
-    Cancel,
-    Held(LeaseReport),
-    Lost(&'static str),
-    Nothing,
-    /// The barrier opened in this revision.
-    Ready(Revision),
-    /// Like `Waiting`, but also sent if nothing has changed.
-    StillWaiting(u64),
-    /// Sent if the position or the holders have changed. The number is that of `Standing::Waiting`.
-    Waiting(u64),
-}
-
-/// Returns the next message about a place, and when to decide again at the latest.
-fn decide(sent: &Sent, seen: &Seen, now: Instant) -> (Message, Instant) {
-    let far = now + FAR.as_duration();
-    let ahead = match seen.standing {
-        Standing::Held(promise) => {
-            let step = LeaseReport::of(promise);
-            let last = match sent {
-                Sent::Held(state, at, valid_for) => Some((*state, *at, *valid_for)),
-                _ => None,
-            };
-            let (due, next) = when(last, step.state, step.valid_for, now);
-            return (if due { Message::Held(step) } else { Message::Nothing }, next);
-        }
-        Standing::Lost(Loss::LeaseEnded) => return (Message::Lost(ENDED), far),
-        Standing::Lost(Loss::Released) => return (Message::Lost(RELEASED), far),
-        Standing::Lost(Loss::Unconfirmed) | Standing::NeedsRenewal => {
-            return (Message::Lost(UNCONFIRMED), far);
-        }
-        Standing::Ready(released) => return (Message::Ready(released), far),
-        Standing::TimedOut => return (Message::Cancel, far),
-        Standing::Waiting(ahead) => ahead,
-    };
-    let next = now + seen.valid_for.less(LOST_MESSAGE_MARGIN).min(seen.wait_left).as_duration();
-    // Often enough that a caller can renew its lease with each message, and needs no timer.
-    let silence = WAITING_SILENCE_MAX.min(seen.ttl.as_duration() / 3);
-    match sent {
-        Sent::Waiting { at, .. } if now < *at + WAITING_INTERVAL => {
-            (Message::Nothing, next.min(*at + WAITING_INTERVAL))
-        }
-        Sent::Waiting { at, .. } if now < *at + silence => {
-            (Message::Waiting(ahead), next.min(*at + silence))
-        }
-        Sent::Waiting { .. } => (Message::StillWaiting(ahead), next.min(now + silence)),
-        _ => (Message::Waiting(ahead), next.min(now + silence)),
-    }
-}
-
 /// Checks the number of slots of a lock. A lock has one slot unless the caller names another
 /// number.
 pub fn slots(wanted: Option<u32>) -> Result<u32, ApiError> {
@@ -665,103 +478,13 @@ pub fn slots(wanted: Option<u32>) -> Result<u32, ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::{Duration, Instant};
+    use super::*;
+    use crate::client::messages::Applied;
 
-    use crate::base::{Revision, Span};
-    use crate::client::messages::{Applied, LeaseState};
-    use crate::engine::replica::{
-        LOST_MESSAGE_MARGIN, Promise, PromiseState, RequestError, Standing,
-    };
-
-    use super::{FAR, Message, Seen, Sent, WAITING_INTERVAL, decide, unconfirmed};
-
-    fn seen(ahead: u64, state: PromiseState, valid_ms: u64) -> Seen {
-        let valid_for = Span::from_millis(valid_ms);
-        let standing = match ahead {
-            0 => Standing::Held(Promise { state, valid_for }),
-            _ => Standing::Waiting(ahead),
-        };
-        Seen {
-            standing,
-            ttl: Span::from_secs(10),
-            valid_for,
-            wait_left: FAR,
-            revision: Revision(3),
-        }
-    }
-
-    /// The caller once received 503 `applied: no`, while it held the lock for a whole time to live.
+    /// With 503 `applied: no`, the caller would hold the lock without knowing it.
     #[test]
     fn an_unconfirmed_lease_is_not_reported_as_not_applied() {
         let problem = unconfirmed(RequestError::NoLeader).with_applied().into_problem();
         assert_eq!((problem.status, problem.applied), (504, Some(Applied::Maybe)));
-    }
-
-    fn ms(millis: u64) -> Duration {
-        Duration::from_millis(millis)
-    }
-
-    fn held(sent: &Sent, seen: &Seen, now: Instant) -> (LeaseState, Duration) {
-        match decide(sent, seen, now) {
-            (Message::Held(step), next) => (step.state, next - now),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn held_is_sent_at_once_and_again_at_half_of_the_validity() {
-        let now = Instant::now();
-        let first = seen(0, PromiseState::Active, 9_000);
-        assert_eq!(held(&Sent::Nothing, &first, now), (LeaseState::Active, ms(4_500)));
-        let sent = Sent::Held(LeaseState::Active, now, ms(9_000));
-        assert_eq!(decide(&sent, &first, now), (Message::Nothing, now + ms(4_500)));
-        let later = now + ms(4_500);
-        assert_eq!(held(&sent, &first, later), (LeaseState::Active, ms(4_500)));
-    }
-
-    #[test]
-    fn lost_is_sent_before_the_lease_can_expire() {
-        let now = Instant::now();
-        let sent = Sent::Held(LeaseState::AtRisk, now, ms(100));
-        let at_risk = seen(0, PromiseState::AtRisk, 100);
-        let headroom = ms(LOST_MESSAGE_MARGIN.as_millis());
-        let (message, next) = decide(&sent, &at_risk, now);
-        assert_eq!((message, next), (Message::Nothing, now + ms(100) - headroom));
-    }
-
-    #[test]
-    fn at_risk_and_back_are_sent_at_once() {
-        let now = Instant::now();
-        let active = Sent::Held(LeaseState::Active, now, ms(9_000));
-        let at_risk = seen(0, PromiseState::AtRisk, 4_000);
-        assert_eq!(held(&active, &at_risk, now).0, LeaseState::AtRisk);
-        let sent = Sent::Held(LeaseState::AtRisk, now, ms(4_000));
-        let back = seen(0, PromiseState::Active, 9_000);
-        assert_eq!(held(&sent, &back, now).0, LeaseState::Active);
-    }
-
-    #[test]
-    fn waiting_messages_have_a_shortest_interval_and_end_at_the_deadline() {
-        let now = Instant::now();
-        let wait_left = Span::from_millis(300);
-        let waiting = Seen { wait_left, ..seen(2, PromiseState::Active, 9_000) };
-        assert_eq!(decide(&Sent::Nothing, &waiting, now), (Message::Waiting(2), now + ms(300)));
-        let sent = Sent::Waiting { ahead: 2, holders: vec![1], at: now };
-        assert_eq!(decide(&sent, &waiting, now), (Message::Nothing, now + WAITING_INTERVAL));
-    }
-
-    #[test]
-    fn waiting_is_repeated_after_three_seconds_or_a_third_of_the_time_to_live() {
-        let now = Instant::now();
-        let sent = Sent::Waiting { ahead: 2, holders: vec![1], at: now };
-        for (ttl, silence) in [(60_000, ms(3_000)), (1_500, ms(500))] {
-            let waiting = seen(2, PromiseState::Active, ttl);
-            let waiting = Seen { ttl: Span::from_millis(ttl), ..waiting };
-            let due = now + silence;
-            assert_eq!(decide(&Sent::Nothing, &waiting, now), (Message::Waiting(2), due));
-            assert_eq!(decide(&sent, &waiting, due - ms(1)), (Message::Waiting(2), due));
-            let repeated = (Message::StillWaiting(2), due + silence);
-            assert_eq!(decide(&sent, &waiting, due), repeated);
-        }
     }
 }

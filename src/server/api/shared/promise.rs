@@ -106,3 +106,28 @@ pub fn when(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_state_is_reported_when_it_changes_and_at_half_of_an_active_validity() {
+        use LeaseState::{Active, AtRisk};
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let margin = LOST_MESSAGE_MARGIN.as_millis();
+        for (reported, state, valid_ms, now_ms, is_due, next_ms) in [
+            (None, Active, 9_000, 0, true, 4_500),
+            (Some((Active, 9_000)), Active, 9_000, 0, false, 4_500),
+            (Some((Active, 9_000)), Active, 9_000, 4_500, true, 9_000),
+            (Some((Active, 9_000)), AtRisk, 4_000, 0, true, 2_000),
+            (Some((AtRisk, 4_000)), Active, 9_000, 0, true, 4_500),
+            (Some((AtRisk, 100)), AtRisk, 100, 0, false, 100 - margin),
+        ] {
+            let reported = reported.map(|(state, valid_ms)| (state, start, ms(valid_ms)));
+            let valid_for = Some(Span::from_millis(valid_ms));
+            let decision = when(reported, state, valid_for, start + ms(now_ms));
+            assert_eq!(decision, (is_due, start + ms(next_ms)), "{state:?} after {reported:?}");
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Streams the state of a request for a lock, an election or a barrier: first while the request
+//! waits, then while it holds.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::{Duration, Instant};
+
+use super::{RELEASED, Seen, Waiting};
+use crate::base::Revision;
+use crate::client::messages::{BarrierMessage, HexId, LeaseState, Place, PlaceMessage};
+use crate::engine::replica::{LOST_MESSAGE_MARGIN, Loss, RequestEnd, Standing};
+use crate::engine::state::QueueKind;
+use crate::server::api::http::connection::Activity;
+use crate::server::api::http::problem::ApiError;
+use crate::server::api::http::stream::{Framing, MessageSender};
+use crate::server::api::shared::bound::ReleaseGuard;
+use crate::server::api::shared::changes::{Changes, Ending};
+use crate::server::api::shared::promise::{
+    ENDED, LeaseReport, UNCONFIRMED, wait_for_promise_end, when,
+};
+use crate::server::node::Topic;
+
+/// Shortest time between two `waiting` messages to one caller. The holders of a busy lock change
+/// more often than a person or a program can use.
+const WAITING_INTERVAL: Duration = Duration::from_millis(200);
+/// Longest time between two `waiting` messages. Common HTTP clients cut a connection after five
+/// seconds of silence.
+const WAITING_SILENCE_MAX: Duration = Duration::from_secs(3);
+
+impl Waiting {
+    /// Sends a message for every change, until the lock is lost or the barrier opens.
+    pub(super) async fn stream(
+        self,
+        sender: &MessageSender,
+        framing: Framing,
+        connection: &Arc<Activity>,
+        guard: &mut ReleaseGuard,
+    ) {
+        let mut changes = self.changes(Topic::Queue(self.waiter.queue.clone()));
+        let mut seen = match self.stream_wait(sender, framing, &mut changes).await {
+            Ok(seen) => seen,
+            Err(failure) => return sender.send(error(failure, framing)).await,
+        };
+        if let Standing::Held(_) | Standing::Ready(_) = seen.standing {
+            self.context.metrics.held(self.waiter.queue.kind, self.since.elapsed());
+            if self.outlives_request {
+                guard.end(RequestEnd::HandedOver);
+            }
+        }
+        let mut reported = None;
+        while let Standing::Held(promise) = seen.standing {
+            let (report, now) = (LeaseReport::of(promise), Instant::now());
+            let (is_due, next) = when(reported, report.state, report.valid_for, now);
+            if is_due {
+                guard.report_to(connection);
+                sender.send(framing.encode(None, &self.held(report, seen.revision))).await;
+                let valid_for = Duration::from_millis(promise.valid_for.as_millis());
+                reported = Some((report.state, now, valid_for));
+            }
+            match changes.next(next).await {
+                Ok(()) => seen = self.look(),
+                // The caller still holds the lock.
+                Err(ending) if self.outlives_request => {
+                    return sender.send(error(ending.failure, framing)).await;
+                }
+                Err(Ending { reason, .. }) => {
+                    sender.send(lost(reason, framing)).await;
+                    return wait_for_promise_end(&self.context.node, self.waiter.lease).await;
+                }
+            }
+        }
+        sender.send(self.last_message(seen.standing, framing)).await;
+    }
+
+    /// Sends `waiting` messages, and returns the state in which the wait has ended.
+    async fn stream_wait(
+        &self,
+        sender: &MessageSender,
+        framing: Framing,
+        changes: &mut Changes,
+    ) -> Result<Seen, ApiError> {
+        let (mut sent_at, mut sent) = (None, None);
+        loop {
+            let (now, seen) = (Instant::now(), self.look());
+            let ahead = match seen.standing {
+                Standing::Waiting(ahead) => ahead,
+                Standing::TimedOut => {
+                    self.cancel().await?;
+                    continue;
+                }
+                _ => return Ok(seen),
+            };
+            let (due, next) = waiting_due(sent_at, &seen, now);
+            if due != Due::NotYet {
+                let holders = self.holders();
+                let position = Some((ahead, Vec::from_iter(holders.iter().map(|it| it.token))));
+                if due == Due::Now || position != sent {
+                    sender.send(self.waiting(ahead, holders, framing)).await;
+                    (sent_at, sent) = (Some(now), position);
+                }
+            }
+            self.check_not_behind()?;
+            changes.next(next).await.map_err(|ending| ending.failure)?;
+        }
+    }
+
+    fn last_message(&self, standing: Standing, framing: Framing) -> Bytes {
+        match standing {
+            Standing::Ready(released) => {
+                let (token, place) = (released.get(), self.waiter.token.get());
+                framing.encode(None, &BarrierMessage::Ready { token, count: self.slots, place })
+            }
+            Standing::Lost(Loss::LeaseEnded) => lost(ENDED, framing),
+            Standing::Lost(Loss::Released) => lost(RELEASED, framing),
+            _ => lost(UNCONFIRMED, framing),
+        }
+    }
+
+    fn waiting(&self, ahead: u64, holders: Vec<Place>, framing: Framing) -> Bytes {
+        let (token, lease) = (self.waiter.token.get(), HexId(self.waiter.lease.get()));
+        if self.waiter.queue.kind != QueueKind::Barrier {
+            let message = PlaceMessage::Waiting { position: ahead, token, lease, holders };
+            return framing.encode(None, &message);
+        }
+        let present = u64::from(self.slots).saturating_sub(ahead);
+        let message = BarrierMessage::Waiting { present, count: self.slots, place: token, lease };
+        framing.encode(None, &message)
+    }
+
+    fn held(&self, step: LeaseReport, revision: Revision) -> PlaceMessage {
+        let (token, lease) = (self.waiter.token.get(), HexId(self.waiter.lease.get()));
+        let valid_for_ms = step.valid_for.unwrap_or_default().as_millis();
+        let revision = revision.get();
+        match (step.state, self.waiter.queue.kind) {
+            (LeaseState::AtRisk, _) => {
+                let reason = step.reason.map(str::to_owned);
+                PlaceMessage::AtRisk { token, lease, valid_for_ms, reason }
+            }
+            (_, QueueKind::Election) => {
+                PlaceMessage::Leader { token, lease, valid_for_ms, revision }
+            }
+            (_, QueueKind::Barrier | QueueKind::Lock) => {
+                PlaceMessage::Held { token, lease, valid_for_ms, revision }
+            }
+        }
+    }
+}
+
+/// Encodes the last message of a stream whose place is lost. Barriers have the same message.
+fn lost(reason: &str, framing: Framing) -> Bytes {
+    framing.encode(None, &PlaceMessage::Lost { reason: reason.to_owned() })
+}
+
+/// Encodes the last message of a stream that failed. Barriers have the same message.
+fn error(failure: ApiError, framing: Framing) -> Bytes {
+    framing.encode(None, &PlaceMessage::Error(failure.with_applied().into_problem()))
+}
+
+/// Whether to send a `waiting` message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Due {
+    NotYet,
+    /// Only if the position or the holders have changed.
+    IfChanged,
+    Now,
+}
+
+/// Decides about a `waiting` message, and returns when to decide again at the latest.
+fn waiting_due(sent_at: Option<Instant>, seen: &Seen, now: Instant) -> (Due, Instant) {
+    // Often enough that a caller can renew its lease with each message, and needs no timer.
+    let silence = WAITING_SILENCE_MAX.min(seen.ttl.as_duration() / 3);
+    let (due, next) = match sent_at {
+        Some(at) if now < at + WAITING_INTERVAL => (Due::NotYet, at + WAITING_INTERVAL),
+        Some(at) if now < at + silence => (Due::IfChanged, at + silence),
+        _ => (Due::Now, now + silence),
+    };
+    let left = seen.valid_for.less(LOST_MESSAGE_MARGIN).min(seen.wait_left);
+    (due, next.min(now + left.as_duration()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::Span;
+
+    fn waiting(ttl_ms: u64, wait_left_ms: u64) -> Seen {
+        let (ttl, wait_left) = (Span::from_millis(ttl_ms), Span::from_millis(wait_left_ms));
+        Seen {
+            standing: Standing::Waiting(2),
+            ttl,
+            valid_for: ttl,
+            wait_left,
+            revision: Revision(3),
+        }
+    }
+
+    #[test]
+    fn waiting_messages_have_a_shortest_interval_and_end_at_the_deadline() {
+        let (now, seen) = (Instant::now(), waiting(10_000, 300));
+        assert_eq!(waiting_due(None, &seen, now), (Due::Now, now + Duration::from_millis(300)));
+        assert_eq!(waiting_due(Some(now), &seen, now), (Due::NotYet, now + WAITING_INTERVAL));
+    }
+
+    #[test]
+    fn waiting_is_repeated_after_three_seconds_or_a_third_of_the_time_to_live() {
+        let (now, ms) = (Instant::now(), Duration::from_millis);
+        for (ttl, silence) in [(60_000, ms(3_000)), (1_500, ms(500))] {
+            let (seen, due) = (waiting(ttl, 3_600_000), now + silence);
+            assert_eq!(waiting_due(None, &seen, now), (Due::Now, due));
+            assert_eq!(waiting_due(Some(now), &seen, due - ms(1)), (Due::IfChanged, due));
+            assert_eq!(waiting_due(Some(now), &seen, due), (Due::Now, due + silence));
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Tells systemd about the state of this process (sd_notify(3)).
+
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::BorrowedFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+pub(crate) use sd_notify::NotifyState;
+
+/// Sends states to systemd. Does nothing outside systemd. A failure is only logged, because the
+/// process works without these notifications.
+pub(crate) fn notify(states: &[NotifyState<'_>]) {
+    if let Some(socket) = connect() {
+        send(&socket, states, &[]);
+    }
+}
+
+/// Returns the time within which systemd expects each watchdog message, if it does.
+pub(crate) fn watchdog_limit() -> Option<Duration> {
+    sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero())
+}
+
+/// Connects to systemd. The crate `sd-notify` would not understand an abstract address.
+pub(crate) fn connect() -> Option<UnixDatagram> {
+    let address = std::env::var_os("NOTIFY_SOCKET")?;
+    let connected = UnixDatagram::unbound().and_then(|socket| {
+        match address.as_bytes().split_first() {
+            Some((b'@', name)) => socket.connect_addr(&SocketAddr::from_abstract_name(name)?)?,
+            _ => socket.connect(address)?,
+        }
+        Ok(socket)
+    });
+    connected.inspect_err(log).ok()
+}
+
+/// Sends states with at most one file descriptor.
+pub(crate) fn send(socket: &UnixDatagram, states: &[NotifyState<'_>], fds: &[BorrowedFd<'_>]) {
+    let text: String = states.iter().map(|state| format!("{state}\n")).collect();
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    assert!(fds.is_empty() || ancillary.push(SendAncillaryMessage::ScmRights(fds)));
+    let data = [IoSlice::new(text.as_bytes())];
+    if let Err(error) = sendmsg(socket, &data, &mut ancillary, SendFlags::empty()) {
+        log(&error.into());
+    }
+}
+
+fn log(error: &io::Error) {
+    tracing::debug!(%error, "cannot notify systemd");
+}
