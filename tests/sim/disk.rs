@@ -1,8 +1,8 @@
 //! Simulates a disk with one file. After a crash, only some of the unsynced writes are there.
 //!
 //! This file needs only redb, std and the seeded generator, so that the crash tests of
-//! `src/engine/storage/` and the simulator can both include it. The tests decide when the disk crashes,
-//! fails or is full.
+//! `src/engine/storage/` and the simulator can both include it. The tests decide when the disk
+//! crashes, fails or is full.
 //!
 //! A write changes the live image and is remembered. `sync_data` makes all earlier writes durable.
 //! A crash returns the durable image with any subset of the remembered writes on top, each possibly

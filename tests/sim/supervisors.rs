@@ -240,7 +240,9 @@ impl Cluster {
             }
             1..=3 if is_guarded => round.supervisor.stopped_until = until,
             4 if can_run(&round.supervisor) => round.guard = Process::default(),
-            5 if can_run(&round.supervisor) => round.guard.stopped_until = until,
+            5 if can_run(&round.supervisor) && can_run(&round.guard) => {
+                round.guard.stopped_until = until
+            }
             6 if !has_no_work => round.supervisor.inbox.push(Event::Signal(Signal::TERM)),
             7 if !has_no_work => round.supervisor.inbox.push(Event::Yield(String::new())),
             _ => return,
@@ -403,7 +405,7 @@ impl Cluster {
             }
             Ok(Outcome::Done { .. }) if request.holds => {
                 round.is_granted = true;
-                if self.rng.chance(1, 8) {
+                if self.rng.chance(1, 4) {
                     round.supervisor.stopped_until = now + self.rng.below(4_000 * MILLISECOND);
                 }
                 Some(Event::Granted(Validity { ttl: round.ttl, until: valid_until }))

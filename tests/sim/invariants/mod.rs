@@ -30,7 +30,6 @@
 //! | K6 | linearizable reads see all acknowledged writes | `read_confirmed`, `histories` |
 //! | K7 | after the faults the cluster heals and answers every request | `run.rs` |
 //! | L1 | a lease does not end before its time | `holder_exclusive` |
-//! | L2 | no supervised work outlives its lease | `supervisors.rs` |
 //! | L2 | a lease that nobody keeps alive ends in time | `lease_ends`, `run.rs` |
 //! | L3 | a deposed leader ends no lease | `lock_order` |
 //! | L5 | a lock has no more holders than slots, and tokens increase | `lock_order` |
@@ -38,6 +37,7 @@
 //! | L7 | an ended lease holds no place in a queue | `lock_order` |
 //! | L8 | places are granted in the order of the queue | `lock_order` |
 //! | L9 | a node extends no lease without the entries that affect it | `holder_exclusive` |
+//! | L10 | no supervised work outlives its lease | `supervisors.rs` |
 //! | W1 | a watch delivers revisions in order | `watch_complete` |
 //! | W2 | a watch delivers each event once | `watch_complete` |
 //! | W3 | a watch leaves no event out | `watch_complete` |
@@ -57,9 +57,9 @@
 //! | | all members have the same index for their configuration | `run.rs` |
 //! | | the times of holds are those of the leader's wall clock | `hold_time` |
 //!
-//! `quorumd::engine::raft::check` also checks R12 and R13 within a process, after each poll. L4 is about
-//! reads under a leader's lease, which do not exist here. W10 is about access rules of the local
-//! API, which is not simulated.
+//! `quorumd::engine::raft::check` also checks R12 and R13 within a process, after each poll. L4 is
+//! about reads under a leader's lease, which do not exist here. W10 is about access rules of the
+//! local API, which is not simulated.
 
 pub mod catches_up;
 pub mod claim_kept;

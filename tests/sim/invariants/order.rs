@@ -1,8 +1,8 @@
 //! Checks that a node can start again from its disks: the log begins at the saved state or before,
 //! and the saved state is not ahead of the durable log (braft#461, etcd#13766).
 //!
-//! This file also checks that the applied index never decreases. `quorumd::engine::raft::check` compares
-//! the commit and applied indexes within a process.
+//! This file also checks that the applied index never decreases. `quorumd::engine::raft::check`
+//! compares the commit and applied indexes within a process.
 
 use std::collections::BTreeMap;
 
