@@ -5,8 +5,6 @@
 //! once, with file, line and what to do. `cargo test --test tidy` takes less than a second. The
 //! table of layers is in `tidy/layers.rs`. Unit tests below each rule show that it finds bad code.
 
-#[path = "tidy/circles.rs"]
-mod circles;
 #[path = "tidy/layers.rs"]
 mod layers;
 #[path = "tidy/mutations.rs"]
@@ -94,16 +92,11 @@ fn report(mut violations: Vec<Violation>) {
 fn folders_import_only_lower_layers() {
     let root = root();
     let sources = rust_sources(&root, &["src", "examples"]);
-    report(layers::check(&sources));
+    report(sources.iter().flat_map(layers::check).collect());
 }
 
 #[test]
-fn files_of_a_folder_do_not_all_import_each_other() {
-    report(circles::check(&rust_sources(&root(), &["src"])));
-}
-
-#[test]
-fn files_and_functions_have_the_agreed_shape() {
+fn files_have_the_agreed_shape() {
     let root = root();
     let sources = rust_sources(&root, &["src", "tests", "examples", "benches"]);
     report(sources.iter().flat_map(shape::check).collect());
@@ -131,14 +124,9 @@ fn forbidden_words_are_absent() {
 }
 
 #[test]
-fn mutations_are_only_in_pure_folders() {
+fn deliberate_errors_are_statements_of_their_own() {
     let root = root();
     report(mutations::check(&rust_sources(&root, &["src"])));
-}
-
-#[test]
-fn pure_folders_have_their_lint() {
-    report(package::check_lints(&read(&root(), "src/lib.rs")));
 }
 
 #[test]

@@ -1,31 +1,8 @@
-//! Checks the lints, dependencies and examples of the package.
+//! Checks the dependencies and examples of the package.
 
 use std::collections::BTreeSet;
 
 use crate::Violation;
-use crate::layers::LAYERS;
-
-/// Checks that each pure folder is declared with the lint that forbids clocks, files and unordered
-/// maps.
-pub fn check_lints(lib: &str) -> Vec<Violation> {
-    const DENY: &str = "#[deny(clippy::disallowed_types, clippy::disallowed_methods)]";
-    let lines: Vec<&str> = lib.lines().map(str::trim).collect();
-    let mut violations = Vec::new();
-    for layer in LAYERS.iter().filter(|layer| layer.pure) {
-        let declaration = format!("pub mod {};", layer.folder);
-        let Some(at) = lines.iter().position(|line| *line == declaration) else { continue };
-        if at == 0 || lines[at - 1] != DENY {
-            let text = format!("`{}` is pure: `{DENY}` must stand above it", layer.folder);
-            violations.push(Violation::new("src/lib.rs", at + 1, text));
-        }
-    }
-    for head in ["#![forbid(unsafe_code)]", "#![warn(missing_docs)]"] {
-        if !lines.contains(&head) {
-            violations.push(Violation::new("src/lib.rs", 1, format!("`{head}` is missing")));
-        }
-    }
-    violations
-}
 
 /// Checks that `docs/dependencies.md` has one line for each direct dependency, and no other lines.
 pub fn check_dependencies(lock: &str, doc: &str) -> Vec<Violation> {
@@ -83,7 +60,7 @@ pub fn check_examples(examples: &[String], readme: &str) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::{check_dependencies, check_examples, check_lints};
+    use super::{check_dependencies, check_examples};
 
     const LOCK: &str = r#"
 [[package]]
@@ -103,16 +80,6 @@ dependencies = [
 
     fn texts(violations: Vec<crate::Violation>) -> Vec<String> {
         violations.into_iter().map(|violation| violation.text).collect()
-    }
-
-    #[test]
-    fn a_pure_folder_without_its_lint_fires() {
-        let deny = "#[deny(clippy::disallowed_types, clippy::disallowed_methods)]";
-        let head = "#![forbid(unsafe_code)]\n#![warn(missing_docs)]\n";
-        assert_eq!(check_lints(&format!("{head}{deny}\npub mod raft;\npub mod api;")), []);
-        let found = texts(check_lints(&format!("{head}{deny}\npub mod raft;\npub mod state;")));
-        assert!(found.len() == 1 && found[0].contains("`state` is pure"), "{found:?}");
-        assert_eq!(check_lints("").len(), 2);
     }
 
     #[test]

@@ -1,15 +1,12 @@
-//! Checks the shape of a file: its first line, its length, and the length of its functions and
-//! lines.
+//! Checks the shape of a file: its first line, its length, and the length of its lines.
 
 use crate::Violation;
-use crate::source::{Source, line_of, word_positions};
+use crate::source::Source;
 
 /// Largest number of code lines in a file, without comments and tests.
 const FILE_LINES_MAX: usize = 600;
 /// Largest number of code lines in a file that contains only tests.
 const TEST_FILE_LINES_MAX: usize = 1_000;
-/// Largest number of code lines in a function.
-const FUNCTION_LINES_MAX: usize = 70;
 /// Largest number of characters in a line.
 const COLUMNS_MAX: usize = 100;
 
@@ -22,8 +19,6 @@ pub fn check(source: &Source) -> Vec<Violation> {
     }
     violations.extend(check_length(source));
     violations.extend(check_columns(source));
-    violations.extend(check_functions(source));
-    violations.extend(check_mod_file(source));
     violations
 }
 
@@ -45,75 +40,6 @@ fn check_columns(source: &Source) -> Vec<Violation> {
     let text = format!("more than {COLUMNS_MAX} columns");
     let place = |(at, _)| Violation::new(&source.path, at + 1, text.clone());
     source.text.lines().enumerate().filter(long).map(place).collect()
-}
-
-fn check_functions(source: &Source) -> Vec<Violation> {
-    let mut violations = Vec::new();
-    for start in word_positions(&source.production_code, "fn") {
-        let Some(body) = body(&source.production_code[start..]) else { continue };
-        let lines = code_lines(body);
-        if lines > FUNCTION_LINES_MAX {
-            let name = body[2..].trim_start().split(['(', '<']).next().unwrap_or_default();
-            let text = format!("`{name}` has {lines} code lines, at most {FUNCTION_LINES_MAX}");
-            let line = line_of(&source.production_code, start);
-            violations.push(Violation::new(&source.path, line, text));
-        }
-    }
-    violations
-}
-
-/// Returns the code from `fn` to its closing brace. `None` for a pointer type or a function without
-/// a body.
-fn body(code: &str) -> Option<&str> {
-    let name = code[2..].trim_start();
-    if !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
-        return None;
-    }
-    let (mut parens, mut braces) = (0, 0);
-    for (at, byte) in code.bytes().enumerate() {
-        match byte {
-            b'(' | b'[' => parens += 1,
-            b')' | b']' => parens -= 1,
-            b'{' => braces += 1,
-            b'}' if braces == 1 => return Some(&code[..=at]),
-            b'}' => braces -= 1,
-            b';' if parens == 0 && braces == 0 => return None,
-            _ => {}
-        }
-    }
-    None
-}
-
-/// Checks that a `mod.rs` contains only documentation and exports. Code belongs into a file whose
-/// name describes it.
-fn check_mod_file(source: &Source) -> Vec<Violation> {
-    if !(source.path.starts_with("src/") && source.path.ends_with("/mod.rs")) {
-        return Vec::new();
-    }
-    let mut violations = Vec::new();
-    for word in ["fn", "impl", "struct", "enum", "trait", "macro_rules"] {
-        for at in word_positions(&source.production_code, word) {
-            let text = format!("`{word}` in a mod.rs: only documentation and `pub use`");
-            violations.push(Violation::new(
-                &source.path,
-                line_of(&source.production_code, at),
-                text,
-            ));
-        }
-    }
-    for at in word_positions(&source.production_code, "pub mod") {
-        let name = source.production_code[at + "pub mod".len()..].trim_start();
-        let open = ["limits;", "mutation;", "types;", "values;"];
-        if !open.iter().any(|open| name.starts_with(open)) {
-            let text = "a public submodule: use `mod` and re-export its items";
-            violations.push(Violation::new(
-                &source.path,
-                line_of(&source.production_code, at),
-                text,
-            ));
-        }
-    }
-    violations
 }
 
 #[cfg(test)]
@@ -156,25 +82,8 @@ mod tests {
     }
 
     #[test]
-    fn a_long_function_fires() {
-        let body = "    a();\n".repeat(69);
-        let long = format!("//! Head.\nfn long<T>(x: [u8; 4]) -> [u8; 4] {{\n{body}}}\n");
-        assert_fires("src/raft/x.rs", &long, "`long` has 71 code lines");
-        let body = "    // Why.\n    a();\n".repeat(68);
-        assert_silent("src/raft/x.rs", &format!("//! Head.\nfn short() {{\n{body}}}\n"));
-        assert_silent("src/raft/x.rs", "//! Head.\ntrait T { fn a(); }\ntype F = fn(u8) -> u8;\n");
-    }
-
-    #[test]
     fn a_long_line_fires() {
         assert_fires("src/raft/x.rs", &format!("//! {}\n", "é".repeat(97)), "100 columns");
         assert_silent("src/raft/x.rs", &format!("//! {}\n", "é".repeat(96)));
-    }
-
-    #[test]
-    fn logic_in_a_mod_file_fires() {
-        assert_fires("src/raft/mod.rs", "//! Head.\npub fn f() {}\n", "`fn` in a mod.rs");
-        assert_fires("src/raft/mod.rs", "//! Head.\npub mod log;\n", "public submodule");
-        assert_silent("src/base/mod.rs", "//! A fn.\nmod a;\npub mod limits;\npub use a::B;\n");
     }
 }

@@ -34,7 +34,8 @@ impl Source {
     pub fn test_modules(&self) -> Vec<String> {
         let folder = self.path.rsplit_once('/').map_or("", |(folder, _)| folder);
         let declared = self.code.split(TEST_MARK).skip(1).filter_map(|rest| {
-            let name = rest.trim_start().strip_prefix("mod ")?.split_once(';')?.0;
+            let rest = rest.trim_start().trim_start_matches("pub(crate) ");
+            let name = rest.strip_prefix("mod ")?.split_once(';')?.0;
             name.bytes().all(is_word).then(|| format!("{folder}/{name}.rs"))
         });
         declared.collect()
@@ -44,21 +45,14 @@ impl Source {
     pub fn into_test(self) -> Self {
         Self { production_code: blank(&self.code), is_test: true, ..self }
     }
-
-    /// Returns the folder under `src/` that contains this file. `bin` and `examples` count as
-    /// folders. The crate root has none.
-    pub fn folder(&self) -> Option<&str> {
-        let (first, rest) = self.path.split_once('/')?;
-        match first {
-            "src" => rest.split_once('/').map(|(folder, _)| folder),
-            other => Some(other),
-        }
-    }
 }
 
 /// Returns true if the name or the folder of a file shows that it contains only tests.
 fn is_test_file(path: &str) -> bool {
-    path.ends_with("_test.rs") || path.starts_with("tests/") || path.starts_with("benches/")
+    path.ends_with("_test.rs")
+        || path.contains("/tests/")
+        || path.starts_with("tests/")
+        || path.starts_with("benches/")
 }
 
 /// Returns the line number of a position, counted from 1.
@@ -247,15 +241,6 @@ mod tests {
         assert_eq!(Source::new("src/x/mod.rs", text).test_modules(), ["src/x/b.rs"]);
         let source = Source::new("src/x/b.rs", "fn a() {}").into_test();
         assert!(source.is_test && source.production_code.trim().is_empty());
-    }
-
-    #[test]
-    fn folders_are_known_by_their_path() {
-        let folder = |path| Source::new(path, "").folder().map(str::to_owned);
-        assert_eq!(folder("src/watch/mod.rs").as_deref(), Some("watch"));
-        assert_eq!(folder("src/wire/deep/x.rs").as_deref(), Some("wire"));
-        assert_eq!(folder("src/lib.rs"), None);
-        assert_eq!(folder("examples/a.rs").as_deref(), Some("examples"));
     }
 
     #[test]

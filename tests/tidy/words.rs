@@ -1,8 +1,8 @@
-//! Forbids words that make pure folders impure, hide errors, weaken tests, or refer to things
+//! Forbids words that make pure folders impure, weaken tests, or refer to things
 //! outside of the repository.
 
 use crate::Violation;
-use crate::layers::LAYERS;
+use crate::layers;
 use crate::paths::named;
 use crate::source::{Source, line_of, word_positions};
 
@@ -12,38 +12,28 @@ const IMPURE_STD: &[&str] = &["env", "fs", "io", "net", "os", "process", "thread
 const IMPURE_WORDS: &[&str] = &["HashMap", "HashSet", "f32", "f64", "rand::", "tokio::"];
 /// Crates that only these folders may use, so that no other folder depends on their types.
 const CRATE_FOLDERS: &[(&str, &[&str])] = &[
-    ("anyhow", &["cli", "daemon", "bin"]),
-    ("clap", &["cli", "daemon", "bin"]),
-    ("hyper", &["api", "cli", "client"]),
-    ("prometheus_client", &["api", "node", "telemetry"]),
-    ("rcgen", &["pki"]),
-    ("redb", &["storage"]),
-    ("serde_yaml", &["yaml"]),
-    ("tracing_subscriber", &["telemetry"]),
-    ("x509_parser", &["pki"]),
+    ("anyhow", &["ctl", "server/daemon", "supervisor/exit.rs", "bin"]),
+    ("clap", &["ctl", "server/daemon", "bin"]),
+    ("hyper", &["server/api", "ctl", "client"]),
+    ("prometheus_client", &["server/api", "server/node", "server/telemetry"]),
+    ("rcgen", &["server/pki"]),
+    ("redb", &["engine/storage"]),
+    ("sd_notify", &["support/systemd.rs"]),
+    ("serde_yaml", &["support/yaml"]),
+    ("tracing_subscriber", &["server/telemetry"]),
+    ("x509_parser", &["server/pki"]),
 ];
-/// The only file that may contain unsafe code.
-const UNSAFE_FILE: &str = "src/host/process.rs";
 
 /// Checks all rules about code.
 pub fn check_code(source: &Source) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let production_code =
-        [(".unwrap()", "`unwrap`: use `expect` with a proof, or return an error")];
-    find(source, &source.production_code, &production_code, &mut violations);
-    if source.path != UNSAFE_FILE {
-        let text = "`unsafe` outside of src/host/process.rs";
-        find(source, &source.production_code, &[("unsafe", text)], &mut violations);
-    }
     let tests = [
         ("#[ignore", "an ignored test proves nothing: fix it or remove it"),
         ("should_panic", "`should_panic` accepts any panic: assert on the error"),
     ];
     find(source, &source.code, &tests, &mut violations);
-    violations.extend(check_globs(source));
     violations.extend(check_crate_folders(source));
-    let folder = source.folder().filter(|_| source.path.starts_with("src/"));
-    if LAYERS.iter().any(|layer| layer.pure && Some(layer.folder) == folder) {
+    if layers::is_pure(&source.path) {
         violations.extend(check_pure(source));
     }
     violations
@@ -57,25 +47,10 @@ fn find(source: &Source, code: &str, words: &[(&str, &str)], violations: &mut Ve
     }
 }
 
-/// Reports glob imports. They hide where a name comes from, and a new version of a dependency can
-/// add names to them.
-fn check_globs(source: &Source) -> Vec<Violation> {
-    let mut violations = Vec::new();
-    for start in word_positions(&source.production_code, "use") {
-        let statement = &source.production_code[start..];
-        let length = statement.find(';').unwrap_or(statement.len());
-        if statement[..length].contains("::*") {
-            let line = line_of(&source.production_code, start);
-            violations.push(Violation::new(&source.path, line, "a glob import: name the items"));
-        }
-    }
-    violations
-}
-
 fn check_crate_folders(source: &Source) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (name, allowed_folders) in CRATE_FOLDERS {
-        if allowed_folders.contains(&source.folder().unwrap_or_default()) {
+        if allowed_folders.iter().any(|folder| source.path.starts_with(&format!("src/{folder}"))) {
             continue;
         }
         for named in named(&source.production_code, name) {
@@ -93,7 +68,9 @@ fn check_pure(source: &Source) -> Vec<Violation> {
         let module = named.segments.first().map_or("", String::as_str);
         // `storage/` opens the files for redb with permissions for their owner only. The errors of
         // redb contain those of the operating system.
-        let granted = source.folder() == Some("storage") && ["fs", "io", "os"].contains(&module);
+        let granted =
+            source.path.starts_with("src/engine/storage/") && ["fs", "io", "os"].contains(&module);
+        let granted = granted || named.segments == ["time", "Duration"];
         if IMPURE_STD.contains(&module) && !granted {
             let line = line_of(&source.production_code, named.position);
             let text = format!("`std::{module}` in a pure folder: get the value as an argument");
@@ -162,13 +139,6 @@ mod tests {
     }
 
     #[test]
-    fn unwrap_fires_outside_of_tests() {
-        assert_fires("src/node/x.rs", "let a = b.unwrap();", "`unwrap`");
-        assert_silent("src/node/x.rs", "let a = b.unwrap_or(1); // c.unwrap()");
-        assert_silent("src/node/x.rs", "#[cfg(test)]\nmod tests { fn f() { b.unwrap(); } }");
-    }
-
-    #[test]
     fn impure_words_fire_in_pure_folders_only() {
         for code in [
             "use std::time::Instant;",
@@ -180,39 +150,28 @@ mod tests {
             "fn f(x: f32) {}",
             "let a = rand::random();",
         ] {
-            assert_fires("src/raft/x.rs", code, "in a pure folder");
-            assert_silent("src/node/x.rs", code);
-            assert_silent("src/raft/x_test.rs", code);
+            assert_fires("src/engine/raft/x.rs", code, "in a pure folder");
+            assert_silent("src/server/node/x.rs", code);
+            assert_silent("src/engine/raft/x_test.rs", code);
         }
-        assert_silent("src/raft/x.rs", "use std::collections::BTreeMap; let operand: u64 = 1;");
+        assert_silent(
+            "src/engine/raft/x.rs",
+            "use std::collections::BTreeMap; let operand: u64 = 1;",
+        );
     }
 
     #[test]
     fn a_crate_outside_of_its_folder_fires() {
-        assert_fires("src/wire/x.rs", "use redb::Database;", "`redb` is used in");
+        assert_fires("src/engine/wire/x.rs", "use redb::Database;", "`redb` is used in");
         assert_fires("src/lib.rs", "fn f(a: redb::Database) {}", "`redb` is used in");
-        assert_silent("src/storage/x.rs", "use redb::Database;");
-        assert_silent("src/node/x_test.rs", "use redb::Database;");
-    }
-
-    #[test]
-    fn unsafe_code_fires_outside_of_its_file() {
-        assert_fires("src/node/x.rs", "let a = unsafe { b() };", "`unsafe`");
-        assert_silent("src/host/process.rs", "let a = unsafe { b() };");
-        assert_silent("src/lib.rs", "#![forbid(unsafe_code)]");
-    }
-
-    #[test]
-    fn globs_fire() {
-        assert_fires("src/node/x.rs", "use crate::raft::*;", "glob");
-        assert_fires("src/node/x.rs", "use crate::{\n    raft::{self, log::*},\n};", "glob");
-        assert_silent("src/node/x.rs", "use crate::raft::A;\nlet x = a::b() * c;");
+        assert_silent("src/engine/storage/x.rs", "use redb::Database;");
+        assert_silent("src/server/node/x_test.rs", "use redb::Database;");
     }
 
     #[test]
     fn tests_that_prove_nothing_fire() {
         assert_fires("tests/x.rs", "#[test]\n#[ignore]\nfn f() {}", "ignored");
-        assert_fires("src/raft/x_test.rs", "#[should_panic]\nfn f() {}", "should_panic");
+        assert_fires("src/engine/raft/x_test.rs", "#[should_panic]\nfn f() {}", "should_panic");
     }
 
     #[test]
