@@ -1664,7 +1664,7 @@ components:
       minimum: 0
       maximum: 18446744073709551615
       examples: [42]
-    # tests/openapi.rs writes the rest from src/client/messages/, and keeps only the examples.
+    # tests/openapi.rs writes the rest from src/client/messages/, and keeps the examples.
     AccessAnswer:
       description: "The answer to `GET /v1/access`."
       examples:

@@ -1,44 +1,27 @@
-//! quorumd: cluster coordination as a sidecar.
+//! The Rust client of quorumd, a sidecar for distributed locks, leader election and configuration.
 //!
-//! | to see how | read |
-//! |---|---|
-//! | a request finds its handler | `api/http/route.rs` |
-//! | a key is written | `api/kv.rs`, `replica/requests/mod.rs`, `state/keys/mod.rs` |
-//! | a lock is taken | `api/lock.rs`, `api/shared/place.rs`, `state/queue/mod.rs` |
-//! | a lease expires | `replica/leases/expiry.rs` |
-//! | a certificate is renewed | `enroll/renew.rs` asks, `enroll/issuer.rs` signs |
-//! | `quorumctl lock` kills its command | `supervisor/`: `keep.rs`, else `guard.rs` |
-//! | the daemon starts | `daemon/run.rs`, `daemon/services.rs` |
+//! ```no_run
+//! use quorumd::client::{AcquireOptions, Client, Error};
 //!
-//! The modules, lowest layer first. `tests/tidy/layers.rs` lists what each one may use. A module
-//! marked *pure* reads no clock, does no input or output and starts no thread.
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Error> {
+//!     // The daemon of this host: $QUORUMD_SOCKET, or /run/quorumd/quorumd.sock.
+//!     let client = Client::from_env();
+//!     let lock = client.lock("migrate", &AcquireOptions::default()).await?;
+//!     tokio::select! {
+//!         written = client.put("app/schema", "42") => println!("revision {}", written?.revision),
+//!         loss = lock.lost() => eprintln!("lost the lock: {}", loss.reason()),
+//!     }
+//!     lock.release().await?;
+//!     Ok(())
+//! }
+//! ```
 //!
-//! - [`base`]: types that all layers share
-//! - [`raft`]: the consensus protocol (pure)
-//! - [`state`]: the replicated state machine (pure)
-//! - [`watch`]: recent history and the position of each watcher in it (pure)
-//! - [`wire`]: encoding of everything that is stored or sent between processes
-//! - [`storage`]: the durable log and the durable state
-//! - [`replica`]: one member as a synchronous object that receives events and returns actions
-//! - [`os`]: small helpers for files, times and random bytes
-//! - [`pki`]: certificates and TLS settings
-//! - [`peer`]: connections between daemons
-//! - [`node`]: the running daemon: threads and tasks around one replica
-//! - [`enroll`]: how a host joins the cluster: tokens, certificates, the change of members
-//! - [`host`]: services for the processes of this host: identity of callers, access rules
-//! - `file_watch`: tells when files may have changed
-//! - [`telemetry`]: logs and metrics
-//! - [`messages`]: the JSON of the local API
-//! - [`api`]: the local HTTP API
-//! - [`client`]: an asynchronous client of the local API
-//! - `yaml`: YAML files whose mistakes are reported with line and column
-//! - [`config`]: the configuration file of the daemon
-//! - `files`: files that are rendered from keys, and directories that are published as keys
-//! - `address`: an IP address that moves between hosts
-//! - [`daemon`]: starts, reloads and stops the process
-//! - [`cli`]: the command line `quorumctl`
-//!
-//! With the feature `client` alone, the library contains only the client and what it uses.
+//! Start at [`client::Client`]. [`messages`] has the JSON of the HTTP API as Rust types. Only these
+//! two modules are supported. To build them without the daemon, turn the default features off and
+//! the feature `client` on.
+
+// docs/architecture.md is the map of the other modules.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
@@ -49,6 +32,7 @@
     clippy::unimplemented,
     clippy::print_stdout
 )]
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 // The simulator's disk (`tests/sim/disk.rs`) imports this library as `quorumd`. The unit tests of

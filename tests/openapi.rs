@@ -1,5 +1,5 @@
-//! Writes the schemas of `docs/openapi.yaml` from the types of `src/client/messages/`, and fails if the
-//! file differs. With `UPDATE_GOLDENFILES=1` it replaces them.
+//! Writes the schemas of `docs/openapi.yaml` from the types of `src/client/messages/`, and fails if
+//! the file differs. With `UPDATE_GOLDENFILES=1` it replaces them.
 
 #![allow(clippy::disallowed_methods, reason = "this test can write the file that it compares")]
 
@@ -13,7 +13,8 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 /// The line after which the file is generated.
-const MARK: &str = "    # tests/openapi.rs writes the rest from src/client/messages/, and keeps only the examples.\n";
+const MARK: &str =
+    "    # tests/openapi.rs writes the rest from src/client/messages/, and keeps the examples.\n";
 
 /// A type that a path refers to, or that has examples. The types inside it need no entry.
 struct Root {

@@ -1,6 +1,6 @@
 //! Parses durations as people write them, in requests, configuration files and on the command line.
 
-use crate::base::Span;
+use super::Span;
 
 /// The spellings of each unit and its length in microseconds, from the longest unit to the
 /// shortest. The spellings are those of systemd.time(7), without the units whose length is not

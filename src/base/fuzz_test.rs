@@ -15,7 +15,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::base::Rng;
+use super::Rng;
 
 /// Name and seed of the running case. Prints them when the case panics.
 struct Case<'a>(&'a str, u64);

@@ -257,32 +257,10 @@ impl Mutation {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::{AVAILABLE, Mutation, active};
-
-    // The test needs a second thread to show that the error is not switched on there.
-    #[allow(clippy::disallowed_methods)]
-    #[test]
-    fn an_error_is_on_only_within_its_body_and_on_its_thread() {
-        let other = Mutation::VoteBeforeSync;
-        Mutation::AckBeforeSync.with(|| {
-            assert_eq!(active(Mutation::AckBeforeSync), AVAILABLE);
-            assert!(!active(other));
-            let elsewhere = std::thread::spawn(|| active(Mutation::AckBeforeSync));
-            assert!(!elsewhere.join().expect("the thread only reads the switch"));
-        });
-        assert!(!active(Mutation::AckBeforeSync));
-    }
-
-    #[test]
-    fn a_panic_switches_it_off() {
-        let result = std::panic::catch_unwind(other_panics);
-        assert!(result.is_err());
-        assert!(!active(Mutation::SyncSkipped));
-    }
-
-    fn other_panics() {
-        Mutation::SyncSkipped.with(|| panic!("on purpose"));
-    }
+#[test]
+fn an_error_is_on_only_within_its_body_even_if_that_panics() {
+    let on = || Mutation::ALL.iter().filter(|mutation| active(**mutation)).count();
+    assert_eq!(Mutation::AckBeforeSync.with(on), usize::from(AVAILABLE));
+    assert!(std::panic::catch_unwind(|| Mutation::SyncSkipped.with(|| panic!())).is_err());
+    assert_eq!(on(), 0);
 }

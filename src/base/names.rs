@@ -129,9 +129,8 @@ impl NamePattern {
 mod tests {
     use bytes::Bytes;
 
-    use crate::base::Rng;
-
     use super::{KeyRange, NamePattern};
+    use crate::base::Rng;
 
     fn key(text: &'static str) -> KeyRange {
         KeyRange::Key(Bytes::from_static(text.as_bytes()))

@@ -4,7 +4,7 @@ use hyper::Method;
 
 use super::call::{Call, Client};
 use super::error::Error;
-use crate::client::messages::{AccessAnswer, AccessCheckAnswer, AccessCheckRequest};
+use super::messages::{AccessAnswer, AccessCheckAnswer, AccessCheckRequest};
 
 impl Client {
     /// Returns the access rules. Only administrators may request them.

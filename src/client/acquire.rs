@@ -11,10 +11,10 @@ use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
 use super::hold::Hold;
-use super::own_lease::{Lease, OwnLease};
-use crate::client::messages::{
+use super::messages::{
     AcquireRequest, CampaignRequest, Code, DurationText, HexId, Mode, Place, PlaceMessage,
 };
+use super::own_lease::{Lease, OwnLease};
 
 /// How long to wait for the first confirmation of the lease.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
@@ -187,9 +187,7 @@ impl Acquiring {
                 let left = self.wait_left().unwrap_or(RESUME_WITHIN);
                 let waited =
                     Duration::from_secs(left.as_secs().saturating_add(1)).min(RESUME_WITHIN);
-                timeout(waited, self.ask_again())
-                    .await
-                    .map_err(|_| Error::TimedOut { waited })??;
+                timeout(waited, self.resend()).await.map_err(|_| Error::TimedOut { waited })??;
                 continue;
             };
             let lease = own.lease().clone();
@@ -244,7 +242,7 @@ impl Acquiring {
     pub(crate) async fn enter(&mut self) -> Result<(), Error> {
         self.lease().await?;
         self.since = Instant::now();
-        match self.ask().await {
+        match self.send().await {
             Err(error) if !self.is_overdue() && error.code() != Some(Code::TooManyRequests) => {
                 self.recover(error)
             }
@@ -253,7 +251,7 @@ impl Acquiring {
     }
 
     /// Asks for the place, which is the same as before if the lease is.
-    async fn ask(&mut self) -> Result<(), Error> {
+    async fn send(&mut self) -> Result<(), Error> {
         let wait = self.wait_left().map(DurationText);
         let lease = Some(self.lease().await?);
         let call = match &self.wanted {
@@ -279,10 +277,10 @@ impl Acquiring {
         Ok(())
     }
 
-    async fn ask_again(&mut self) -> Result<(), Error> {
+    async fn resend(&mut self) -> Result<(), Error> {
         loop {
             sleep(RESUME_PAUSE).await;
-            match self.ask().await {
+            match self.send().await {
                 Ok(()) => return Ok(()),
                 Err(error) => self.recover(error)?,
             }

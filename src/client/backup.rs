@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::call::{Call, Client, ReadOptions};
 use super::connection::Lines;
 use super::error::Error;
-use crate::client::messages::RestoreAnswer;
+use super::messages::RestoreAnswer;
 
 impl Client {
     /// Returns a backup of all keys that are not attached to a lease. It arrives in chunks. If the

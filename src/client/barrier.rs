@@ -8,7 +8,7 @@ use hyper::Method;
 use super::call::{Call, Client, WriteOptions, message};
 use super::connection::Lines;
 use super::error::Error;
-use crate::client::messages::{
+use super::messages::{
     BarrierLeaveAnswer, BarrierMessage, BarrierRequest, BarrierView, BarriersAnswer, DurationText,
 };
 

@@ -4,7 +4,7 @@ use hyper::Method;
 
 use super::call::{Call, Client};
 use super::error::Error;
-use crate::client::messages::{CaAnswer, CaFinishRequest};
+use super::messages::{CaAnswer, CaFinishRequest};
 
 impl Client {
     /// Returns what this node knows about the authority, its rotation and all certificates.

@@ -15,10 +15,10 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use super::clock::BootInstant;
-use super::connection::{Answer, Connections, Lines, RequestBody};
+use super::connection::{Connections, Lines, RawResponse, RequestBody};
 use super::error::Error;
+use super::messages::{Applied, DurationText, Problem};
 use super::retry::{REPEAT_WITHIN, Retries};
-use crate::client::messages::{Applied, DurationText, Problem};
 use crate::support::os::random_bytes;
 
 /// The bytes of names and values that are percent-encoded in a path or a query.
@@ -279,7 +279,7 @@ impl Client {
     }
 
     /// Sends a request, and retries it if its options allow that. Returns only successful answers.
-    pub(super) async fn answer(&self, call: &Call) -> Result<Answer, Error> {
+    pub(super) async fn answer(&self, call: &Call) -> Result<RawResponse, Error> {
         let Some(retry_for) = call.retry_for else { return self.once(call).await };
         assert!(call.has_idempotency_key, "a write without an idempotency key cannot be retried");
         let mut sent = BootInstant::now();
@@ -311,19 +311,19 @@ impl Client {
 
     /// Sends a request like [`Client::answer`], and parses the JSON of the answer.
     pub(super) async fn json<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
-        let answer = self.answer(call).await?;
-        let status = answer.head.status.as_u16();
-        serde_json::from_slice(&answer.body).map_err(|error| Error::unexpected(status, error))
+        let response = self.answer(call).await?;
+        let status = response.head.status.as_u16();
+        serde_json::from_slice(&response.body).map_err(|error| Error::unexpected(status, error))
     }
 
-    async fn once(&self, call: &Call) -> Result<Answer, Error> {
+    async fn once(&self, call: &Call) -> Result<RawResponse, Error> {
         let waited = call.timeout + ANSWER_GRACE;
-        let answer = tokio::time::timeout(waited, self.connections.send_request(call.request()?));
-        let answer = answer.await.map_err(|_| Error::TimedOut { waited })??;
-        if answer.head.status.is_success() {
-            return Ok(answer);
+        let response = tokio::time::timeout(waited, self.connections.send_request(call.request()?));
+        let response = response.await.map_err(|_| Error::TimedOut { waited })??;
+        if response.head.status.is_success() {
+            return Ok(response);
         }
-        Err(problem(answer.head.status.as_u16(), &answer.body))
+        Err(problem(response.head.status.as_u16(), &response.body))
     }
 
     /// Sends a request whose body arrives in chunks, and parses the JSON of the answer. There is no
@@ -334,12 +334,12 @@ impl Client {
         chunks: mpsc::Receiver<Bytes>,
     ) -> Result<T, Error> {
         let request = call.request()?.map(|_| RequestBody::Chunks(chunks));
-        let answer = self.connections.send_request(request).await?;
-        let status = answer.head.status;
+        let response = self.connections.send_request(request).await?;
+        let status = response.head.status;
         if !status.is_success() {
-            return Err(problem(status.as_u16(), &answer.body));
+            return Err(problem(status.as_u16(), &response.body));
         }
-        let json = serde_json::from_slice(&answer.body);
+        let json = serde_json::from_slice(&response.body);
         json.map_err(|error| Error::unexpected(status.as_u16(), error))
     }
 

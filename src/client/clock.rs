@@ -45,8 +45,9 @@ impl BootInstant {
 
     /// Returns until when a lease is valid whose `valid_for_ms` was requested at this instant.
     ///
-    /// NTP can slow `CLOCK_BOOTTIME` down by a tenth, and does not steer the daemon's clock. Fifteen
-    /// sixteenths then last 104 % of `valid_for_ms`, and the daemon's margin ends at 106.7 %.
+    /// NTP can slow `CLOCK_BOOTTIME` down by a tenth, and does not steer the daemon's clock.
+    /// Fifteen sixteenths then last 104 % of `valid_for_ms`, and the daemon's margin ends at 106.7
+    /// %.
     #[doc(hidden)]
     pub fn plus_validity(self, valid_for: Duration) -> Self {
         self + (valid_for - valid_for / 16)

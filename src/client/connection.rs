@@ -91,7 +91,7 @@ pub(super) struct Connections {
 }
 
 /// The status, headers and whole body of an answer.
-pub(super) struct Answer {
+pub(super) struct RawResponse {
     pub(super) head: http::response::Parts,
     pub(super) body: Bytes,
 }
@@ -109,14 +109,14 @@ impl Connections {
     pub(super) async fn send_request(
         &self,
         request: Request<RequestBody>,
-    ) -> Result<Answer, Error> {
+    ) -> Result<RawResponse, Error> {
         let (response, connection) = self.send(request).await?;
         let (head, body) = response.into_parts();
         let body = read_whole(body, head.status.as_u16()).await?;
         if !connection.sender.is_closed() {
             self.keep_idle(connection);
         }
-        Ok(Answer { head, body })
+        Ok(RawResponse { head, body })
     }
 
     /// Sends a request that is answered by a stream. The returned stream owns its connection.

@@ -6,7 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::client::messages::{Applied, Code, Problem};
+use super::messages::{Applied, Code, Problem};
 
 /// An error of a request. [`Error::applied`] states if a failed write was applied.
 #[derive(Debug, thiserror::Error)]

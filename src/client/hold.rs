@@ -15,8 +15,8 @@ use super::call::{Call, Client, WriteOptions, message};
 use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
+use super::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, RevokeAnswer};
 use super::own_lease::{Lease, OwnLease};
-use crate::client::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, RevokeAnswer};
 
 /// Why a hold ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

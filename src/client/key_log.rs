@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::error::Error;
 use super::kv::{DeleteOptions, PutCondition, PutOptions};
-use crate::client::messages::{CompactAnswer, KeyChange, KeyChangeKind, LogAnswer, Target};
+use super::messages::{CompactAnswer, KeyChange, KeyChangeKind, LogAnswer, Target};
 
 /// The options for reading the log of a key.
 #[derive(Clone, Copy, Debug, Default)]
@@ -78,8 +78,8 @@ impl Client {
             Some(KeyChange { value: Some(value), lease, revision, .. }) => {
                 let lease = lease.filter(|_| !options.no_lease);
                 let put = PutOptions { condition: PutCondition::Revision(present), lease, write };
-                let answer = self.put_with(key, value, &put).await?;
-                Undone { revision: answer.revision, value_of: Some(revision) }
+                let response = self.put_with(key, value, &put).await?;
+                Undone { revision: response.revision, value_of: Some(revision) }
             }
             _ => {
                 let delete = DeleteOptions { if_revision: Some(present), write };

@@ -6,7 +6,7 @@ use hyper::Method;
 
 use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::error::Error;
-use crate::client::messages::{
+use super::messages::{
     Code, DeleteAnswer, HexId, ListAnswer, PutAnswer, Record, TxnAnswer, TxnRequest,
 };
 
@@ -84,12 +84,12 @@ impl Client {
             .name(key.as_ref())
             .read(&options.read)
             .query_some("revision", options.revision);
-        let answer = match self.answer(&call).await {
-            Ok(answer) => answer,
+        let response = match self.answer(&call).await {
+            Ok(response) => response,
             Err(error) if error.code() == Some(Code::KeyNotFound) => return Ok(None),
             Err(error) => return Err(error),
         };
-        let headers = &answer.head.headers;
+        let headers = &response.head.headers;
         Ok(Some(Record {
             key: Bytes::copy_from_slice(key.as_ref()),
             create_revision: number(headers, "quorumd-create-revision")?,
@@ -99,7 +99,7 @@ impl Client {
                 .get("quorumd-lease")
                 .and_then(|value| value.to_str().ok())
                 .and_then(|text| text.parse().ok()),
-            value: Some(answer.body),
+            value: Some(response.body),
         }))
     }
 

@@ -8,12 +8,12 @@ use serde::de::DeserializeOwned;
 use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
 use super::error::Error;
-use super::stream::Messages;
-use crate::client::messages::{
+use super::messages::{
     ElectionMessage, ElectionView, ElectionsAnswer, GrantLeaseRequest, HexId, KeepaliveAnswer,
     LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer, LockView, LocksAnswer, ReleaseAnswer,
     RevokeAnswer,
 };
+use super::stream::Messages;
 
 /// An answer about a lease, and until when the lease is valid.
 #[derive(Clone, Copy, Debug)]

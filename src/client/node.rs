@@ -6,11 +6,11 @@ use hyper::Method;
 
 use super::call::{Call, Client, WriteOptions};
 use super::error::Error;
-use super::stream::Messages;
-use crate::client::messages::{
+use super::messages::{
     ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, LeaderAnswer, LeaderRequest,
     MembersAnswer, MembersMessage, MembersRequest, ReloadAnswer, StatusAnswer,
 };
+use super::stream::Messages;
 
 impl Client {
     /// Returns the status of this node. Needs no leader.
@@ -25,8 +25,8 @@ impl Client {
 
     /// Returns the metrics of this node, as text for Prometheus.
     pub async fn metrics(&self) -> Result<String, Error> {
-        let answer = self.answer(&Call::new(Method::GET, "/metrics")).await?;
-        Ok(String::from_utf8_lossy(&answer.body).into_owned())
+        let response = self.answer(&Call::new(Method::GET, "/metrics")).await?;
+        Ok(String::from_utf8_lossy(&response.body).into_owned())
     }
 
     /// Returns the members of the cluster.

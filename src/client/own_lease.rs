@@ -10,7 +10,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::call::{Client, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
 use super::error::Error;
-use crate::client::messages::{Bind, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
+use super::messages::{Bind, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
 
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
 /// daemon keeps a lease over its own restart, so this is longer than any restart.
@@ -55,9 +55,9 @@ impl OwnLease {
         let client = client.clone();
         // If the caller drops this future, the task still receives the new lease and revokes it.
         let granted = tokio::spawn(async move {
-            let answer = client.grant_lease(&request, &WriteOptions::default()).await?.answer;
-            let ttl = Duration::from_millis(answer.ttl_ms);
-            let lease = Lease { client, id: answer.lease, ttl, is_bound: !outlives_process };
+            let response = client.grant_lease(&request, &WriteOptions::default()).await?.answer;
+            let ttl = Duration::from_millis(response.ttl_ms);
+            let lease = Lease { client, id: response.lease, ttl, is_bound: !outlives_process };
             Ok(Self::new(lease))
         });
         granted.await.unwrap_or_else(|error| Err(Error::Broken { detail: error.to_string() }))

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::clock::BootInstant;
 use super::error::Error;
-use crate::client::messages::Applied;
+use super::messages::Applied;
 use crate::support::os::Backoff;
 
 /// All attempts end within this time from the first one that may have been applied. The cluster

@@ -4,7 +4,7 @@ use hyper::Method;
 
 use super::call::{Call, Client};
 use super::error::Error;
-use crate::client::messages::{TokenAnswer, TokenRequest, TokenView, TokensAnswer};
+use super::messages::{TokenAnswer, TokenRequest, TokenView, TokensAnswer};
 
 impl Client {
     /// Creates a join token. If the answer is lost, an unknown token may exist until it expires.

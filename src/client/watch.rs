@@ -7,7 +7,7 @@ use hyper::Method;
 use super::call::{Call, Client, message};
 use super::connection::Lines;
 use super::error::Error;
-use crate::client::messages::{Code, Target, WatchMessage};
+use super::messages::{Code, Target, WatchMessage};
 use crate::support::os::Backoff;
 
 /// Maximum time without a message before the client reconnects. The daemon sends a message at least

@@ -218,14 +218,16 @@ pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8
     let line = match parse(&mut arguments) {
         Ok(Ok(line)) => line,
         Ok(Err(error)) => return print_help_or_error(error, &arguments),
-        Err(advice) => return tell(Output::Text, &Failure::new(USAGE, advice)),
+        Err(advice) => return report_failure(Output::Text, &Failure::new(USAGE, advice)),
     };
     let output = line.output;
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return tell(Output::Text, &Failure::from(error)),
+        Err(error) => return report_failure(Output::Text, &Failure::from(error)),
     };
-    runtime.block_on(line.run(own, &arguments)).unwrap_or_else(|failure| tell(output, &failure))
+    runtime
+        .block_on(line.run(own, &arguments))
+        .unwrap_or_else(|failure| report_failure(output, &failure))
 }
 
 /// Parses a command line. An invalid one is first translated from the words of other tools, or
@@ -252,10 +254,10 @@ fn print_help_or_error(error: clap::Error, arguments: &[OsString]) -> u8 {
     }
     // No script must believe that `put KEY --help` has stored this value.
     Put::check_value(CommandLine::command(), arguments)
-        .map_or_else(|it| tell(Output::Text, &it), |()| SUCCESS)
+        .map_or_else(|it| report_failure(Output::Text, &it), |()| SUCCESS)
 }
 
-fn tell(output: Output, failure: &Failure) -> u8 {
+fn report_failure(output: Output, failure: &Failure) -> u8 {
     match output {
         _ if failure.message.is_empty() => {}
         Output::Json => {

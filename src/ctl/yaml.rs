@@ -68,9 +68,9 @@ mod tests {
 
     #[test]
     fn texts_stay_texts() {
-        let answer = json!({"a": [{"b": "no", "c": []}, [1, null]], "on": {}});
+        let response = json!({"a": [{"b": "no", "c": []}, [1, null]], "on": {}});
         let yaml = "---\na:\n  - b: \"no\"\n    c: []\n  - - 1\n    - null\n\"on\": {}";
-        assert_eq!(document(&answer).unwrap(), yaml);
+        assert_eq!(document(&response).unwrap(), yaml);
         let odd = json!({"a: b": "\"\\\n\0\x1b \u{85}\u{2028} \u{202e}\u{e0041}\u{ffff} #"});
         let yaml = document(&odd).unwrap();
         assert!(yaml.is_ascii(), "{yaml}");

@@ -15,6 +15,8 @@
 
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+#[cfg(test)]
+pub(crate) mod fixtures;
 pub mod raft;
 pub mod replica;
 pub mod state;

@@ -1,25 +1,15 @@
 //! The exit statuses of `quorumctl`, and the error that it prints when it fails.
 //!
-//! | status | means |
-//! |---|---|
-//! | 0 | done |
-//! | 1 | another error |
-//! | 2 | the command line is wrong |
-//! | 3 | the key, lease or lock does not exist |
-//! | 4 | the condition did not hold, the lock was not free or the barrier not complete in time |
-//! | 4 | `doctor` has found problems |
-//! | 5 | the daemon cannot be reached, has no leader or is not ready: nothing was changed |
-//! | 6 | the write may or may not have been applied |
-//! | 7 | the lock or the leadership was lost while it was held |
-//! | 126 | CMD cannot be run |
-//! | 127 | CMD was not found |
-//! | other | the exit status of CMD, or 128 plus the number of the signal that ended CMD |
+//! `ctl/command.rs` describes them for users. With a command, the status is that of the command, or
+//! 128 plus the number of the signal that has ended it.
 
+use std::ffi::OsStr;
 use std::io;
 
 use serde::Serialize;
 
 use crate::client::{Applied, Code, Error};
+use crate::support::os::script_fault;
 
 pub(crate) const SUCCESS: u8 = 0;
 pub(crate) const FAILED: u8 = 1;
@@ -47,6 +37,14 @@ pub(crate) struct Failure {
 impl Failure {
     pub(crate) fn new(status: u8, message: impl Into<String>) -> Self {
         Self { status, code: None, applied: None, message: message.into() }
+    }
+
+    /// Returns the failure of execve(2), with the status that a shell would give it.
+    pub(crate) fn cannot_run(program: &OsStr, error: &io::Error) -> Self {
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        let status = if is_missing { COMMAND_NOT_FOUND } else { CANNOT_RUN };
+        let reason = script_fault(program).unwrap_or_else(|| error.to_string());
+        Self::new(status, format!("cannot run {}: {reason}", program.display()))
     }
 
     /// Returns true if the same request may succeed later, when the daemon has a leader again.

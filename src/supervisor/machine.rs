@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::exit::SUCCESS;
-use super::signals::{asks_to_end, ends_waiting};
+use super::signals::asks_to_end;
 use super::timing::{KILL_AGAIN_AFTER, Validity, WorkKind};
 use crate::client::{BootInstant, Condition, HoldState, Loss};
 
@@ -117,7 +117,8 @@ pub struct Supervisor {
     phase: Phase,
     validity: Validity,
     condition: Condition,
-    /// A time for SIGKILL that no renewal moves, because the lease is lost or a command is stopping.
+    /// A time for SIGKILL that no renewal moves, because the lease is lost or a command is
+    /// stopping.
     fixed_kill_at: Option<BootInstant>,
     /// When a command is killed although its lease is valid.
     forced_kill_at: Option<BootInstant>,
@@ -313,10 +314,7 @@ impl Supervisor {
 
     /// A command decides for itself what a signal means. Other work stops.
     fn signalled(&mut self, signal: Signal) {
-        let may_end = match self.kind {
-            WorkKind::Address | WorkKind::Command => ends_waiting(signal),
-            WorkKind::Units(_) => asks_to_end(signal),
-        };
+        let may_end = self.kind.ends_on(signal);
         if may_end && !self.outcome.signal.is_some_and(asks_to_end) {
             self.outcome.signal = Some(signal);
         }

@@ -21,7 +21,7 @@ pub(crate) mod candidate;
 pub(crate) mod command;
 pub(crate) mod exit;
 mod machine;
-pub(crate) mod notices;
+pub(crate) mod reporter;
 pub(crate) mod retry;
 mod rounds;
 mod runner;
@@ -38,8 +38,8 @@ mod slew_test;
 
 pub(crate) use address::work::serve_address;
 pub(crate) use candidate::queue::Queue;
+pub(crate) use command::guarded::GuardedCommand;
 pub use command::guarded::OwnProgram;
-pub(crate) use command::guarded::Supervised;
 pub use machine::{Action, Cause, Event, Outcome, Supervisor};
 pub(crate) use single_run::{Program, SingleRun};
 pub use timing::{Validity, WorkKind};

@@ -5,15 +5,16 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
-use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
-use super::candidate::need::Need;
 use super::candidate::queue::RETRY_PAUSE;
+use super::candidate::requirement::Requirement;
 use super::candidate::{Candidate, next_turn};
-use super::exit::{CONDITION_FAILED, Failure};
+use super::exit::{CONDITION_FAILED, Failure, SUCCESS};
 use super::machine::{Event, Outcome, Supervisor};
 use super::runner::{Runner, Work, granted};
+use super::signals::status_of;
+use super::timing::WorkKind;
 use crate::client::{Acquiring, BootInstant, HexId, Hold, Place, Turn};
 
 /// After a pause all candidates return at once. The first one waits this long for a better one.
@@ -23,9 +24,6 @@ const GATHER_FOR: Duration = Duration::from_secs(1);
 pub(super) trait Task: Work {
     /// Does what is needed while nothing is held. This future may be dropped at any time.
     async fn idle(&mut self) -> io::Result<Infallible>;
-
-    /// Returns the exit status if `signal` ends this process while nothing is held.
-    fn exit_status_for(&self, signal: Signal) -> Option<u8>;
 
     /// Returns the time to live of a service that names none. `None`: that of the daemon.
     async fn service_ttl(&self) -> Option<Duration> {
@@ -40,7 +38,7 @@ pub(super) trait Task: Work {
     fn report_waiting(&mut self, position: u64, holders: &[Place]);
 
     /// Reports why this host is no candidate.
-    fn report_obstacle(&mut self, _reason: &str) {}
+    fn report_unmet(&mut self, _reason: &str) {}
 
     /// Informs the guard, and starts the work. After a failure, nothing runs.
     fn start(&mut self, hold: &Hold) -> Result<(), Failure>;
@@ -172,16 +170,16 @@ impl Runner<'_> {
     ) -> Result<Acquiring, Interruption> {
         let (client, candidate) = (self.client, wait.candidate);
         loop {
-            let obstacle = self.idle_until(candidate.obstacle(client), task).await?;
-            let obstacle = obstacle.map_err(|error| Failure::from(error).into_read_failure())?;
-            let Some((need, reason)) = obstacle else { break };
+            let unmet = self.idle_until(candidate.unmet(client), task).await?;
+            let unmet = unmet.map_err(|error| Failure::from(error).into_read_failure())?;
+            let Some((requirement, reason)) = unmet else { break };
             wait.has_begun = true;
-            task.report_obstacle(&reason);
-            let changed = timeout(wait.left(), need.changed(client, Some(&reason)));
+            task.report_unmet(&reason);
+            let changed = timeout(wait.left(), requirement.changed(client, Some(&reason)));
             if self.idle_until(changed, task).await?.is_err() {
                 return Err(Failure::new(CONDITION_FAILED, reason).into());
             }
-            if let Need::NotPaused(_) = need {
+            if let Requirement::NotPaused(_) = requirement {
                 wait.gather_until = BootInstant::now() + GATHER_FOR;
             }
         }
@@ -203,7 +201,7 @@ impl Runner<'_> {
         acquiring: &mut Acquiring,
         task: &mut impl Task,
     ) -> Result<Option<Hold>, Interruption> {
-        let (client, notices) = (self.client, self.notices);
+        let (client, reporter) = (self.client, self.reporter);
         let mut lease = acquiring.lease().await?;
         task.prepare(lease)?;
         self.idle_until(acquiring.enter(), task).await??;
@@ -211,7 +209,7 @@ impl Runner<'_> {
             let turn = async {
                 tokio::select! {
                     biased;
-                    turn = next_turn(acquiring, notices) => turn.map(Some),
+                    turn = next_turn(acquiring, reporter) => turn.map(Some),
                     () = candidate.must_leave(client, lease) => Ok(None),
                 }
             };
@@ -257,7 +255,10 @@ impl Runner<'_> {
         loop {
             tokio::select! {
                 biased;
-                signal = self.signals.next() => if let Some(status) = task.exit_status_for(signal) {
+                signal = self.signals.next() => if task.kind().ends_on(signal) {
+                    // A service that is stopped has done what it was asked to do.
+                    let is_command = task.kind() == WorkKind::Command;
+                    let status = if is_command { status_of(signal) } else { SUCCESS };
                     return Err(Interruption::Signalled(status));
                 },
                 result = &mut done => return Ok(result),

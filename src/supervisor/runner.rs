@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::machine::{Action, Cause, Event, Outcome, Supervisor};
-use super::notices::Notices;
+use super::reporter::Reporter;
 use super::signals::Signals;
 use super::timing::{Validity, WorkKind};
 use crate::client::{
@@ -43,13 +43,13 @@ pub(super) trait Work {
 /// A process that supervises work: `quorumctl`, or its guard.
 pub(super) struct Runner<'a> {
     pub(super) client: &'a Client,
-    pub(super) notices: &'a Notices,
+    pub(super) reporter: &'a Reporter,
     pub(super) signals: Signals,
 }
 
 impl<'a> Runner<'a> {
-    pub(super) fn new(client: &'a Client, notices: &'a Notices) -> io::Result<Self> {
-        Ok(Self { client, notices, signals: Signals::listen()? })
+    pub(super) fn new(client: &'a Client, reporter: &'a Reporter) -> io::Result<Self> {
+        Ok(Self { client, reporter, signals: Signals::listen()? })
     }
 
     /// Supervises running work until it has ended, and returns the hold for its release.
@@ -101,12 +101,12 @@ impl<'a> Runner<'a> {
             for action in supervisor.poll(BootInstant::now()) {
                 match action {
                     Action::InformGuard => work.inform_guard(hold),
-                    Action::Report(state) => self.notices.print_note(&change_line(&state)),
+                    Action::Report(state) => self.reporter.print_note(&change_line(&state)),
                     Action::Forward(signal) => work.forward(signal)?,
                     Action::Terminate(cause) => work.terminate(cause)?,
                     Action::Kill => {
                         if work.kill()? && !has_killed {
-                            self.notices.print_note("killing what is left with SIGKILL");
+                            self.reporter.print_note("killing what is left with SIGKILL");
                         }
                         has_killed = true;
                     }

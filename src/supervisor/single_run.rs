@@ -12,8 +12,8 @@ use rustix::process::Signal;
 use super::command::CommandTask;
 use super::command::guarded::OwnProgram;
 use super::exit::{Failure, HOLD_LOST};
-use super::notices::Notices;
-use super::retry::{patiently, unless_signalled};
+use super::reporter::Reporter;
+use super::retry::{retry_unavailable, unless_signalled};
 use super::rounds::Task;
 use super::runner::{Runner, granted};
 use super::signals::{asks_to_end, status_of};
@@ -47,11 +47,11 @@ impl<'a> SingleRun<'a> {
     pub(crate) fn new(
         client: &'a Client,
         own: &'a OwnProgram,
-        notices: &'a Notices,
+        reporter: &'a Reporter,
         ttl: Option<Duration>,
     ) -> io::Result<Self> {
         Ok(Self {
-            runner: Runner::new(client, notices)?,
+            runner: Runner::new(client, reporter)?,
             own,
             ttl,
             _watchdog: Watchdog::start(ttl),
@@ -75,7 +75,8 @@ impl<'a> SingleRun<'a> {
         let client = self.runner.client;
         let options =
             AcquireOptions { ttl: self.ttl, outlives_process: true, ..Default::default() };
-        let enter = patiently(retry_for, async || Ok(client.acquire(name, &options).await?));
+        let enter =
+            retry_unavailable(retry_for, async || Ok(client.acquire(name, &options).await?));
         let mut acquiring = self.unless_signalled(enter).await?;
         let held = self.unless_signalled(until_held(&mut acquiring)).await;
         if held.is_err() {
@@ -104,7 +105,7 @@ impl<'a> SingleRun<'a> {
             }
             Program::Unit { unit, notes } => {
                 let units = UnitGroup::new(Job::Runs(unit.clone()));
-                let mut work = UnitRun::start(&units, notes, &hold, variable, runner.notices)?;
+                let mut work = UnitRun::start(&units, notes, &hold, variable, runner.reporter)?;
                 let ended = runner.supervise(supervisor, hold, &mut work, pending()).await?;
                 work.notes.remove();
                 ended

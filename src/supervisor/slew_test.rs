@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use super::address::{Renewal, SUCCESSOR_WAITS};
 use super::machine::{Action, Event, Supervisor};
 use super::timing::{Validity, WorkKind};
 use crate::base::Span;
 use crate::base::limits::{RESTART_TTL, promise_margin};
 use crate::client::{BootInstant, Client, HexId, Reply, ScriptedDaemon};
-use crate::supervisor::address::{Renewal, SUCCESSOR_WAITS};
 
 /// Returns the time on the hardware clock while the slewed clock advances by `slewed`.
 fn on_hardware(slewed: Duration) -> Duration {

@@ -11,6 +11,9 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
+
+use super::signals::{asks_to_end, ends_waiting};
 use crate::client::{BootInstant, Hold};
 
 /// Pause between two rounds of killing. Each round also finds the processes that were forked during
@@ -47,6 +50,11 @@ pub enum WorkKind {
 }
 
 impl WorkKind {
+    /// Returns true if the signal asks the supervisor of such work to end.
+    pub(super) fn ends_on(self, signal: Signal) -> bool {
+        if let Self::Units(_) = self { asks_to_end(signal) } else { ends_waiting(signal) }
+    }
+
     /// Returns the time between SIGTERM and SIGKILL if the lease is not renewed again.
     pub(super) fn stop_time(self, ttl: Duration) -> Duration {
         // What a lease is shorter than the default is taken from the time to stop.

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use crate::supervisor::notices::Notices;
+use super::reporter::Reporter;
 use crate::support::systemd::{NotifyState, notify, watchdog_limit};
 
 /// Longest pause between two watchdog messages.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Writes a line to the journal, and shows it in `systemctl status`.
-pub(super) fn report(notices: &Notices, line: &str) {
-    notices.print_note(line);
+pub(super) fn report(reporter: &Reporter, line: &str) {
+    reporter.print_note(line);
     notify(&[NotifyState::Status(line)]);
 }
 
@@ -19,8 +19,8 @@ pub(super) fn report(notices: &Notices, line: &str) {
 pub(super) struct Watchdog(tokio::task::JoinHandle<()>);
 
 impl Watchdog {
-    /// Shortens a limit that would leave the heir too little of the time to live. Returns `None` if
-    /// systemd does not watch this process.
+    /// Shortens a limit that would leave the guard too little of the time to live. Returns `None`
+    /// if systemd does not watch this process.
     pub(super) fn start(ttl: Option<Duration>) -> Option<Self> {
         let mut limit = watchdog_limit()?;
         if let Some(shorter) = ttl.map(|ttl| ttl / 3).filter(|third| *third < limit) {

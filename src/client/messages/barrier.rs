@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::text;
-use crate::client::messages::{Bind, DurationText, HexId, Place, Problem};
+use super::{Bind, DurationText, HexId, Place, Problem, text};
 
 /// The body of `POST /v1/barriers/{name}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::text;
-use crate::client::messages::HexId;
+use super::{HexId, text};
 
 /// The answer to `GET /v1/log/{key}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
+use super::HexId;
 use super::text::{self, entry, optional, required};
-use crate::client::messages::HexId;
 
 /// A key as it is at one revision. Bytes that are not valid UTF-8 are in `key_base64` and
 /// `value_base64`.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::client::messages::{HexId, Incarnation, MemberRole, MemberView};
+use super::{HexId, Incarnation, MemberRole, MemberView};
 
 /// The role of a node in consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

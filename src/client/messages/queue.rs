@@ -5,7 +5,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::text::{self, entry, optional};
-use crate::client::messages::{DurationText, HexId, KeyName, PastHolder, Problem};
+use super::{DurationText, HexId, KeyName, PastHolder, Problem};
 
 /// Determines what keeps a lease alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::client::messages::{DurationText, MemberRole};
+use super::{DurationText, MemberRole};
 
 /// The body of `POST /v1/tokens`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

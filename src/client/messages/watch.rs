@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::client::messages::{KeyName, Problem, Record};
+use super::{KeyName, Problem, Record};
 
 /// A message of `GET /v1/watch`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

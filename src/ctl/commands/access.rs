@@ -86,9 +86,9 @@ impl Check {
     async fn run(self, session: &Session) -> Result<u8, Failure> {
         let question = self.question();
         let request = self.request()?;
-        let answer = session.client.check_access(&request).await?;
-        session.output.print(&answer, verdict(&question, &request, &answer))?;
-        Ok(if answer.allowed { SUCCESS } else { CONDITION_FAILED })
+        let response = session.client.check_access(&request).await?;
+        session.output.print(&response, verdict(&question, &request, &response))?;
+        Ok(if response.allowed { SUCCESS } else { CONDITION_FAILED })
     }
 
     fn question(&self) -> String {
@@ -154,10 +154,8 @@ pub(crate) fn groups_of(user: &User) -> Vec<u32> {
 
 fn verdict(question: &str, request: &AccessCheckRequest, answer: &AccessCheckAnswer) -> String {
     let AccessSubject { uid, gids, unit, cgroup } = &answer.subject;
-    let listed = |list: Vec<String>| match list.is_empty() {
-        true => "none".to_owned(),
-        false => list.join(", "),
-    };
+    let listed =
+        |list: Vec<String>| if list.is_empty() { "none".to_owned() } else { list.join(", ") };
     let groups = listed(gids.iter().map(u32::to_string).collect());
     let place = unit.as_ref().or(cgroup.as_ref()).map(|place| format!("; in {place}"));
     let who = format!("user {uid} (groups: {groups}{})", place.unwrap_or_default());
@@ -191,24 +189,23 @@ fn obstacle(request: &AccessCheckRequest) -> &'static str {
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
-    let answer = session.client.access_rules().await?;
+    let response = session.client.access_rules().await?;
     let mut rows = vec![["RULE", "WHO", "MAY"].map(str::to_owned).to_vec()];
-    rows.extend(answer.rules.iter().map(|rule| vec![rule.name.clone(), who(rule), may(rule)]));
+    rows.extend(response.rules.iter().map(|rule| vec![rule.name.clone(), who(rule), may(rule)]));
     let mut page = table(&rows);
-    if !answer.sees_all_users {
+    if !response.sees_all_users {
         page.push_str(
             "\nthe daemon runs in its own user namespace: no rule applies to users who are unknown \
              there",
         );
     }
-    session.output.print(&answer, page)?;
+    session.output.print(&response, page)?;
     Ok(SUCCESS)
 }
 
 fn who(rule: &AccessRuleView) -> String {
-    let range = |(first, last): &(u32, u32)| match first == last {
-        true => format!("uid {first}"),
-        false => format!("uids {first}-{last}"),
+    let range = |(first, last): &(u32, u32)| {
+        if first == last { format!("uid {first}") } else { format!("uids {first}-{last}") }
     };
     let mut parts: Vec<String> = rule.uids.iter().map(range).collect();
     parts.extend(rule.gids.iter().map(|gid| format!("gid {gid}")));

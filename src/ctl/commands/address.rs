@@ -46,8 +46,8 @@ impl Address {
         let Some(name) = self.name else {
             let all = locations(&session.client).await;
             let all = all.map_err(|error| Failure::from(error).into_read_failure())?;
-            let answer = serde_json::json!({ "addresses": all });
-            session.output.print_pages(&answer, locations_table(&all).into_iter())?;
+            let response = serde_json::json!({ "addresses": all });
+            session.output.print_pages(&response, locations_table(&all).into_iter())?;
             return Ok(SUCCESS);
         };
         let path = self.config.unwrap_or_else(|| Path::new(DIRECTORY).join(format!("{name}.yaml")));

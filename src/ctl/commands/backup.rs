@@ -24,8 +24,7 @@ use crate::ctl::output::table;
 use crate::ctl::session::Session;
 use crate::engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};
 use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
-use crate::support::os::ReplacedFile;
-use crate::support::os::time_text;
+use crate::support::os::{ReplacedFile, time_text};
 use crate::support::terminal::escaped;
 
 /// Number of bytes that are read from a file at once.
@@ -155,12 +154,12 @@ impl Restore {
             // Refuse a damaged file before the daemon has to do anything.
             inspect(&self.file).await?;
         }
-        let answer = upload(session, &self.file).await?;
+        let response = upload(session, &self.file).await?;
         let text = format!(
             "restored {} keys, revision {}, epoch {}",
-            answer.keys, answer.revision, answer.epoch
+            response.keys, response.revision, response.epoch
         );
-        session.output.print(&answer, text)?;
+        session.output.print(&response, text)?;
         Ok(SUCCESS)
     }
 }
@@ -201,14 +200,14 @@ async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure
     };
     let restored = session.client.restore(chunks);
     tokio::pin!(restored, send);
-    let answer = tokio::select! {
-        answer = &mut restored => answer,
+    let response = tokio::select! {
+        response = &mut restored => response,
         sent = &mut send => match sent {
             Ok(_) => restored.await,
             Err(failure) => return Err(failure),
         },
     };
-    Ok(answer?)
+    Ok(response?)
 }
 
 /// Reads and checks a whole backup.

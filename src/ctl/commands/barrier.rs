@@ -1,7 +1,6 @@
 //! `quorumctl barrier`: waits until a number of participants has arrived, then runs a command.
 
 use std::ffi::{OsStr, OsString};
-use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
@@ -12,9 +11,8 @@ use serde::Serialize;
 use crate::client::{BarrierOptions, BarrierState, BarrierView, WriteOptions};
 use crate::ctl::output::bytes_of;
 use crate::ctl::session::{Session, duration};
-use crate::supervisor::candidate::queue::place_line;
-use crate::supervisor::exit::{CANNOT_RUN, COMMAND_NOT_FOUND, Failure, SUCCESS};
-use crate::support::os::script_fault;
+use crate::supervisor::candidate::queue::entry_line;
+use crate::supervisor::exit::{Failure, SUCCESS};
 use crate::support::terminal::{escaped, print_note};
 
 #[derive(Args, Debug)]
@@ -74,8 +72,8 @@ impl Barrier {
         };
         if let Some(place) = self.leave {
             let options = WriteOptions::default();
-            let answer = session.client.leave_barrier(&name, place, &options).await?;
-            session.output.print(&answer, format!("revision {}", answer.revision))?;
+            let response = session.client.leave_barrier(&name, place, &options).await?;
+            session.output.print(&response, format!("revision {}", response.revision))?;
             return Ok(SUCCESS);
         }
         let Some(count) = self.count else {
@@ -131,18 +129,12 @@ fn replace_process(
     if let Ok(socket) = socket {
         command.env("QUORUMD_SOCKET", socket);
     }
-    let error = command.exec();
-    let status = match error.kind() {
-        io::ErrorKind::NotFound => COMMAND_NOT_FOUND,
-        _ => CANNOT_RUN,
-    };
-    let reason = script_fault(program).unwrap_or_else(|| error.to_string());
-    Failure::new(status, format!("cannot run {}: {reason}", program.to_string_lossy()))
+    Failure::cannot_run(program, &command.exec())
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
-    let answer = session.client.barriers().await?;
-    session.output.print_pages(&answer, answer.barriers.iter().map(page))?;
+    let response = session.client.barriers().await?;
+    session.output.print_pages(&response, response.barriers.iter().map(page))?;
     Ok(SUCCESS)
 }
 
@@ -152,8 +144,8 @@ fn page(view: &BarrierView) -> String {
         None => String::new(),
     };
     let mut lines = vec![format!("{}{present}", escaped(&view.name))];
-    lines.extend(view.waiting.iter().map(|place| format!("  waiting: {}", place_line(place))));
-    lines.extend(view.ready.iter().map(|place| format!("  ready: {}", place_line(place))));
+    lines.extend(view.waiting.iter().map(|place| format!("  waiting: {}", entry_line(place))));
+    lines.extend(view.ready.iter().map(|place| format!("  ready: {}", entry_line(place))));
     if view.waiting.is_empty() && view.ready.is_empty() {
         lines.push("  nobody".to_owned());
     }

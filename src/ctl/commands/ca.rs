@@ -33,7 +33,7 @@ pub(crate) enum CaCommand {
 impl CaCommand {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let client = &session.client;
-        let answer = match self {
+        let response = match self {
             Self::Finish { force: false } => {
                 return Err(Failure::new(
                     USAGE,
@@ -48,7 +48,7 @@ impl CaCommand {
                 client.ca().await.map_err(Failure::from).map_err(Failure::into_read_failure)?
             }
         };
-        session.output.print(&answer, page(&answer))?;
+        session.output.print(&response, page(&response))?;
         Ok(SUCCESS)
     }
 }

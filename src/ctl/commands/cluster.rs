@@ -8,8 +8,8 @@ use crate::supervisor::exit::{Failure, SUCCESS};
 use crate::support::terminal::escaped;
 
 pub(crate) async fn cluster_status(session: &Session) -> Result<u8, Failure> {
-    let answer = session.client.cluster().await?;
-    session.output.print(&answer, cluster_page(&answer))?;
+    let response = session.client.cluster().await?;
+    session.output.print(&response, cluster_page(&response))?;
     Ok(SUCCESS)
 }
 

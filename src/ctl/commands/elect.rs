@@ -14,7 +14,7 @@ use crate::client::{
 use crate::ctl::confirm::confirm_takeover;
 use crate::ctl::output::bytes_of;
 use crate::ctl::session::{Session, duration};
-use crate::supervisor::candidate::queue::place_line;
+use crate::supervisor::candidate::queue::entry_line;
 use crate::supervisor::candidate::request::HoldRequest;
 use crate::supervisor::exit::{Failure, SUCCESS};
 use crate::support::terminal::{escaped, print_note};
@@ -95,8 +95,8 @@ impl Elect {
             if !self.yes {
                 confirm_takeover(&format!("resigning token {token}"))?;
             }
-            let answer = session.client.resign(&name, token, &WriteOptions::default()).await?;
-            session.output.print(&answer, format!("revision {}", answer.revision))?;
+            let response = session.client.resign(&name, token, &WriteOptions::default()).await?;
+            session.output.print(&response, format!("revision {}", response.revision))?;
             return Ok(SUCCESS);
         }
         let request = HoldRequest::Election(CampaignOptions {
@@ -111,8 +111,8 @@ impl Elect {
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
-    let answer = session.client.elections().await?;
-    session.output.print_pages(&answer, answer.elections.iter().map(page))?;
+    let response = session.client.elections().await?;
+    session.output.print_pages(&response, response.elections.iter().map(page))?;
     Ok(SUCCESS)
 }
 
@@ -164,12 +164,12 @@ async fn follow(
 }
 
 fn leader_line(leader: Option<&Place>) -> String {
-    leader.map_or_else(|| "no leader".to_owned(), |place| format!("leader: {}", place_line(place)))
+    leader.map_or_else(|| "no leader".to_owned(), |place| format!("leader: {}", entry_line(place)))
 }
 
 fn page(view: &ElectionView) -> String {
     let mut lines = vec![escaped(&view.name), format!("  {}", leader_line(view.leader.as_ref()))];
-    lines.extend(view.candidates.iter().map(|place| format!("  candidate: {}", place_line(place))));
+    lines.extend(view.candidates.iter().map(|place| format!("  candidate: {}", entry_line(place))));
     lines.join("\n")
 }
 

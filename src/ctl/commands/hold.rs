@@ -10,7 +10,7 @@ use crate::supervisor::candidate::next_turn;
 use crate::supervisor::candidate::queue::waiting_line;
 use crate::supervisor::candidate::request::HoldRequest;
 use crate::supervisor::exit::{Failure, HOLD_LOST, SUCCESS};
-use crate::supervisor::notices::Notices;
+use crate::supervisor::reporter::Reporter;
 use crate::supervisor::signals::{Signals, ends_waiting, status_of};
 
 /// The state of a hold, or of the wait for it, as it is printed.
@@ -44,12 +44,12 @@ pub(super) async fn hold_until_interrupted(
     name: &[u8],
 ) -> Result<u8, Failure> {
     let mut signals = Signals::listen()?;
-    let notices = Notices::start();
+    let reporter = Reporter::start();
     let mut acquiring = request.place(&session.client, name);
     acquiring.enter().await?;
     let mut hold = loop {
         tokio::select! {
-            turn = next_turn(&mut acquiring, &notices) => match turn? {
+            turn = next_turn(&mut acquiring, &reporter) => match turn? {
                 Turn::Held(hold) => break hold,
                 Turn::Waiting { position, holders } => {
                     let printed_state = PrintedState::Waiting { position, holders: &holders };

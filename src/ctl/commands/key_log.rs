@@ -40,17 +40,17 @@ impl Log {
         let key = bytes_of(&self.key);
         let read = if self.local { ReadOptions::local() } else { ReadOptions::default() };
         let options = LogOptions { limit: Some(self.limit), revision: self.revision, read };
-        let answer = session.client.log(&key, &options).await?;
-        let Some(oldest) = answer.changes.last() else {
+        let response = session.client.log(&key, &options).await?;
+        let Some(oldest) = response.changes.last() else {
             let message = format!("no change of \"{}\" is remembered", escaped(&key));
             return Err(Failure::new(NOT_FOUND, message));
         };
         let own_node = session.client.status().await?.node;
         let head = ["REVISION", "TIME", "HOST", "USER", "CHANGE", "VALUE"];
         let mut rows = vec![head.map(str::to_owned).to_vec()];
-        rows.extend(answer.changes.iter().map(|change| row(change, &own_node)));
-        session.output.print(&answer, table(&rows))?;
-        if answer.more && session.output == Output::Text {
+        rows.extend(response.changes.iter().map(|change| row(change, &own_node)));
+        session.output.print(&response, table(&rows))?;
+        if response.more && session.output == Output::Text {
             print_note(&format!("--revision {} shows older changes", oldest.revision - 1));
         }
         Ok(SUCCESS)
@@ -180,9 +180,9 @@ impl Forget {
             let message = format!("nothing of \"{}\" is remembered", escaped(key));
             return Err(Failure::new(NOT_FOUND, message));
         }
-        let answer = session.client.forget(&keys, &self.write_args.options()).await?;
-        let text = format!("former values are forgotten, revision {}", answer.revision);
-        session.output.print(&answer, text)?;
+        let response = session.client.forget(&keys, &self.write_args.options()).await?;
+        let text = format!("former values are forgotten, revision {}", response.revision);
+        session.output.print(&response, text)?;
         Ok(SUCCESS)
     }
 }

@@ -105,8 +105,8 @@ impl Put {
             (None, false) => PutCondition::Always,
         };
         let options = PutOptions { condition, lease: self.lease, write: self.write_args.options() };
-        let answer = session.client.put_with(bytes_of(&self.key), value, &options).await?;
-        session.output.print(&answer, format!("revision {}", answer.revision))?;
+        let response = session.client.put_with(bytes_of(&self.key), value, &options).await?;
+        session.output.print(&response, format!("revision {}", response.revision))?;
         Ok(SUCCESS)
     }
 }
@@ -185,7 +185,7 @@ pub(crate) struct Delete {
 impl Delete {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let write = self.write_args.options();
-        let answer = match (self.key, self.prefix) {
+        let response = match (self.key, self.prefix) {
             (Some(key), _) => {
                 let options = DeleteOptions { if_revision: self.if_revision, write };
                 session.client.delete_with(bytes_of(&key), &options).await?
@@ -200,8 +200,8 @@ impl Delete {
                 session.client.delete_prefix(prefix, &write).await?
             }
         };
-        let text = format!("deleted {}, revision {}", answer.deleted, answer.revision);
-        session.output.print(&answer, text)?;
+        let text = format!("deleted {}, revision {}", response.deleted, response.revision);
+        session.output.print(&response, text)?;
         Ok(SUCCESS)
     }
 }
@@ -290,9 +290,9 @@ impl Txn {
         let json = json.map_err(|error| wrong(&error))?;
         let json = decode_text(&json).map_err(|error| wrong(&error))?;
         let request: TxnRequest = serde_json::from_str(json).map_err(|error| wrong(&error))?;
-        let answer = session.client.txn(&request, &self.write_args.options()).await?;
-        session.output.print(&answer, txn_page(&answer))?;
-        Ok(if answer.succeeded { SUCCESS } else { CONDITION_FAILED })
+        let response = session.client.txn(&request, &self.write_args.options()).await?;
+        session.output.print(&response, txn_page(&response))?;
+        Ok(if response.succeeded { SUCCESS } else { CONDITION_FAILED })
     }
 }
 
@@ -323,9 +323,9 @@ pub(crate) struct Compact {
 
 impl Compact {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let answer = session.client.compact(self.revision, &self.write_args.options()).await?;
-        let text = format!("readable from revision {}", answer.compact_revision);
-        session.output.print(&answer, text)?;
+        let response = session.client.compact(self.revision, &self.write_args.options()).await?;
+        let text = format!("readable from revision {}", response.compact_revision);
+        session.output.print(&response, text)?;
         Ok(SUCCESS)
     }
 }
@@ -352,7 +352,7 @@ mod tests {
         let page =
             "key: a/b\ncreate_revision: 2\nmod_revision: 3\nversion: 2\nlease: none\nvalue: 1\\n2";
         assert_eq!(record_page(&record), page);
-        let answer = TxnAnswer {
+        let response = TxnAnswer {
             succeeded: false,
             revision: 4,
             results: vec![
@@ -362,7 +362,7 @@ mod tests {
             ],
         };
         let page = "else, revision 4\nfound 1\na/b\t1\\n2\ndeleted 2\nput version 1";
-        assert_eq!(txn_page(&answer), page);
+        assert_eq!(txn_page(&response), page);
     }
 
     #[test]

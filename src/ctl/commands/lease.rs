@@ -101,17 +101,18 @@ impl LeaseCommand {
             }
             Self::Keepalive { id, once } => keep_alive(session, id, once).await,
             Self::List => {
-                let answer = session.client.leases().await;
-                let answer = answer.map_err(|error| Failure::from(error).into_read_failure())?;
-                session.output.print(&answer, list_table(&answer.leases))?;
+                let response = session.client.leases().await;
+                let response =
+                    response.map_err(|error| Failure::from(error).into_read_failure())?;
+                session.output.print(&response, list_table(&response.leases))?;
                 Ok(SUCCESS)
             }
             Self::Revoke { id, yes, write_args } => {
                 if !yes {
                     confirm_takeover(&format!("revoking lease {id}"))?;
                 }
-                let answer = session.client.revoke_lease(id, &write_args.options()).await?;
-                session.output.print(&answer, format!("revision {}", answer.revision))?;
+                let response = session.client.revoke_lease(id, &write_args.options()).await?;
+                session.output.print(&response, format!("revision {}", response.revision))?;
                 Ok(SUCCESS)
             }
         }

@@ -11,7 +11,7 @@ use crate::client::{AcquireOptions, LockView, Mode, WriteOptions};
 use crate::ctl::confirm::confirm_takeover;
 use crate::ctl::output::bytes_of;
 use crate::ctl::session::{Session, duration};
-use crate::supervisor::candidate::queue::place_line;
+use crate::supervisor::candidate::queue::entry_line;
 use crate::supervisor::candidate::request::HoldRequest;
 use crate::supervisor::exit::{Failure, SUCCESS};
 use crate::support::terminal::escaped;
@@ -79,8 +79,8 @@ impl Lock {
                 confirm_takeover(&format!("releasing token {token}"))?;
             }
             let options = WriteOptions::default();
-            let answer = session.client.release_lock(&name, token, &options).await?;
-            session.output.print(&answer, format!("revision {}", answer.revision))?;
+            let response = session.client.release_lock(&name, token, &options).await?;
+            session.output.print(&response, format!("revision {}", response.revision))?;
             return Ok(SUCCESS);
         }
         let mode = if self.shared { Mode::Shared } else { Mode::Exclusive };
@@ -97,8 +97,8 @@ impl Lock {
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
-    let answer = session.client.locks().await?;
-    session.output.print_pages(&answer, answer.locks.iter().map(page))?;
+    let response = session.client.locks().await?;
+    session.output.print_pages(&response, response.locks.iter().map(page))?;
     Ok(SUCCESS)
 }
 
@@ -118,8 +118,8 @@ async fn history(session: &Session, name: &[u8]) -> Result<u8, Failure> {
 fn page(view: &LockView) -> String {
     let slots = if view.slots == 1 { String::new() } else { format!(" ({} slots)", view.slots) };
     let mut lines = vec![format!("{}{slots}", escaped(&view.name))];
-    lines.extend(view.holders.iter().map(|place| format!("  held: {}", place_line(place))));
-    lines.extend(view.waiters.iter().map(|place| format!("  waiting: {}", place_line(place))));
+    lines.extend(view.holders.iter().map(|place| format!("  held: {}", entry_line(place))));
+    lines.extend(view.waiters.iter().map(|place| format!("  waiting: {}", entry_line(place))));
     if view.holders.is_empty() {
         lines.push("  free".to_owned());
     }

@@ -151,16 +151,16 @@ impl Members {
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
-    let answer = session.client.members().await?;
-    let mut text = members_table(&answer.members);
-    if answer.phase.is_some() || answer.joint {
+    let response = session.client.members().await?;
+    let mut text = members_table(&response.members);
+    if response.phase.is_some() || response.joint {
         text.push_str("\nA change of members is in progress.");
     }
-    for newcomer in &answer.newcomers {
+    for newcomer in &response.newcomers {
         text.push('\n');
         text.push_str(&newcomer_line(newcomer));
     }
-    session.output.print(&answer, text)?;
+    session.output.print(&response, text)?;
     Ok(SUCCESS)
 }
 

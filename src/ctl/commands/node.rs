@@ -40,8 +40,8 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
 }
 
 pub(crate) async fn reload(session: &Session) -> Result<u8, Failure> {
-    let answer = session.client.reload().await?;
-    let text = match answer.changed.as_slice() {
+    let response = session.client.reload().await?;
+    let text = match response.changed.as_slice() {
         // The daemon usually notices a changed file before a person has typed this command.
         [] if std::io::stdout().is_terminal() => {
             "the daemon already uses the present files".to_owned()
@@ -49,7 +49,7 @@ pub(crate) async fn reload(session: &Session) -> Result<u8, Failure> {
         [] => "nothing has changed".to_owned(),
         changed => format!("changed: {}", changed.join(", ")),
     };
-    session.output.print(&answer, text)?;
+    session.output.print(&response, text)?;
     Ok(SUCCESS)
 }
 

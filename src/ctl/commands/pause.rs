@@ -12,7 +12,7 @@ use crate::ctl::output::bytes_of;
 use crate::ctl::session::{ADDRESS_PREFIX, Session, duration};
 use crate::supervisor::Queue;
 use crate::supervisor::candidate::pause::pause_key;
-use crate::supervisor::candidate::queue::place_line;
+use crate::supervisor::candidate::queue::entry_line;
 use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use crate::support::os::time_text;
 use crate::support::terminal::{escaped, print_note};
@@ -53,13 +53,13 @@ impl Pause {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let reason = self.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
         let note = format!("since {}{reason}", time_text(now));
-        let answer = client.put(pause_key(&name), note).await?;
+        let response = client.put(pause_key(&name), note).await?;
         let name = escaped(&name);
         if !was_held {
             print_note(&format!("nobody held \"{name}\": `quorumctl top` shows the names in use"));
         }
         if self.wait.is_zero() || !was_held {
-            session.output.print(&answer, format!("\"{name}\" is paused"))?;
+            session.output.print(&response, format!("\"{name}\" is paused"))?;
             return Ok(SUCCESS);
         }
         let stopped = timeout(self.wait, async {
@@ -73,11 +73,11 @@ impl Pause {
             let message = format!(
                 "\"{name}\" is paused, but {} still holds: it is slow to stop, or does not obey \
                  pauses, as a job under a lock, a program on the API or an older quorumctl",
-                place_line(&place)
+                entry_line(&place)
             );
             return Err(Failure::new(CONDITION_FAILED, message));
         }
-        session.output.print(&answer, format!("\"{name}\" is paused, and runs on no host"))?;
+        session.output.print(&response, format!("\"{name}\" is paused, and runs on no host"))?;
         Ok(SUCCESS)
     }
 }
@@ -94,16 +94,16 @@ async fn holder(client: &Client, queues: &[Queue]) -> Result<Option<Place>, Fail
 impl Resume {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let name = bytes_of(&self.name);
-        let answer = match session.client.delete(pause_key(&name)).await {
+        let response = match session.client.delete(pause_key(&name)).await {
             Err(error) if error.code() == Some(Code::KeyNotFound) => None,
-            answer => Some(answer?).filter(|answer| answer.deleted > 0),
+            response => Some(response?).filter(|response| response.deleted > 0),
         };
         let name = escaped(&name);
-        let Some(answer) = answer else {
+        let Some(response) = response else {
             let message = format!("\"{name}\" is not paused: `quorumctl status` shows what is");
             return Err(Failure::new(NOT_FOUND, message));
         };
-        session.output.print(&answer, format!("\"{name}\" may run again"))?;
+        session.output.print(&response, format!("\"{name}\" may run again"))?;
         Ok(SUCCESS)
     }
 }

@@ -71,15 +71,15 @@ impl TokenCommand {
                     replace: replace.is_some(),
                     name: name.or(replace),
                 };
-                let answer = session.client.create_token(&request).await?;
+                let response = session.client.create_token(&request).await?;
                 // Only the token is printed, so that the output can be piped to the other host.
-                session.output.print(&answer, &answer.token)?;
+                session.output.print(&response, &response.token)?;
                 Ok(SUCCESS)
             }
             Self::List => {
-                let answer = session.client.tokens().await.map_err(Failure::from);
-                let answer = answer.map_err(Failure::into_read_failure)?;
-                session.output.print(&answer, tokens_table(&answer.tokens))?;
+                let response = session.client.tokens().await.map_err(Failure::from);
+                let response = response.map_err(Failure::into_read_failure)?;
+                session.output.print(&response, tokens_table(&response.tokens))?;
                 Ok(SUCCESS)
             }
             Self::Revoke { id } => {

@@ -10,9 +10,9 @@ use super::hold::hold_until_interrupted;
 use crate::ctl::session::{Session, duration};
 use crate::supervisor::address::interface_name;
 use crate::supervisor::candidate::Candidate;
-use crate::supervisor::candidate::need::Need;
 use crate::supervisor::candidate::preference::Preference;
 use crate::supervisor::candidate::request::HoldRequest;
+use crate::supervisor::candidate::requirement::Requirement;
 use crate::supervisor::command::{Restart, run_command};
 use crate::supervisor::exit::Failure;
 use crate::supervisor::unit::group::Job;
@@ -127,7 +127,7 @@ impl CandidateOptions {
             let priority = self.priority.unwrap_or_default();
             *candidate.make_service() = Preference { priority, preempts: self.preempt };
         }
-        candidate.needs.extend(self.interface.map(Need::Carrier));
+        candidate.requirements.extend(self.interface.map(Requirement::Carrier));
         candidate
     }
 }

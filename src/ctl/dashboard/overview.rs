@@ -22,7 +22,7 @@ const EVENTS_MAX: usize = 50;
 const PREVIEW_CHARS_MAX: usize = 120;
 
 /// The answers of the daemon to one round of requests. The lists may be forbidden for this user.
-pub struct Answers {
+pub struct Responses {
     pub status: StatusAnswer,
     pub locks: Result<LocksAnswer, Error>,
     pub elections: Result<ElectionsAnswer, Error>,
@@ -151,16 +151,16 @@ impl Observations {
     }
 
     /// Returns the state of the cluster after these answers, and remembers what has changed.
-    pub fn overview(&mut self, answers: Answers, now: Instant) -> Overview {
-        let mut overview = status_overview(&answers.status);
+    pub fn overview(&mut self, responses: Responses, now: Instant) -> Overview {
+        let mut overview = status_overview(&responses.status);
         let mut problem = |what: &str, error: Error| {
             overview.problems.push(format!("the {what} cannot be shown: {error}"));
         };
-        let locks = answers.locks.map_err(|error| problem("locks", error));
-        let elections = answers.elections.map_err(|error| problem("elections", error));
-        let leases = answers.leases.map_err(|error| problem("leases", error));
+        let locks = responses.locks.map_err(|error| problem("locks", error));
+        let elections = responses.elections.map_err(|error| problem("elections", error));
+        let leases = responses.leases.map_err(|error| problem("leases", error));
         let mut holders = BTreeMap::new();
-        let clock = (now, answers.status.time_ms);
+        let clock = (now, responses.status.time_ms);
         for lock in locks.iter().flat_map(|answer| &answer.locks) {
             let row = self.queue("lock", &lock.name, &lock.holders, &mut holders, clock);
             overview.queues.push(QueueRow {
@@ -369,7 +369,7 @@ mod tests {
     use super::*;
 
     /// Returns answers in which n1 leads unless `leader` is null. `holder` holds a lock.
-    fn answers(leader: Value, connected: bool, holder: u64) -> Answers {
+    fn responses(leader: Value, connected: bool, holder: u64) -> Responses {
         let member = |name: &str, id: &str| {
             json!({"name": name, "incarnation": id, "role": "voter",
                 "address": "h:1"})
@@ -394,7 +394,7 @@ mod tests {
             lease("a", json!(9_000), json!(8_500)), lease("b", json!(4_000), json!(3_500)),
             lease("c", Value::Null, json!(0)), lease("d", Value::Null, Value::Null)]});
         let forbidden = Error::Invalid { detail: "not allowed".to_owned() };
-        Answers {
+        Responses {
             status: serde_json::from_value(status).unwrap(),
             locks: Ok(serde_json::from_value(locks).unwrap()),
             elections: Err(forbidden),
@@ -411,7 +411,7 @@ mod tests {
     fn an_overview_shows_members_holders_late_leases_and_problems() {
         let mut observations = Observations::default();
         let begin = Instant::now();
-        let overview = observations.overview(answers(json!("n1"), true, 4), begin);
+        let overview = observations.overview(responses(json!("n1"), true, 4), begin);
         let members: Vec<_> = overview
             .members
             .iter()
@@ -433,14 +433,14 @@ mod tests {
         let mut observations = Observations::default();
         let begin = Instant::now();
         let after = |secs| begin + Duration::from_secs(secs);
-        observations.overview(answers(json!("n1"), true, 4), begin);
-        observations.overview(answers(Value::Null, false, 4), after(1));
+        observations.overview(responses(json!("n1"), true, 4), begin);
+        observations.overview(responses(Value::Null, false, 4), after(1));
         let unavailable = observations.unavailable(&Error::Broken { detail: "x".into() }, after(2));
         assert!(unavailable.unavailable.is_some() && unavailable.members.len() == 2);
-        let mut without_locks = answers(json!("n2"), false, 6);
+        let mut without_locks = responses(json!("n2"), false, 6);
         without_locks.locks.as_mut().unwrap().locks.clear();
         observations.overview(without_locks, after(3));
-        let overview = observations.overview(answers(json!("n2"), false, 8), after(5));
+        let overview = observations.overview(responses(json!("n2"), false, 8), after(5));
         assert_eq!(
             events(&overview),
             [

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep_until, timeout};
 
-use super::overview::{Answers, Observations, Overview};
+use super::overview::{Observations, Overview, Responses};
 use crate::client::{
     Client, Code, Error, Target, Watch, WatchEvent, WatchMessage, WatchOptions, WatchStep,
 };
@@ -62,15 +62,15 @@ impl OverviewReader {
     pub async fn next(&mut self) -> Overview {
         self.until_due().await;
         let started = Instant::now();
-        let (answers, paused) = tokio::join!(
+        let (responses, paused) = tokio::join!(
             timeout(ROUND_TIMEOUT, ask(&self.client)),
             timeout(ROUND_TIMEOUT, Paused::all(&self.client)),
         );
-        let answers = answers.unwrap_or(Err(Error::TimedOut { waited: ROUND_TIMEOUT }));
+        let responses = responses.unwrap_or(Err(Error::TimedOut { waited: ROUND_TIMEOUT }));
         let now = Instant::now();
         self.last_round = Some((started, now));
-        let mut overview = match answers {
-            Ok(answers) => self.observations.overview(answers, now),
+        let mut overview = match responses {
+            Ok(responses) => self.observations.overview(responses, now),
             Err(error) => return self.observations.unavailable(&error, now),
         };
         let refused = self.keys.failure.as_ref().filter(|it| it.code() == Some(Code::Forbidden));
@@ -102,14 +102,14 @@ impl OverviewReader {
 
 /// Asks the daemon for everything that an overview shows. Fails if the daemon does not answer, but
 /// not if it refuses to return a list.
-async fn ask(client: &Client) -> Result<Answers, Error> {
+async fn ask(client: &Client) -> Result<Responses, Error> {
     let (status, locks, elections, leases) = tokio::join!(
         client.status(),
         client.first_locks(LIST_MAX),
         client.first_elections(LIST_MAX),
         client.first_leases(LIST_MAX),
     );
-    Ok(Answers {
+    Ok(Responses {
         status: status?,
         locks: unless_unavailable(locks)?,
         elections: unless_unavailable(elections)?,

@@ -72,11 +72,11 @@ impl Ui {
         });
         session.output.print(&serde_json::json!({ "link": &link }), &link)?;
         print_note("open this link in a browser; it works once, and until you press Ctrl-C here");
-        let answer = move |request| {
+        let response = move |request| {
             let server = server.clone();
             async move { server.answer(request).await }
         };
-        match serve(listener, |_| answer.clone()).await {}
+        match serve(listener, |_| response.clone()).await {}
     }
 }
 

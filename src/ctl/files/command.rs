@@ -67,7 +67,7 @@ pub(super) async fn run(
 }
 
 /// A child process that leads its own process group. Dropping this kills the whole group.
-struct Group(Child);
+pub(crate) struct Group(pub(crate) Child);
 
 impl Group {
     async fn finish(&mut self, output: &mut Vec<u8>) -> std::io::Result<ExitStatus> {

@@ -4,13 +4,6 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-use crate::base::{Span, limits};
-use crate::support::os::script_fault;
-use crate::support::yaml::Place;
-use crate::support::yaml::{
-    self, Node, Report, Section, Setting, Value, found, mistake, path, read_text,
-};
-
 use super::command::PLACEHOLDER;
 use super::options::{
     ContentOptions, EntryOptions, FileOptions, Format, OnConflict, OnMissing, OnVanish, Options,
@@ -19,6 +12,11 @@ use super::options::{
 use super::target_file::Ownership;
 use super::template;
 use super::variables::{self, Variables};
+use crate::base::{Span, limits};
+use crate::support::os::script_fault;
+use crate::support::yaml::{
+    self, Node, NodeIndex, Report, Section, Setting, Value, found, invalid, path, read_text,
+};
 
 /// Longest name of an entry, which becomes part of a file name.
 const ENTRY_NAME_BYTES_MAX: usize = 64;
@@ -44,12 +42,11 @@ pub fn load(path: &Path) -> Result<Options, String> {
 /// Reads the configuration file, and looks at the users, groups, scripts and templates in it.
 pub fn check(path: &Path) -> Result<Options, String> {
     let options = load(path)?;
-    let mut mistakes = Vec::new();
+    let mut errors = Vec::new();
     for (name, entry) in &options.entries {
         let EntryOptions::File(entry) = entry else { continue };
         let mut check = |result: Result<(), String>| {
-            mistakes
-                .extend(result.err().map(|error| format!("{}: {name}: {error}", path.display())));
+            errors.extend(result.err().map(|error| format!("{}: {name}: {error}", path.display())));
         };
         check(Ownership::find(entry).map(|_| ()));
         for argv in entry.check.iter().chain(&entry.reload) {
@@ -62,11 +59,11 @@ pub fn check(path: &Path) -> Result<Options, String> {
             }));
         }
     }
-    if mistakes.is_empty() { Ok(options) } else { Err(mistakes.join("\n")) }
+    if errors.is_empty() { Ok(options) } else { Err(errors.join("\n")) }
 }
 
 pub(super) fn read(root: &Node, directory: &Path, report: &mut Report) -> Option<Options> {
-    let before = report.mistakes.len();
+    let before = report.errors.len();
     let mut top = Section::open("", Some(root), report);
     let state_directory = top.text("state_directory", report, path).or(STATE_DIRECTORY.to_owned());
     let named = top.take("files_directories");
@@ -75,7 +72,7 @@ pub(super) fn read(root: &Node, directory: &Path, report: &mut Report) -> Option
         locate(Path::new(text), &["/".into()]).map(|_| text.into()).map_err(|_| wanted.to_owned())
     });
     // A wrong directory is reported once, not again by each file in that directory.
-    let directories = (report.mistakes.len() == before).then(|| directories.unwrap_or_default());
+    let directories = (report.errors.len() == before).then(|| directories.unwrap_or_default());
     let (files, publish) = (top.take("files"), top.take("publish"));
     top.close(report);
     let mut options = Options {
@@ -130,28 +127,28 @@ fn read_entries<'a>(
     node: Option<&'a Node>,
     most: usize,
     report: &mut Report,
-) -> Vec<(String, Place, &'a Node)> {
+) -> Vec<(String, NodeIndex, &'a Node)> {
     let Some(node) = node else { return Vec::new() };
     let pairs = match &node.value {
         Value::Null => return Vec::new(),
         Value::Map(pairs) if pairs.len() <= most => pairs,
         Value::Map(_) => {
             let text = format!("`{section}` has at most {most} entries");
-            report.mistakes.push((node.at, text));
+            report.errors.push((node.at, text));
             return Vec::new();
         }
         _ => {
-            mistake::<()>(section, node, "a section with named entries", report);
+            invalid::<()>(section, node, "a section with named entries", report);
             return Vec::new();
         }
     };
-    let mut entries: Vec<(String, Place, &Node)> = Vec::new();
+    let mut entries: Vec<(String, NodeIndex, &Node)> = Vec::new();
     for (key, value) in pairs {
         let what = format!("a name in {section}");
         let Setting::Given(at, name) = read_text(&what, key, report, entry_name) else { continue };
         let name = format!("{section}.{name}");
         if entries.iter().any(|(other, ..)| *other == name) {
-            report.mistakes.push((at, format!("`{name}` appears twice")));
+            report.errors.push((at, format!("`{name}` appears twice")));
         } else {
             entries.push((name, at, value));
         }
@@ -166,14 +163,14 @@ fn read_file(
     config_directory: &Path,
     report: &mut Report,
 ) -> Option<FileOptions> {
-    let before = report.mistakes.len();
+    let before = report.errors.len();
     let mut section = Section::open(place, Some(node), report);
     let located = section.text("path", report, |text| match directories {
         Some(directories) => locate(Path::new(text), directories),
         None => path(text).map(|text| (PathBuf::new(), PathBuf::from(text))),
     });
     if located == Setting::Absent {
-        report.mistakes.push((node.at, format!("`{place}.path` is missing: an absolute path")));
+        report.errors.push((node.at, format!("`{place}.path` is missing: an absolute path")));
     }
     let content = read_content(place, node, &mut section, config_directory, report);
     let on_missing = section.text("on_missing", report, |text| {
@@ -182,7 +179,7 @@ fn read_file(
     });
     if let (Some((at, _)), Some(ContentOptions::Template { .. })) = (on_missing.given(), &content) {
         let text = "is for `key` and `prefix`: a template decides itself about missing keys";
-        report.mistakes.push((at, format!("`{place}.on_missing` {text}")));
+        report.errors.push((at, format!("`{place}.on_missing` {text}")));
     }
     let required = texts(&format!("{place}.required"), section.take("required"), report, key);
     let timeout = section.duration("command_timeout", report, TIMEOUTS).or(COMMAND_TIMEOUT);
@@ -213,9 +210,9 @@ fn read_file(
     if count > limits::FILE_KEYS_MAX {
         let most = limits::FILE_KEYS_MAX;
         let text = format!("`{place}` reads {count} keys and prefixes; a file may read {most}");
-        report.mistakes.push((node.at, text));
+        report.errors.push((node.at, text));
     }
-    (report.mistakes.len() == before).then_some(entry)
+    (report.errors.len() == before).then_some(entry)
 }
 
 fn read_content(
@@ -231,7 +228,7 @@ fn read_content(
     let format = read_format(place, section, report);
     let keys = texts(&format!("{place}.keys"), section.take("keys"), report, key);
     let prefixes = texts(&format!("{place}.prefixes"), section.take("prefixes"), report, key);
-    let mut refuse = |at, text: &str| report.mistakes.push((at, format!("`{place}{text}")));
+    let mut refuse = |at, text: &str| report.errors.push((at, format!("`{place}{text}")));
     let named = [&single, &prefix, &template];
     if named.iter().filter(|setting| ***setting != Setting::Absent).count() != 1 {
         refuse(node.at, "` needs exactly one of `key`, `prefix` and `template`");
@@ -273,9 +270,7 @@ fn read_format(place: &str, section: &mut Section<'_>, report: &mut Report) -> S
             report.warnings.push((*at, format!("`{name}` {text}")));
         }
         (Setting::Given(_, Format::Env(_)) | Setting::Bad, _) | (_, None) => {}
-        (_, Some(node)) => {
-            report.mistakes.push((node.at, format!("`{name}` is for `format: env`")))
-        }
+        (_, Some(node)) => report.errors.push((node.at, format!("`{name}` is for `format: env`"))),
     }
     format
 }
@@ -294,7 +289,7 @@ fn read_command(name: &str, node: Option<&Node>, report: &mut Report) -> Option<
     })?;
     if !argv[0].starts_with('/') {
         let text = format!("`{name}` must begin with the absolute path of a program");
-        report.mistakes.push((node.at, text));
+        report.errors.push((node.at, text));
     }
     Some(argv)
 }
@@ -321,7 +316,7 @@ fn read_publish(
     section.close(report);
     for (setting, what) in [(&directory, "directory"), (&prefix, "prefix")] {
         if *setting == Setting::Absent {
-            report.mistakes.push((node.at, format!("`{place}.{what}` is missing")));
+            report.errors.push((node.at, format!("`{place}.{what}` is missing")));
         }
     }
     Some(PublishOptions {
@@ -335,12 +330,12 @@ fn read_publish(
 /// Reports two entries that would write the same file or the same keys.
 fn check_apart(
     place: &str,
-    at: Place,
+    at: NodeIndex,
     entry: &EntryOptions,
     others: &BTreeMap<String, EntryOptions>,
     report: &mut Report,
 ) {
-    let mistake = others.iter().find_map(|(name, other)| match (entry, other) {
+    let invalid = others.iter().find_map(|(name, other)| match (entry, other) {
         (EntryOptions::File(one), EntryOptions::File(other)) => {
             let same = one.directory.join(&one.beneath) == other.directory.join(&other.beneath);
             same.then(|| format!("`{place}.path` is also the path of `{name}`"))
@@ -352,7 +347,7 @@ fn check_apart(
         }
         _ => None,
     });
-    report.mistakes.extend(mistake.map(|text| (at, text)));
+    report.errors.extend(invalid.map(|text| (at, text)));
 }
 
 /// Reads a list of 1 to [`limits::FILE_KEYS_MAX`] texts. Returns `None` for a missing or wrong
@@ -369,12 +364,12 @@ fn texts<T>(
         Value::List(items) if (1..=most).contains(&items.len()) => items,
         Value::List(items) => {
             let text = format!("`{name}` has {} texts; it may have 1 to {most}", items.len());
-            report.mistakes.push((node.at, text));
+            report.errors.push((node.at, text));
             return None;
         }
         other => {
             let text = format!("`{name}` must be a list of texts; found {}", found(other));
-            report.mistakes.push((node.at, text));
+            report.errors.push((node.at, text));
             return None;
         }
     };

@@ -9,16 +9,15 @@ use std::time::Duration;
 
 use rustix::fs::{CWD, Mode, RenameFlags, mknodat, renameat_with};
 
-use crate::base::limits;
-
 use super::command;
 use super::content::make;
 use super::inputs::Inputs;
 use super::options::{ContentOptions, FileOptions, Format, OnMissing};
 use super::published_directory::PublishedDirectory;
-use super::target_file::{Found, Ownership, Place};
+use super::target_file::{Found, Location, Ownership};
 use super::template::render;
 use super::variables::Variables;
+use crate::base::limits;
 
 fn own(mode: u32) -> Ownership {
     let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
@@ -27,8 +26,8 @@ fn own(mode: u32) -> Ownership {
 
 /// Writes a file in the same way as a rendering.
 fn write(root: &Path, beneath: &str, content: &[u8]) -> Result<(), String> {
-    let place = Place::open(root, Path::new(beneath), &own(0o640))?;
-    place.stage(&found(content, 0o640))?.replace()
+    let location = Location::open(root, Path::new(beneath), &own(0o640))?;
+    location.stage(&found(content, 0o640))?.replace()
 }
 
 fn found(content: &[u8], mode: u32) -> Found {
@@ -52,9 +51,9 @@ fn a_file_is_replaced_whole_with_its_mode_and_nothing_is_left_over() {
     write(root.path(), "sub/a", b"two").unwrap();
     assert_eq!(fs::read(root.path().join("sub/a")).unwrap(), b"two");
     assert_ne!(fs::metadata(root.path().join("sub/a")).unwrap().ino(), first.ino());
-    let place = Place::open(root.path(), Path::new("sub/a"), &own(0)).unwrap();
-    assert_eq!(place.found().unwrap().unwrap().content, b"two");
-    drop(place.stage(&found(b"three", 0o600)).unwrap());
+    let location = Location::open(root.path(), Path::new("sub/a"), &own(0)).unwrap();
+    assert_eq!(location.found().unwrap().unwrap().content, b"two");
+    drop(location.stage(&found(b"three", 0o600)).unwrap());
     assert_eq!(names(&root.path().join("sub")), ["a"]);
     assert_eq!(fs::read(root.path().join("sub/a")).unwrap(), b"two");
 }
@@ -69,7 +68,7 @@ fn only_staged_content_is_swept() {
     for name in ours.iter().chain(&others) {
         fs::write(root.path().join(name), "x").unwrap();
     }
-    Place::open(root.path(), Path::new("a"), &own(0)).unwrap().sweep().unwrap();
+    Location::open(root.path(), Path::new("a"), &own(0)).unwrap().sweep().unwrap();
     let mut left: Vec<&str> = others.to_vec();
     left.sort();
     assert_eq!(names(root.path()), left);
@@ -99,8 +98,8 @@ fn only_a_regular_file_is_replaced() {
         let error = write(&named, name, b"theirs").unwrap_err();
         assert!(error.contains("only a regular file is replaced"), "{name}: {error}");
         assert_eq!(fs::symlink_metadata(named.join(name)).unwrap().ino(), before, "{name}");
-        let place = Place::open(&named, Path::new(name), &own(0)).unwrap();
-        assert!(place.found().is_err() && place.remove().is_err(), "{name}");
+        let location = Location::open(&named, Path::new(name), &own(0)).unwrap();
+        assert!(location.found().is_err() && location.remove().is_err(), "{name}");
     }
     assert_eq!(fs::read(&outside).unwrap(), b"mine");
 }

@@ -11,14 +11,13 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::client::{Client, Target, WatchMessage, WatchOptions};
-use crate::support::os::Backoff;
-
 use super::options::EntryOptions;
 use super::publisher::Publisher;
 use super::rendered_file::RenderedFile;
 use super::state_file::StateFile;
 use super::status::Status;
+use crate::client::{Client, Target, WatchMessage, WatchOptions};
+use crate::support::os::Backoff;
 
 /// Longest time between two turns: a rendered file may have been changed by another program.
 const IDLE_MAX: Duration = Duration::from_secs(60);

@@ -6,11 +6,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::options::{ContentOptions, FileOptions};
 use crate::client::{
     Client, HexId, Record, StatusAnswer, Target, TxnOperation, TxnRequest, TxnResult, WriteOptions,
 };
-
-use super::options::{ContentOptions, FileOptions};
 
 /// A state of the store. Revisions can be compared only within one cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,15 +60,15 @@ impl Inputs {
         let status = status(client).await?;
         let then = targets.iter().cloned().map(TxnOperation::Get).collect();
         let request = TxnRequest { then, ..TxnRequest::default() };
-        let answer = client.txn(&request, &WriteOptions::default()).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        let records = answer.results.into_iter().flat_map(|result| match result {
+        let response = client.txn(&request, &WriteOptions::default()).await;
+        let response = response.map_err(|error| error.to_string())?;
+        let records = response.results.into_iter().flat_map(|result| match result {
             TxnResult::Get { keys, .. } => keys,
             TxnResult::Delete { .. } | TxnResult::Put { .. } => Vec::new(),
         });
         let (cluster, epoch) = (status.cluster_id, status.epoch);
         Ok(Self {
-            position: Position { cluster, epoch, revision: answer.revision },
+            position: Position { cluster, epoch, revision: response.revision },
             targets: targets.to_vec(),
             records: records.map(|record| (record.key.clone(), record)).collect(),
         })

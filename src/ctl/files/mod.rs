@@ -17,7 +17,7 @@
 //! All tasks share one thread, and use the disk on that thread. So a task that is dropped stops
 //! between two steps, never within one. A slow disk delays other entries, and no vote.
 
-mod command;
+pub(super) mod command;
 mod config;
 #[cfg(test)]
 mod config_test;

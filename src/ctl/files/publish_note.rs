@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::publish_rule::{Hash, KeyNow, Written};
 use crate::base::limits;
 use crate::client::HexId;
-
-use super::publish_rule::{Hash, KeyNow, Written};
 
 /// Most earlier contents that are remembered of one file.
 const EARLIER_CONTENTS_MAX: usize = 16;

@@ -5,9 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::client::PutCondition;
-
 use super::options::{OnConflict, OnVanish};
+use crate::client::PutCondition;
 
 /// SHA-256 of a content, in hexadecimal digits.
 pub(super) type Hash = String;

@@ -12,9 +12,8 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, open, openat2, statat};
 use rustix::io::Errno;
 
-use crate::base::limits;
-
 use super::target_file::BENEATH;
+use crate::base::limits;
 
 /// Changes whenever the content of a file changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,12 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::limits;
-use crate::client::{
-    Client, Code, Compare, CompareOp, Error, Field, ListOptions, Operand, PutCondition, PutOptions,
-    Target, TxnOperation, TxnRequest, WriteOptions,
-};
-
 use super::follow::Next;
 use super::inputs::status;
 use super::options::{OnConflict, PublishOptions};
@@ -27,6 +21,11 @@ use super::publish_rule::{Hash, KeyNow, Verdict, Written, is_disputed, judge};
 use super::published_directory::{Obstacle, PublishedDirectory, Stamp};
 use super::state_file::StateFile;
 use super::target_file::hash;
+use crate::base::limits;
+use crate::client::{
+    Client, Code, Compare, CompareOp, Error, Field, ListOptions, Operand, PutCondition, PutOptions,
+    Target, TxnOperation, TxnRequest, WriteOptions,
+};
 
 /// Time during which a write is repeated until its outcome is known.
 const RETRY_FOR: Duration = Duration::from_secs(10);
@@ -357,11 +356,11 @@ impl Publisher {
                 None => TxnOperation::Delete(Target::Key(key)),
             });
         }
-        let answer = self.client.txn(&txn, &WriteOptions::retrying(RETRY_FOR)).await?;
-        if answer.succeeded {
-            batch.into_iter().for_each(|(write, _)| self.wrote(write, answer.revision));
+        let response = self.client.txn(&txn, &WriteOptions::retrying(RETRY_FOR)).await?;
+        if response.succeeded {
+            batch.into_iter().for_each(|(write, _)| self.wrote(write, response.revision));
         }
-        Ok(answer.succeeded)
+        Ok(response.succeeded)
     }
 
     fn wrote(&mut self, write: Write, revision: u64) {

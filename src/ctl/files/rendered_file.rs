@@ -8,14 +8,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Client, Target};
-
-use super::command;
-use super::content;
 use super::inputs::{Inputs, Position, targets};
 use super::options::FileOptions;
 use super::state_file::StateFile;
-use super::target_file::{Found, Ownership, Place, Staged, fingerprint};
+use super::target_file::{Found, Location, Ownership, Staged, fingerprint};
+use super::{command, content};
+use crate::client::{Client, Target};
 
 pub(super) struct RenderedFile {
     client: Client,
@@ -62,12 +60,12 @@ impl RenderedFile {
         }
         let ownership = Ownership::find(&self.entry)?;
         let content = content::make(&self.entry, &inputs)?;
-        let place = Place::open(&self.entry.directory, &self.entry.beneath, &ownership)?;
+        let location = Location::open(&self.entry.directory, &self.entry.beneath, &ownership)?;
         if !self.swept {
-            place.sweep()?;
+            location.sweep()?;
             self.swept = true;
         }
-        let found = place.found()?;
+        let found = location.found()?;
         let kept = found.as_ref().map(|found| ownership.keeping(found.ownership, &self.entry));
         let mut wanted =
             content.map(|content| Found { content, ownership: kept.unwrap_or(ownership) });
@@ -79,8 +77,8 @@ impl RenderedFile {
                 // The program may have loaded the file that is replaced now.
                 reloaded.clear();
             }
-            let staged = wanted.as_mut().map(|it| stage(&place, it, ownership)).transpose()?;
-            self.replace(&place, staged, Note { position, reloaded: reloaded.clone() }).await?;
+            let staged = wanted.as_mut().map(|it| stage(&location, it, ownership)).transpose()?;
+            self.replace(&location, staged, Note { position, reloaded: reloaded.clone() }).await?;
         }
         let next = fingerprint(wanted.as_ref());
         if reloaded != next {
@@ -96,14 +94,14 @@ impl RenderedFile {
 
     async fn replace(
         &mut self,
-        place: &Place,
+        location: &Location,
         staged: Option<Staged<'_>>,
         note: Note,
     ) -> Result<(), String> {
         let path = self.path();
         let Some(staged) = staged else {
             self.save(note)?;
-            place.remove()?;
+            location.remove()?;
             tracing::info!("removed {}", path.display());
             return Ok(());
         };
@@ -139,12 +137,16 @@ impl RenderedFile {
 
 /// Stages `wanted`. A service that may not give files away cannot keep every owner and group: it
 /// changes them to those of a `new` file, as far as all readers can still read.
-fn stage<'a>(place: &'a Place, wanted: &mut Found, new: Ownership) -> Result<Staged<'a>, String> {
+fn stage<'a>(
+    location: &'a Location,
+    wanted: &mut Found,
+    new: Ownership,
+) -> Result<Staged<'a>, String> {
     let modest = wanted.ownership.yielding_to(new);
-    match place.stage(wanted) {
+    match location.stage(wanted) {
         Err(_) if modest != wanted.ownership => {
             wanted.ownership = modest;
-            place.stage(wanted)
+            location.stage(wanted)
         }
         staged => staged,
     }

@@ -9,16 +9,15 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use crate::client::Client;
-use crate::server::telemetry::{LogOptions, init_logging};
-use crate::support::file_watch::FileWatch;
-use crate::support::systemd::{NotifyState, notify};
-
 use super::config::load;
 use super::follow::Entry;
 use super::options::{EntryOptions, Options};
 use super::state_file::StateFile;
 use super::status::Status;
+use crate::client::Client;
+use crate::server::telemetry::{LogOptions, init_logging};
+use crate::support::file_watch::FileWatch;
+use crate::support::systemd::{NotifyState, notify};
 
 /// Follows all entries until SIGTERM or SIGINT. SIGHUP reads the configuration at `path` again.
 pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()> {

@@ -17,10 +17,9 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
+use super::options::FileOptions;
 use crate::base::limits;
 use crate::support::os::random_u64;
-
-use super::options::FileOptions;
 
 /// New content has the name `.NAME.quorumd-DIGITS` until it replaces the file NAME.
 const STAGED_MARK: &str = ".quorumd-";
@@ -43,7 +42,7 @@ pub(super) struct Ownership {
 
 /// An open directory and the name of one file in that directory.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Location {
     directory: OwnedFd,
     path: PathBuf,
     name: String,
@@ -59,7 +58,7 @@ pub(super) struct Found {
 /// New content beside the file, complete and on disk. Dropping this removes the new content.
 #[derive(Debug)]
 pub(super) struct Staged<'a> {
-    place: &'a Place,
+    location: &'a Location,
     file: OwnedFd,
     name: String,
     replaced: bool,
@@ -116,7 +115,7 @@ fn find_id(
     found.ok_or_else(|| format!("there is no {what} {name} on this host"))
 }
 
-impl Place {
+impl Location {
     /// Opens the directories from `root` down to the file at `beneath`. `root` itself may be a
     /// link, because only the operator names it.
     ///
@@ -178,7 +177,7 @@ impl Place {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = openat2(&self.directory, &name, flags, Mode::RUSR | Mode::WUSR, BENEATH)
             .map_err(failed("create", &path))?;
-        let staged = Staged { place: self, file, name, replaced: false };
+        let staged = Staged { location: self, file, name, replaced: false };
         staged.fill(wanted)?;
         Ok(staged)
     }
@@ -241,13 +240,13 @@ impl Place {
 impl Staged<'_> {
     /// Returns the path of the new content.
     pub(super) fn path(&self) -> PathBuf {
-        self.place.path.with_file_name(&self.name)
+        self.location.path.with_file_name(&self.name)
     }
 
     /// Renames the new content over the file, and syncs the directory.
     pub(super) fn replace(mut self) -> Result<(), String> {
-        let Place { directory, path, name } = self.place;
-        self.place.exists()?;
+        let Location { directory, path, name } = self.location;
+        self.location.exists()?;
         renameat(directory, &self.name, directory, name).map_err(|error| match error {
             Errno::BUSY => format!(
                 "{} is itself a mount, which cannot be replaced: mount its directory instead",
@@ -263,7 +262,7 @@ impl Staged<'_> {
         if (ours.st_dev, ours.st_ino) != (there.st_dev, there.st_ino) {
             return Err(format!("another process exchanged {} during the write", path.display()));
         }
-        self.place.sync()
+        self.location.sync()
     }
 
     fn fill(&self, wanted: &Found) -> Result<(), String> {
@@ -280,7 +279,7 @@ impl Staged<'_> {
                 format!(
                     "cannot give {} to user {uid} and group {gid}: {error}; allow the service \
                      CAP_CHOWN and CAP_FOWNER, or set `owner` and `group` to its own",
-                    self.place.path.display()
+                    self.location.path.display()
                 )
             })?;
         }
@@ -295,7 +294,7 @@ impl Drop for Staged<'_> {
     fn drop(&mut self) {
         if !self.replaced {
             // If this fails, the next start removes the new content.
-            let _ = unlinkat(&self.place.directory, &self.name, AtFlags::empty());
+            let _ = unlinkat(&self.location.directory, &self.name, AtFlags::empty());
         }
     }
 }

@@ -12,10 +12,9 @@ use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Value;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, context};
 
+use super::inputs::{Inputs, Listed};
 use crate::base::limits;
 use crate::support::os::decode_text;
-
-use super::inputs::{Inputs, Listed};
 
 /// minijinja wants a name for each template.
 const NAME: &str = "template";

@@ -51,9 +51,8 @@ fn matches(pattern: &str, name: &str) -> bool {
 
 /// Turns a key into the name of a variable: `db/max-size` becomes `DB_MAX_SIZE`.
 pub(super) fn variable(name: &str) -> Option<String> {
-    let letter = |letter: char| match letter.is_ascii_alphanumeric() {
-        true => letter.to_ascii_uppercase(),
-        false => '_',
+    let letter = |letter: char| {
+        if letter.is_ascii_alphanumeric() { letter.to_ascii_uppercase() } else { '_' }
     };
     let name: String = name.chars().map(letter).collect();
     name.starts_with(|first: char| first.is_ascii_uppercase() || first == '_').then_some(name)

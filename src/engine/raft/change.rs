@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use super::configurations::Configurations;
+use super::progress::PeerProgress;
+use super::roles::{Leader, State};
+use super::{Member, Membership, Payload, Proposed, Raft};
 use crate::base::{Index, Instant, NodeId, Span, limits};
-use crate::engine::raft::configurations::Configurations;
-use crate::engine::raft::progress::PeerProgress;
-use crate::engine::raft::roles::{Leader, State};
-use crate::engine::raft::{Member, Membership, Payload, Proposed, Raft};
 
 /// Number of election timeouts after the commit of a removal during which the leader tries to send
 /// it to the removed node.

@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
+use super::Membership;
 use crate::base::Index;
-use crate::engine::raft::Membership;
 
 /// The configuration at the start of the log and every later one that the log holds.
 ///

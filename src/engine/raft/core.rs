@@ -8,17 +8,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Term};
-use crate::engine::raft::configurations::Configurations;
-use crate::engine::raft::log::Log;
-use crate::engine::raft::quorum;
-use crate::engine::raft::ready::Writes;
-use crate::engine::raft::restored;
-use crate::engine::raft::roles::{Campaigner, Follower, Leader, State};
-use crate::engine::raft::{
+use super::configurations::Configurations;
+use super::log::Log;
+use super::ready::Writes;
+use super::roles::{Campaigner, Follower, Leader, State};
+use super::{
     Body, Entry, Membership, Message, Options, Payload, ReadError, Ready, RestoreError, Restored,
-    Role, Status,
+    Role, Status, quorum, restored,
 };
+use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Term};
 
 /// Highest term and index that are accepted from a peer or from the disk. No cluster gets that far,
 /// and a higher value from a faulty peer would make this node's own counters overflow.

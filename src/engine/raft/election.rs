@@ -2,11 +2,11 @@
 //!
 //! `replication` decides what a new leader does.
 
+use super::core::POSITION_MAX;
+use super::quorum::{self, Tally};
+use super::roles::State;
+use super::{Body, Campaign, Raft};
 use crate::base::{Index, Instant, NodeId, Span, Term};
-use crate::engine::raft::core::POSITION_MAX;
-use crate::engine::raft::quorum::{self, Tally};
-use crate::engine::raft::roles::State;
-use crate::engine::raft::{Body, Campaign, Raft};
 
 /// Largest factor by which failed elections lengthen the election timeout.
 const BACKOFF_MAX: u64 = 4;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use super::Membership;
 use crate::base::{Index, Term};
-use crate::engine::raft::Membership;
 
 /// An entry of the log. A committed entry never changes (Raft paper, section 5.3).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

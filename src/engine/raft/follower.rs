@@ -3,9 +3,9 @@
 //!
 //! `read` handles reads through a follower.
 
+use super::roles::State;
+use super::{AppendRejection, Body, Entry, Payload, Raft};
 use crate::base::{Index, NodeId, Term};
-use crate::engine::raft::roles::State;
-use crate::engine::raft::{AppendRejection, Body, Entry, Payload, Raft};
 
 impl Raft {
     /// Accepts `from` as the leader of the current term. Returns false if this node leads the term

@@ -6,11 +6,10 @@
 
 use std::collections::BTreeSet;
 
+use super::progress::PeerProgress;
+use super::roles::{Leader, State};
+use super::{Membership, Payload, Raft, quorum};
 use crate::base::{Index, NodeId, Term};
-use crate::engine::raft::progress::PeerProgress;
-use crate::engine::raft::quorum;
-use crate::engine::raft::roles::{Leader, State};
-use crate::engine::raft::{Membership, Payload, Raft};
 
 /// Panics, with the values, if an invariant of `raft` does not hold.
 pub fn check(raft: &Raft) {

@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
+use super::Entry;
 use crate::base::{Index, Term};
-use crate::engine::raft::Entry;
 
 /// The entries that a node holds.
 ///

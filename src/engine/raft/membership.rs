@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::quorum;
 use crate::base::NodeId;
-use crate::engine::raft::quorum;
 
 /// The name and address of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

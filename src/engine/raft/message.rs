@@ -3,8 +3,8 @@
 //! Messages may be lost, delayed, repeated and reordered; none of this harms safety. As in the
 //! paper, votes and appends each have a request and a response.
 
+use super::Entry;
 use crate::base::{Index, NodeId, ReadContext, Span, Term};
-use crate::engine::raft::Entry;
 
 /// A message with its sender, receiver and term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

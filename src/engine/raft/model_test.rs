@@ -32,13 +32,13 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::base::mutation::{AVAILABLE, Mutation};
-use crate::base::{Index, Instant, NodeId, Rng, Span, Term};
-use crate::engine::raft::roles::State;
-use crate::engine::raft::{
+use super::roles::State;
+use super::{
     Body, Campaign, Entry, HardState, Member, Membership, Message, Options, Payload, PersistToken,
     Raft, Ready, Restored, Role, check,
 };
+use crate::base::mutation::{AVAILABLE, Mutation};
+use crate::base::{Index, Instant, NodeId, Rng, Span, Term};
 
 /// The constant time of all nodes.
 const NOW: Instant = Instant::from_micros(1_000_000);

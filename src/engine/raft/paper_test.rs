@@ -1,15 +1,15 @@
 //! One test for each rule of the Raft paper (extended version) that can be shown on one core. The
 //! names contain the section. Golden scripts show the rules that need several cores.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::base::{Index, Instant, NodeId, Rng, Span, Term};
-use crate::engine::raft::{
-    Body, Campaign, Entry, HardState, Member, Membership, Message, Options, Payload, ProposeError,
-    Raft, Restored, Role, check,
+use super::{
+    Body, Campaign, Entry, HardState, Message, Options, Payload, ProposeError, Raft, Restored,
+    Role, check,
 };
+use crate::base::{Index, Instant, NodeId, Rng, Span, Term};
 
 const ME: NodeId = NodeId(1);
 
@@ -19,16 +19,12 @@ fn core(voters: u64, log: &[u64], term: u64) -> Raft {
 }
 
 fn seeded(voters: u64, log: &[u64], term: u64, seed: u64) -> Raft {
-    let nodes: BTreeSet<NodeId> = (1..=voters).map(NodeId).collect();
-    let member =
-        |node: &NodeId| (*node, Member { name: format!("n{node}"), address: String::new() });
-    let members: BTreeMap<NodeId, Member> = nodes.iter().map(member).collect();
     let entries = log.iter().enumerate().map(|(at, term)| entry(at as u64 + 1, *term)).collect();
     let restored = Restored {
         hard_state: HardState { term: Term(term), vote: None, commit: Index(0) },
         snapshot_index: Index(0),
         snapshot_term: Term(0),
-        membership: Membership::new(nodes, BTreeSet::new(), BTreeSet::new(), members).unwrap(),
+        membership: crate::engine::fixtures::voters(voters),
         entries,
         applied: Index(0),
     };

@@ -5,9 +5,9 @@
 
 use std::collections::VecDeque;
 
+use super::log::Log;
+use super::{Options, Progress, ProgressState};
 use crate::base::{Index, Instant, Span};
-use crate::engine::raft::log::Log;
-use crate::engine::raft::{Options, Progress, ProgressState};
 
 /// Time without progress after which the log is no longer kept for a member that got a snapshot.
 const CATCH_UP_PATIENCE: Span = Span::from_secs(60);
@@ -134,7 +134,7 @@ impl PeerProgress {
 
     /// Returns true if something that was sent is not answered yet, or if no appends may be sent at
     /// all.
-    pub(super) fn awaits_answer(&self) -> bool {
+    pub(super) fn awaits_response(&self) -> bool {
         match &self.state {
             PeerProgressState::Probe { sent } => sent.is_some(),
             PeerProgressState::Snapshot { .. } => true,

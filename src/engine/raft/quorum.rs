@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use super::Membership;
 use crate::base::{Index, NodeId};
-use crate::engine::raft::Membership;
 
 /// The result of a vote so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

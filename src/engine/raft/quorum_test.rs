@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Membership;
+use super::quorum::{Tally, is_quorum, quorum_index, tally};
 use crate::base::{Index, NodeId, Rng};
-use crate::engine::raft::quorum::{Tally, is_quorum, quorum_index, tally};
-use crate::engine::raft::{Member, Membership};
 
 const NODES: u64 = 7;
 
@@ -24,13 +24,7 @@ fn random_membership(rng: &mut Rng) -> Membership {
     let voters = random_set(rng, false);
     let outgoing = if rng.chance(1, 2) { random_set(rng, true) } else { BTreeSet::new() };
     let learners = &random_set(rng, true) - &voters;
-    let members = voters
-        .iter()
-        .chain(&outgoing)
-        .chain(&learners)
-        .map(|node| (*node, Member { name: format!("n{node}"), address: String::new() }))
-        .collect();
-    Membership::new(voters, outgoing, learners, members).unwrap()
+    crate::engine::fixtures::members(voters, outgoing, learners).unwrap()
 }
 
 /// Returns true if `nodes` are a quorum by definition: a majority of the voters, and in a joint

@@ -10,11 +10,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Span, Term};
-use crate::engine::raft::{
-    Body, Campaign, Entry, HardState, LogStart, Member, Membership, Message, Options, Payload,
+use super::{
+    Body, Campaign, Entry, HardState, LogStart, Membership, Message, Options, Payload,
     PersistToken, Raft, Ready, Restored, Retain, Role, check,
 };
+use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Span, Term};
 
 /// The state that survives a crash.
 #[derive(Clone)]
@@ -152,22 +152,14 @@ fn configuration(member_roles: &BTreeMap<NodeId, MemberRole>) -> Option<Membersh
         member_roles.iter().filter(|(_, own)| **own == member_role).map(|(node, _)| *node).collect()
     };
     let (voters, learners) = (who(MemberRole::Voter), who(MemberRole::Learner));
-    let members = voters
-        .union(&learners)
-        .map(|node| (*node, Member { name: format!("n{node}"), address: String::new() }))
-        .collect();
-    Membership::new(voters, BTreeSet::new(), learners, members).ok()
+    crate::engine::fixtures::members(voters, BTreeSet::new(), learners).ok()
 }
 
 fn membership(voters: u64, learners: u64, joint: bool) -> Membership {
     let all: BTreeSet<NodeId> = (1..=voters + learners).map(NodeId).collect();
-    let members = all
-        .iter()
-        .map(|node| (*node, Member { name: format!("n{node}"), address: String::new() }))
-        .collect();
     let voting: BTreeSet<NodeId> = (1..=voters).map(NodeId).collect();
     let outgoing = if joint { (1..voters).map(NodeId).collect() } else { BTreeSet::new() };
-    Membership::new(voting.clone(), outgoing, &all - &voting, members).unwrap()
+    crate::engine::fixtures::members(voting.clone(), outgoing, &all - &voting).unwrap()
 }
 
 fn options() -> Options {

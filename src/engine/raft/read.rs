@@ -6,10 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use super::roles::State;
+use super::{Body, Raft, ReadState, quorum};
 use crate::base::{Index, NodeId, ReadContext, limits};
-use crate::engine::raft::quorum;
-use crate::engine::raft::roles::State;
-use crate::engine::raft::{Body, Raft, ReadState};
 
 /// The reason why a read was refused. The node's state is unchanged, and nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -169,7 +168,7 @@ impl Raft {
 
     /// Processes the answer of `from` to a heartbeat of round `number`. Only answers to the round
     /// in progress count.
-    pub(super) fn record_round_answer(&mut self, from: NodeId, number: u64) {
+    pub(super) fn record_round_response(&mut self, from: NodeId, number: u64) {
         let State::Leader(leader) = &mut self.state else { return };
         let Some(round) = &mut leader.rounds.current else { return };
         mutant!(ReadByOlderRound, let number = round.number);

@@ -5,9 +5,9 @@
 
 use std::collections::VecDeque;
 
+use super::roles::State;
+use super::{Entry, LogStart, Message, Raft};
 use crate::base::{Index, Instant, NodeId, ReadContext, Term};
-use crate::engine::raft::roles::State;
-use crate::engine::raft::{Entry, LogStart, Message, Raft};
 
 /// The state besides the log that must survive a crash (paper, figure 2: persistent state).
 ///

@@ -6,14 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use super::progress::{Overdue, PeerProgress};
+use super::read::Rounds;
+use super::roles::{Leader, State};
+use super::sending::LearnerSchedule;
+use super::{AppendRejection, Body, Entry, Payload, Raft, change, quorum};
 use crate::base::{Index, NodeId};
-use crate::engine::raft::change;
-use crate::engine::raft::progress::{Overdue, PeerProgress};
-use crate::engine::raft::quorum;
-use crate::engine::raft::read::Rounds;
-use crate::engine::raft::roles::{Leader, State};
-use crate::engine::raft::sending::LearnerSchedule;
-use crate::engine::raft::{AppendRejection, Body, Entry, Payload, Raft};
 
 impl Leader {
     /// Creates a leader whose first own entry will have the index `term_start`.
@@ -104,7 +102,7 @@ impl Raft {
         if overdue == Some(Overdue::Appends) {
             self.ask_whether_arrived(from, last_sent);
         }
-        self.record_round_answer(from, round);
+        self.record_round_response(from, round);
         self.request_campaign(from);
     }
 

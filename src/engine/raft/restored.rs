@@ -3,9 +3,9 @@
 //! The caller decides what to do about an error. A node whose disk is inconsistent must not take
 //! part.
 
+use super::core::POSITION_MAX;
+use super::{Entry, HardState, Membership, Payload};
 use crate::base::{Index, Term};
-use crate::engine::raft::core::POSITION_MAX;
-use crate::engine::raft::{Entry, HardState, Membership, Payload};
 
 /// The contents of a node's disk at its start.
 #[derive(Clone, Debug)]

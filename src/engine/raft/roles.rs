@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use super::change::RemovedMember;
+use super::progress::PeerProgress;
+use super::read::Rounds;
+use super::sending::LearnerSchedule;
+use super::transfer::Transfer;
 use crate::base::{Index, Instant, NodeId, ReadContext};
-use crate::engine::raft::change::RemovedMember;
-use crate::engine::raft::progress::PeerProgress;
-use crate::engine::raft::read::Rounds;
-use crate::engine::raft::sending::LearnerSchedule;
-use crate::engine::raft::transfer::Transfer;
 
 /// The role of a node in its current term, with its data.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

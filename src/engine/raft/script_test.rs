@@ -38,12 +38,13 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use goldenscript::ArgumentConsumer;
 
-use crate::base::scripts_test::run_all;
-use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Span, Term};
-use crate::engine::raft::{
-    AppendRejection, Body, Campaign, Entry, Goal, HardState, LogStart, Member, Membership, Message,
+use super::{
+    AppendRejection, Body, Campaign, Entry, Goal, HardState, LogStart, Membership, Message,
     Options, Payload, PersistToken, Raft, Ready, Restored, Retain, check,
 };
+use crate::base::scripts_test::run_all;
+use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Span, Term};
+use crate::engine::fixtures::restored;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -699,30 +700,13 @@ fn begin_after(disk: &mut Restored, point: &LogStart) {
     }
 }
 
-fn restored(membership: Membership) -> Restored {
-    Restored {
-        hard_state: HardState::default(),
-        snapshot_index: Index(0),
-        snapshot_term: Term(0),
-        membership,
-        entries: Vec::new(),
-        applied: Index(0),
-    }
-}
-
 fn configuration(text: &str) -> Outcome<Membership> {
     let mut parts = text.split(';');
     let mut part = || -> Outcome<BTreeSet<NodeId>> {
         Ok(ids(parts.next().unwrap_or(""))?.into_iter().collect())
     };
     let (voters, outgoing, learners) = (part()?, part()?, part()?);
-    let members = voters
-        .iter()
-        .chain(&outgoing)
-        .chain(&learners)
-        .map(|node| (*node, Member { name: format!("n{node}"), address: String::new() }))
-        .collect();
-    Ok(Membership::new(voters, outgoing, learners, members)?)
+    Ok(crate::engine::fixtures::members(voters, outgoing, learners)?)
 }
 
 fn campaign(kind: &str) -> Outcome<Campaign> {

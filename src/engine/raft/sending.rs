@@ -11,12 +11,11 @@
 //! whatever the write load is. Entries that are written during a pause are sent in one append. The
 //! first round after an idle time starts at once.
 
+use super::log::Log;
+use super::progress::PeerProgress;
+use super::roles::State;
+use super::{Body, Entry, Message, Options, Raft, change};
 use crate::base::{Index, Instant, NodeId, Span};
-use crate::engine::raft::change;
-use crate::engine::raft::log::Log;
-use crate::engine::raft::progress::PeerProgress;
-use crate::engine::raft::roles::State;
-use crate::engine::raft::{Body, Entry, Message, Options, Raft};
 
 /// Size in bytes of the entries that an append to a learner may always have, however many learners
 /// there are.
@@ -124,7 +123,7 @@ impl Raft {
                         now,
                     ));
                 }
-            } else if !peer_progress.awaits_answer() && peer_progress.needs_append(last, commit) {
+            } else if !peer_progress.awaits_response() && peer_progress.needs_append(last, commit) {
                 if round_due {
                     let portion = Portion { last, bytes_max: learner_bytes };
                     send(next_body(peer_progress, log, options, portion, commit, now));

@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::base::{Index, Instant, NodeId, Rng, Span, Term};
-use crate::engine::raft::{
-    Body, HardState, Member, Membership, Message, Options, Raft, Restored, Role, check,
-};
+use super::{Body, Message, Options, Raft, Role, check};
+use crate::base::{Index, Instant, NodeId, Rng, Span};
 
 /// Numbers of messages that a leader sent.
 #[derive(Debug, Default, PartialEq)]
@@ -38,19 +36,9 @@ impl Bench {
     fn new(learners: u64, options: Options) -> Self {
         let voters: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
         let learning: BTreeSet<NodeId> = (4..4 + learners).map(NodeId).collect();
-        let members = voters
-            .union(&learning)
-            .map(|node| (*node, Member { name: format!("n{node}"), address: String::new() }));
-        let members = members.collect();
-        let membership = Membership::new(voters, BTreeSet::new(), learning, members).unwrap();
-        let restored = Restored {
-            hard_state: HardState::default(),
-            snapshot_index: Index(0),
-            snapshot_term: Term(0),
-            membership,
-            entries: Vec::new(),
-            applied: Index(0),
-        };
+        let membership =
+            crate::engine::fixtures::members(voters, BTreeSet::new(), learning).unwrap();
+        let restored = crate::engine::fixtures::restored(membership);
         let now = Instant::from_micros(1_000_000);
         let raft = Raft::new(NodeId(1), options, restored, Rng::new(1), now).unwrap();
         let (answers, sent, unreceived_commits) = (Vec::new(), Sent::default(), Vec::new());
@@ -115,9 +103,10 @@ impl Bench {
 
     fn answer(&mut self, message: Message) {
         let learner = message.to > NodeId(3);
-        match learner {
-            true => self.sent.to_learners += 1,
-            false => self.sent.to_voters += 1,
+        if learner {
+            self.sent.to_learners += 1
+        } else {
+            self.sent.to_voters += 1
         }
         let body = match message.body {
             Body::AppendRequest { prev_index, entries, .. } => {

@@ -3,9 +3,9 @@
 //! `sending` finds the members that need a snapshot. `replica/` and `storage/` transfer a snapshot
 //! and make it durable before the log begins after it.
 
+use super::roles::State;
+use super::{Membership, Raft};
 use crate::base::{Index, Instant, NodeId, Term};
-use crate::engine::raft::roles::State;
-use crate::engine::raft::{Membership, Raft};
 
 /// The point after which a log begins. The state contains everything up to it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -82,8 +82,8 @@ impl Raft {
     }
 
     /// Records on the leader that the snapshot at `index` is being sent to the member `to`, which
-    /// was listed in [`Ready::snapshots`](crate::engine::raft::Ready::snapshots). The log keeps the entries
-    /// after it.
+    /// was listed in [`Ready::snapshots`](crate::engine::raft::Ready::snapshots). The log keeps the
+    /// entries after it.
     pub fn snapshot_started(&mut self, to: NodeId, index: Index) {
         if let State::Leader(leader) = &mut self.state
             && let Some(peer_progress) = leader.progress.get_mut(&to)
@@ -115,8 +115,8 @@ impl Raft {
     /// Otherwise they belong to another history, and the whole log is removed with the
     /// configurations in it. Rule 7 of the paper's figure 13 would keep some of them
     /// (hashicorp/raft#697, openraft#1808). The new start of the log is in
-    /// [`Ready::cut`](crate::engine::raft::Ready::cut). This node acknowledges the snapshot to the leader
-    /// once that is written.
+    /// [`Ready::cut`](crate::engine::raft::Ready::cut). This node acknowledges the snapshot to the
+    /// leader once that is written.
     pub fn install(&mut self, now: Instant, point: LogStart) -> bool {
         self.now = self.now.max(now);
         if point.index <= self.commit {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::roles::State;
+use super::{Membership, Raft};
 use crate::base::{Index, NodeId, Term};
-use crate::engine::raft::roles::State;
-use crate::engine::raft::{Membership, Raft};
 
 /// The role of a node (paper, figure 4). Pre-candidates and learners have roles of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,10 +3,10 @@
 //!
 //! `election` handles the votes.
 
+use super::core::POSITION_MAX;
+use super::roles::State;
+use super::{Body, Campaign, Raft};
 use crate::base::{Index, Instant, NodeId};
-use crate::engine::raft::core::POSITION_MAX;
-use crate::engine::raft::roles::State;
-use crate::engine::raft::{Body, Campaign, Raft};
 
 /// The reason why a leadership transfer was refused. The node's state is unchanged, and nothing was
 /// sent.

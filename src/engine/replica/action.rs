@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use super::{Divergence, RequestError, SnapshotJob, Ticket};
 use crate::base::{LeaseId, NodeId, Revision};
 use crate::engine::raft::PersistToken;
-use crate::engine::replica::{Divergence, RequestError, SnapshotJob, Ticket};
 use crate::engine::state::{LeaseChange, Outcome, QueueName, RevisionEvents, UnsavedRows};
 use crate::engine::storage::LogBatch;
 use crate::engine::wire::{MembersReply, PeerMessage};

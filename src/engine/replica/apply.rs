@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
+use super::{Action, Replica, View};
 use crate::base::{Index, Instant, LeaseId, Term};
 use crate::engine::raft::{Entry, Payload};
-use crate::engine::replica::{Action, Replica, View};
 use crate::engine::state::{Applied, Bind, Command, Holder, LeaseChange, Operation, Outcome};
 use crate::engine::watch::History;
 use crate::engine::wire::decode_stamped;
@@ -96,12 +96,12 @@ impl Replica {
         }
         self.apply_to_leases(view, now, &applied);
         self.published.queues.extend(applied.queues.iter().cloned());
-        self.answer_own_request(view, now, &command, applied);
+        self.complete_own_request(view, now, &command, applied);
         true
     }
 
     /// Answers the caller, if the entry is a request of this node.
-    fn answer_own_request(
+    fn complete_own_request(
         &mut self,
         view: &mut View,
         now: Instant,

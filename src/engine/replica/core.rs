@@ -8,32 +8,32 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::base::{Boot, ClusterId, Index, Instant, NodeId, ReadContext, Term};
-use crate::engine::raft::{Body, HardState, Message, Raft, Role};
-use crate::engine::replica::disk::Disk;
-use crate::engine::replica::divergence::Digests;
-use crate::engine::replica::handover::LeadershipTransfer;
-use crate::engine::replica::leases::LeaseRecords;
-use crate::engine::replica::leases::expiry::ExpiryTable;
-use crate::engine::replica::leases::keepalives::Keepalives;
-use crate::engine::replica::leases::renewal_times::ReportedTimes;
-use crate::engine::replica::leases::time_left::LeaseTimes;
-use crate::engine::replica::members::Members;
-use crate::engine::replica::members::own_membership::OwnMembership;
-use crate::engine::replica::members::upgrade::Format;
-use crate::engine::replica::output::Unwritten;
-use crate::engine::replica::requests::PendingRequests;
-use crate::engine::replica::requests::admission::Admission;
-use crate::engine::replica::requests::callers::Callers;
-use crate::engine::replica::requests::reads::Reads;
-use crate::engine::replica::retention::Retention;
-use crate::engine::replica::snapshots::checkpoint::Checkpoint;
-use crate::engine::replica::snapshots::receiver::Receiver;
-use crate::engine::replica::snapshots::sender::Sender;
-use crate::engine::replica::{
+use super::disk::Disk;
+use super::divergence::Digests;
+use super::handover::LeadershipTransfer;
+use super::leases::LeaseRecords;
+use super::leases::expiry::ExpiryTable;
+use super::leases::keepalives::Keepalives;
+use super::leases::renewal_times::ReportedTimes;
+use super::leases::time_left::LeaseTimes;
+use super::members::Members;
+use super::members::own_membership::OwnMembership;
+use super::members::upgrade::Format;
+use super::output::Unwritten;
+use super::requests::PendingRequests;
+use super::requests::admission::Admission;
+use super::requests::callers::Callers;
+use super::requests::reads::Reads;
+use super::retention::Retention;
+use super::snapshots::checkpoint::Checkpoint;
+use super::snapshots::receiver::Receiver;
+use super::snapshots::sender::Sender;
+use super::{
     Action, Event, KnownPeers, MemberStatus, Now, Options, Published, ReplicaStatus, RequestError,
     Ticket, UnavailableReason, View,
 };
+use crate::base::{Boot, ClusterId, Index, Instant, NodeId, ReadContext, Term};
+use crate::engine::raft::{Body, HardState, Message, Raft, Role};
 use crate::engine::state::{IdempotencyKey, Operation, Outcome};
 use crate::engine::wire::{ForwardRefusal, PeerMessage, Unfitness};
 
@@ -148,14 +148,14 @@ impl Replica {
             }
             Event::LeaseTime { ticket, lease, deadline } => {
                 if self.admit(ticket, deadline) {
-                    self.ask_lease_time(ticket, lease);
+                    self.request_lease_time(ticket, lease);
                 }
             }
             Event::LeaveQueue { queue, token } => self.withdraw(queue, token, at),
             Event::Members { ticket, order, deadline } => {
                 self.callers.add(ticket, deadline);
                 match self.refuses() {
-                    None => self.members.ask(ticket, order),
+                    None => self.members.queue(ticket, order),
                     Some(error) => self.members_answer(ticket, Err(error)),
                 }
             }
@@ -165,7 +165,7 @@ impl Replica {
             Event::PeerUp { peer } => self.peer_up(at, peer),
             Event::Read { ticket, deadline } => {
                 if self.admit(ticket, deadline) {
-                    self.reads.ask(ticket);
+                    self.reads.queue(ticket);
                 }
             }
             Event::Saved => self.checkpoint.saved(),
@@ -305,7 +305,7 @@ impl Replica {
             disk_full: self.disk.refuses_writes(),
             falls_behind: self.falls_behind().is_some(),
             disk_hangs: self.disk.hangs,
-            format: self.format.present,
+            format: self.format.current,
             pending: self.callers.len() + self.requests.own(),
             snapshots: self.receiver.status().into_iter().chain(self.sender.status()).collect(),
             removed: self.own_membership.removal(),
@@ -365,7 +365,7 @@ impl Replica {
         uid: Option<u32>,
         now: Instant,
     ) {
-        let uid = uid.filter(|_| self.format.present >= 2);
+        let uid = uid.filter(|_| self.format.current >= 2);
         // The others would apply the write, and this node would not learn its outcome. A holder
         // may release all the same, because its successor waits for that.
         let submitted = match (self.falls_behind(), &operation) {
@@ -431,16 +431,16 @@ impl Replica {
                 }
             }
             PeerMessage::Keepalive(request) => self.receive_keepalive(from, request, now),
-            PeerMessage::KeepaliveAnswer(answer) => self.receive_keepalive_answer(now, &answer),
+            PeerMessage::KeepaliveAnswer(answer) => self.receive_keepalive_response(now, &answer),
             PeerMessage::LeaseTime { context, lease } => {
-                self.tell_lease_time(now, from, context, lease)
+                self.send_lease_time(now, from, context, lease)
             }
             PeerMessage::LeaseTimeAnswer { context, left } => {
                 self.receive_lease_time(context, left)
             }
-            PeerMessage::Members(request) => self.receive_order(now, from, &request),
+            PeerMessage::Members(request) => self.receive_change(now, from, &request),
             PeerMessage::MembersAnswer(answer) => {
-                self.receive_order_reply(answer.context, answer.reply);
+                self.receive_change_reply(answer.context, answer.reply);
             }
             PeerMessage::Snapshot(message) => self.snapshot_message(now, from, message),
             PeerMessage::Heartbeat { message, keepalives } => {

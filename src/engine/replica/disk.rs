@@ -3,9 +3,9 @@
 //! Leases need nothing here: `keepalives.rs` has one rule for every reason to fall behind. On a
 //! leader, `admission.rs` refuses writes and `handover.rs` finds a better one.
 
+use super::{Replica, UnavailableReason};
 use crate::base::{Index, Instant, Span};
 use crate::engine::raft::{Body, Message};
-use crate::engine::replica::{Replica, UnavailableReason};
 
 /// A write that takes this long counts as hanging.
 const HANGS_AFTER: Span = Span::from_secs(5);

@@ -1,8 +1,8 @@
 //! What happens to the leases of a follower whose disk takes no entries.
 
+use super::tests::cluster::{Cluster, lock, put};
+use super::{Event, PromiseState, RequestError, UnavailableReason};
 use crate::base::{LeaseId, NodeId, Span};
-use crate::engine::replica::tests::cluster::{Cluster, lock, put};
-use crate::engine::replica::{Event, PromiseState, RequestError, UnavailableReason};
 use crate::engine::state::{Bind, Operation, Outcome};
 
 const TTL: Span = Span::from_secs(3);

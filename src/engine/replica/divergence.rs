@@ -2,8 +2,8 @@
 //!
 //! The leader starts a comparison by sending the digest of its state to all members. Each voter
 //! then sends its own digest at the same index to all members. The leader does that after each
-//! entry whose index is a multiple of [`Options::digest_every`](crate::engine::replica::Options), and
-//! within seconds after any other entry. A comparison writes nothing to a disk or to the log.
+//! entry whose index is a multiple of [`Options::digest_every`](crate::engine::replica::Options),
+//! and within seconds after any other entry. A comparison writes nothing to a disk or to the log.
 //! Before format 3, each voter sends its digest at those multiples only, without being asked.
 //!
 //! If a quorum of the voters has one digest and this node has another, this node has *diverged*: it
@@ -17,8 +17,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::{Action, Replica};
 use crate::base::{Index, Instant, NodeId, Span};
-use crate::engine::replica::{Action, Replica};
 use crate::engine::state::StateMachine;
 use crate::engine::wire::{DigestReport, PeerMessage};
 
@@ -152,7 +152,7 @@ impl Replica {
         }
         self.digests.note(from, report);
         self.digests.reported_at.insert(from, self.now);
-        if self.raft.leader() == Some(from) && self.format.present >= 3 {
+        if self.raft.leader() == Some(from) && self.format.current >= 3 {
             self.digests.requested.insert(report.index);
             if self.digests.requested.len() > DIGESTS_KEPT {
                 self.digests.requested.pop_first();
@@ -179,7 +179,7 @@ impl Replica {
         while let Some(report) = self.digests.take_requested() {
             self.report_digest(report);
         }
-        if self.leadership.leads && self.format.present >= 3 {
+        if self.leadership.leads && self.format.current >= 3 {
             let is_idle = self.digests.started.is_some_and(|(index, _)| index == current.index);
             self.start_comparison(now, if is_idle { REPEAT_INTERVAL } else { COMPARE_INTERVAL });
         }

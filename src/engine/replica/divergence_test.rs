@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+use super::tests::cluster::{Cluster, blank_log, put};
+use super::{Event, Options, Recovery, Replica};
 use crate::base::{Boot, Epoch, Index, NodeId, RequestId, Rng, Sequence, Span, Term, WallMillis};
 use crate::engine::raft::{Body, Entry, HardState, Membership, Payload, Role};
-use crate::engine::replica::tests::cluster::{Cluster, blank_log, put};
-use crate::engine::replica::{Event, Options, Recovery, Replica};
 use crate::engine::state::{Command, StateMachine};
 use crate::engine::storage::RecoveredLog;
 use crate::engine::wire::{DigestReport, PeerMessage, encode_command, stamp_command};

@@ -1,8 +1,8 @@
 //! The events that a replica handles: a closed list.
 
+use super::SnapshotDone;
 use crate::base::{Instant, LeaseId, NodeId, Revision, Token, WallMillis};
 use crate::engine::raft::PersistToken;
-use crate::engine::replica::SnapshotDone;
 use crate::engine::state::{IdempotencyKey, Operation, QueueName};
 use crate::engine::wire::{MembersAction, PeerMessage};
 
@@ -133,7 +133,8 @@ pub enum Event {
         /// The time at which the request times out.
         deadline: Instant,
     },
-    /// A deadline of [`Replica::next_deadline`](crate::engine::replica::Replica::next_deadline) has passed.
+    /// A deadline of [`Replica::next_deadline`](crate::engine::replica::Replica::next_deadline) has
+    /// passed.
     Timeout,
     /// A local caller waits until this node's own state has reached a revision.
     WaitRevision {

@@ -8,10 +8,10 @@
 
 use std::collections::BTreeMap;
 
+use super::Replica;
+use super::leases::expiry::ExpiryTable;
 use crate::base::{Instant, NodeId, Span};
 use crate::engine::raft::Role;
-use crate::engine::replica::Replica;
-use crate::engine::replica::leases::expiry::ExpiryTable;
 use crate::engine::wire::{PeerMessage, Unfitness};
 
 /// Pause between two attempts. Also the time that a new leader waits for the reports of the others.
@@ -81,7 +81,7 @@ impl Replica {
             return;
         }
         self.transfer.reported_at = Some(now);
-        let has_reason = self.format.present >= 3;
+        let has_reason = self.format.current >= 3;
         let report =
             if has_reason { PeerMessage::Unfit { reason } } else { PeerMessage::UnfitToLead };
         self.send(leader, report);

@@ -1,9 +1,9 @@
 //! A leader transfers leadership when it stops or when its disk is nearly full. No request fails.
 
+use super::tests::cluster::{Cluster, put};
+use super::{Event, Ticket};
 use crate::base::{NodeId, Span};
 use crate::engine::raft::Role;
-use crate::engine::replica::tests::cluster::{Cluster, put};
-use crate::engine::replica::{Event, Ticket};
 
 const TIMEOUT: Span = Span::from_secs(5);
 

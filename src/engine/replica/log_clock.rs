@@ -10,8 +10,8 @@
 //! Keys and history are then kept a little longer. After an idle night and a change of the leader
 //! it is hours behind, so entries then carry the wall clock too, for the times that people see.
 
+use super::Now;
 use crate::base::{Instant, Span, WallMillis};
-use crate::engine::replica::Now;
 use crate::engine::state::Stamp;
 
 /// After this time, the clock continues from a new base. A wrong wall clock can therefore move it

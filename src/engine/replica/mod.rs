@@ -7,7 +7,8 @@
 //!
 //! # How a write is processed
 //!
-//! 1. `Event::Submit` gives the request a number (`requests.rs`). Every retry uses the same number.
+//! 1. `Event::Submit` gives the request a number (`requests/mod.rs`). Every retry uses the same
+//! number.
 //! 2. `poll` sends the request: to this node's own log if it leads (`admission.rs` checks the
 //!    limits), otherwise to the leader in a `Forward` message (`routing.rs`). A busy leader lets
 //!    requests gather (`group_commit.rs`).
@@ -27,13 +28,13 @@
 //! Each node sends keepalives for its leases to the leader, which renews them after a quorum has
 //! confirmed that it still leads. The node then promises the holder for how long the lease is
 //! valid, counted from when it *sent* the keepalive. The leader decides by its own clock when a
-//! lease is overdue, and a log entry ends it. `leases.rs` lists the parts.
+//! lease is overdue, and a log entry ends it. `leases/mod.rs` lists the parts.
 //!
 //! # How the members are changed
 //!
 //! An operator gives an order on any node. The node forwards the order to the leader, which replies
-//! (`members.rs`). New voters join as learners. When they have caught up, the leader changes to the
-//! wanted set, for which `raft/` appends one or two entries. A node that was removed refuses
+//! (`members/mod.rs`). New voters join as learners. When they have caught up, the leader changes to
+//! the wanted set, for which `raft/` appends one or two entries. A node that was removed refuses
 //! requests and says why (`own_membership.rs`).
 //!
 //! # Which actions may be reordered

@@ -5,9 +5,9 @@
 //! that must be synced, or at a clean stop. After a crash the node learns it from the leader again
 //! (`raft::HardState`).
 
+use super::{Action, Replica};
 use crate::base::{Index, Instant, Term};
 use crate::engine::raft::{HardState, Message, PersistToken, Ready};
-use crate::engine::replica::{Action, Replica};
 use crate::engine::storage::{Cut, LogBatch};
 use crate::engine::wire::PeerMessage;
 

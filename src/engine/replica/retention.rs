@@ -3,8 +3,8 @@
 //! Compaction is on by default: without it, a few keys that change often can fill gigabytes
 //! (etcd#11352). `state/` decides what a compaction removes.
 
+use super::{Now, Options};
 use crate::base::{Instant, Revision, Span, WallMillis};
-use crate::engine::replica::{Now, Options};
 use crate::engine::state::StateMachine;
 
 /// Schedules the checks of the history. A check is cheap, but a compaction is an entry in the log.

@@ -1,9 +1,9 @@
 //! The status of a replica, and the errors of requests that have no outcome.
 
+use super::SnapshotStatus;
 use crate::base::limits::{LEASES_MAX, QUEUE_LENGTH_MAX};
 use crate::base::{Boot, ClusterId, Index, NodeId, Term};
 use crate::engine::raft::{Membership, Progress, Role};
-use crate::engine::replica::SnapshotStatus;
 use crate::engine::wire::ChangeReport;
 
 /// A copy of the replica's most important values.

@@ -1,8 +1,8 @@
 //! The part of a replica that readers see: the applied state, its history, and this node's
 //! promises.
 
+use super::{Promises, Removal};
 use crate::base::LeaseId;
-use crate::engine::replica::{Promises, Removal};
 use crate::engine::state::StateMachine;
 use crate::engine::watch::History;
 

@@ -6,15 +6,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::{
-    Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, WallMillis,
-};
-use crate::engine::state::{
+use super::invariants::check_same;
+use super::{
     Applied, BackupRecord, Bind, Command, Condition, NewLease, Operation, Outcome, RangeContent,
     RangeQuery, Row, RowKey, Selection, StateMachine, check,
 };
-
-use super::invariants::check_same;
+use crate::base::{
+    Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, WallMillis,
+};
 
 struct Run {
     machine: StateMachine,

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use super::{Operation, Outcome, QueueName, Record};
 use crate::base::{LeaseId, Revision};
-use crate::engine::state::{Operation, Outcome, QueueName, Record};
 
 /// The result of applying one entry.
 #[derive(Clone, Debug)]

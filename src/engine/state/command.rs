@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 
+use super::EpochStart;
+use super::digest::name_hash;
 use crate::base::{
     Epoch, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
     is_reserved,
 };
-use crate::engine::state::EpochStart;
-
-use super::digest::name_hash;
 
 /// The time at which a leader appended a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

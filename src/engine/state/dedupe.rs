@@ -13,14 +13,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::{Boot, Index, NodeId, RequestId, Sequence, WallMillis, limits};
-use crate::engine::state::{
-    Command, IdempotencyKey, Outcome, Refusal, Remembered, Row, RowKey, StateMachine,
-};
-
 use super::digest::{Digest, idempotency_hash, requests_hash, sequence_hash, since_hash};
 use super::fingerprint::fingerprint;
 use super::idempotency::{is_overdue, outcome_bytes};
+use super::{Command, IdempotencyKey, Outcome, Refusal, Remembered, Row, RowKey, StateMachine};
+use crate::base::{Boot, Index, NodeId, RequestId, Sequence, WallMillis, limits};
 
 /// The applied requests of one boot of one node.
 ///

@@ -13,10 +13,9 @@
 //!
 //! In format 1, epochs count from 1, and leases from 0.
 
-use crate::base::{Epoch, Revision, WallMillis, limits};
-use crate::engine::state::{Outcome, StateMachine};
-
 use super::machine::Effects;
+use super::{Outcome, StateMachine};
+use crate::base::{Epoch, Revision, WallMillis, limits};
 
 const RANDOM_BITS: u32 = 20;
 const RANDOM_MASK: u64 = (1 << RANDOM_BITS) - 1;

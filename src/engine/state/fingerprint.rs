@@ -4,12 +4,11 @@
 //! process that asks, its description, and whether it still has time to wait. The parts of a large
 //! request have the fingerprint of the whole.
 
-use crate::engine::state::{
+use super::digest::Hash;
+use super::{
     Bind, Compare, CompareField, CompareOp, Condition, Holder, Mode, NewLease, Operation,
     Selection, Txn, TxnOperation,
 };
-
-use super::digest::Hash;
 
 /// Returns the fingerprint of an operation, which is never zero. It is short, because millions are
 /// in memory, and it only has to find mistakes: `api/` checks what a repeated answer reveals.

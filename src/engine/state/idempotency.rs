@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::{IdempotencyKey, Outcome, Record, TxnResult};
 use crate::base::{Revision, WallMillis, limits};
-use crate::engine::state::{IdempotencyKey, Outcome, Record, TxnResult};
 
 /// What is remembered of a request with an idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,14 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::base::{LeaseId, Revision, limits};
-use crate::engine::state::{
+use super::idempotency::outcome_bytes;
+use super::queue::place_of;
+use super::{
     Bind, Mode, QueueEntry, QueueKind, QueueName, QueueView, RevisionEvents, StateMachine,
     parse_queue_key,
 };
-
-use super::idempotency::outcome_bytes;
-use super::queue::place_of;
+use crate::base::{LeaseId, Revision, limits};
 
 /// Checks all invariants of a state. Panics with the first one that does not hold.
 pub fn check(state: &StateMachine) {

@@ -15,14 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::base::{Boot, LeaseId, NodeId, RequestId, Revision, Term, limits, mix, unmix};
-use crate::engine::state::{
-    Bind, Lease, LeaseChange, Limit, NewLease, Operation, Outcome, Refusal, RowKey, StateMachine,
-};
-
 use super::digest::lease_hash;
 use super::machine::Effects;
 use super::rows::lease_row;
+use super::{
+    Bind, Lease, LeaseChange, Limit, NewLease, Operation, Outcome, Refusal, RowKey, StateMachine,
+};
+use crate::base::{Boot, LeaseId, NodeId, RequestId, Revision, Term, limits, mix, unmix};
 
 /// All leases.
 ///

@@ -6,14 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::base::{
-    Epoch, Index, LeaseId, NodeId, RequestId, Revision, Term, Token, WallMillis, limits,
-};
-use crate::engine::state::{
-    Applied, Author, Command, Event, LeaseChange, Meta, Operation, Outcome, QueueName, Refusal,
-    RevisionEvents, Stamp, UnsavedRows,
-};
-
 use super::backup::Staged;
 use super::dedupe::AppliedRequests;
 use super::digest::{Counters, Digest};
@@ -24,6 +16,13 @@ use super::keys::trail::Trails;
 use super::lease::Leases;
 use super::queue::Queue;
 use super::queue::history::{EndCause, Holds};
+use super::{
+    Applied, Author, Command, Event, LeaseChange, Meta, Operation, Outcome, QueueName, Refusal,
+    RevisionEvents, Stamp, UnsavedRows,
+};
+use crate::base::{
+    Epoch, Index, LeaseId, NodeId, RequestId, Revision, Term, Token, WallMillis, limits,
+};
 
 /// The replicated state of a cluster at one applied index.
 ///

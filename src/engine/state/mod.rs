@@ -14,9 +14,10 @@
 //! transactions and the events of retained revisions all use these versions. Each version names its
 //! author, and the last few outlive their compaction (`trail.rs`).
 //!
-//! Only two functions in `keys.rs` change a single key. They also update everything that depends on
-//! the key: the key set of its lease, its place in a queue, the digest and the event. The event is
-//! for watchers, for the next save, and for the compaction that removes the version before.
+//! Only two functions in `keys/mod.rs` change a single key. They also update everything that
+//! depends on the key: the key set of its lease, its place in a queue, the digest and the event.
+//! The event is for watchers, for the next save, and for the compaction that removes the version
+//! before.
 //!
 //! # Leases
 //!
@@ -90,10 +91,12 @@ pub use keys::query::{Page, PageReader, QueryError, RangeContent, RangeQuery};
 pub use keys::trail::KeyChange;
 pub use machine::StateMachine;
 pub use outcome::{Limit, Outcome, Refusal, TxnResult};
-pub use queue::Place;
+pub use queue::QueuePosition;
 pub use queue::entry_key::{kind_prefix, parse_queue_key, queue_key, queue_prefix};
 pub use queue::history::{EndReason, Hold, HoldEnd};
 pub use records::{Lease, QueueEntry, QueueView, Record};
 pub use restore::{RestoreError, Restorer};
 pub use rows::{Meta, Row, RowChange, RowKey};
 pub use unsaved::UnsavedRows;
+/// The released name of [`QueuePosition`].
+pub type Place = QueuePosition;

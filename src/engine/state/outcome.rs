@@ -1,8 +1,8 @@
 //! Defines the outcomes of applied entries. A refusal is an outcome and no error, because it is the
 //! same on every replica.
 
+use super::{QueueEntry, Record};
 use crate::base::{LeaseId, Revision, Span, Token};
-use crate::engine::state::{QueueEntry, Record};
 
 /// The outcome of one applied command.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::{Bind, Mode, QueueName};
 use crate::base::{Boot, LeaseId, NodeId, Revision, Span, Token};
-use crate::engine::state::{Bind, Mode, QueueName};
 
 /// A key with its value at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,18 +10,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::{Epoch, LeaseId, NodeId, Revision};
-use crate::engine::state::{
-    Author, Bind, Event, EventKind, Lease, Meta, Outcome, QueueName, RevisionEvents, Row, RowKey,
-    StateMachine,
-};
-
 use super::backup::Staged;
 use super::dedupe::AppliedRequests;
 use super::digest::row_hash;
 use super::keys::trail::leaves_trail;
 use super::keys::{Content, Version};
 use super::queue::{Queue, place_of};
+use super::{
+    Author, Bind, Event, EventKind, Lease, Meta, Outcome, QueueName, RevisionEvents, Row, RowKey,
+    StateMachine,
+};
+use crate::base::{Epoch, LeaseId, NodeId, Revision};
 
 /// The reason why rows are not a valid state.
 #[derive(Clone, Debug, PartialEq, Eq)]

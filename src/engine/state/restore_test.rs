@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::{
-    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, Token,
-    WallMillis,
-};
-use crate::engine::state::{
+use super::{
     Acquire, Author, Bind, Cause, Command, Condition, EndReason, HoldEnd, Holder, IdempotencyKey,
     Mode, NewLease, Operation, Outcome, QueueKind, QueueName, Remembered, RestoreError, Row,
     RowKey, Selection, StateMachine, WaitPolicy, check, parse_queue_key, queue_key, queue_prefix,
+};
+use crate::base::{
+    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, Token,
+    WallMillis,
 };
 
 /// Returns a state with at least one row of every kind, including history and tombstones.

@@ -7,16 +7,15 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::base::{
-    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Sequence, Term, Token, WallMillis,
-};
-use crate::engine::state::{
+use super::dedupe::AppliedRequests;
+use super::keys::Version;
+use super::{
     Author, Hold, IdempotencyKey, Lease, PendingRestore, QueueName, Remembered, StateMachine,
     UnsavedRows,
 };
-
-use super::dedupe::AppliedRequests;
-use super::keys::Version;
+use crate::base::{
+    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Sequence, Term, Token, WallMillis,
+};
 
 /// The key of a row. Rows of one kind are in the order of what they store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

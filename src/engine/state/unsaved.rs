@@ -10,11 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::Revision;
-use crate::engine::state::{Author, Event, EventKind, RevisionEvents, Row, RowChange, RowKey};
-
 use super::keys::{Keys, Version};
 use super::rows::version_row;
+use super::{Author, Event, EventKind, RevisionEvents, Row, RowChange, RowKey};
+use crate::base::Revision;
 
 /// The rows that changed since the last save. They are collected while entries are applied, and
 /// [`changes`](Self::changes) sorts them later, on another thread.

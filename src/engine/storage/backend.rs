@@ -13,8 +13,8 @@ use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{BackendError, Builder, Database, StorageBackend};
 use rustix::fs::{Advice, fadvise};
 
+use super::StorageError;
 use super::head_copy::{REDB_MAGIC, WithHeadCopy};
-use crate::engine::storage::StorageError;
 
 /// A backend that notes length and first failure of its file.
 #[derive(Debug)]

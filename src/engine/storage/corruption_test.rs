@@ -20,6 +20,7 @@ use super::format::{
     KEY_BOOT, KEY_CUT, KEY_IDENTITY, decode_boot, decode_cut, decode_identity, decode_mark,
     encode_boot, encode_cut, encode_identity, encode_mark, mark_key,
 };
+use super::{Cut, Identity, LogBatch, PeerMark, RaftStore, RecoveredLog, StateStore, StorageError};
 use crate::base::fuzz_test::{mutate, run_cases};
 use crate::base::{
     Boot, Epoch, Index, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, WallMillis,
@@ -28,9 +29,6 @@ use crate::engine::raft::{Entry, HardState, Payload};
 use crate::engine::state::{
     Acquire, Bind, Command, Condition, Holder, IdempotencyKey, Mode, NewLease, Operation,
     QueueKind, QueueName, Row, RowKey, Selection, StateMachine, WaitPolicy,
-};
-use crate::engine::storage::{
-    Cut, Identity, LogBatch, PeerMark, RaftStore, RecoveredLog, StateStore, StorageError,
 };
 use crate::engine::wire::{samples_test as samples, seal_bytes};
 

@@ -6,10 +6,10 @@
 
 use redb::{ReadableTable, TableDefinition, WriteTransaction};
 
+use super::StorageError;
 use super::backend::FileMonitor;
 use crate::base::{Boot, Index, NodeId, Term};
 use crate::engine::raft::Membership;
-use crate::engine::storage::StorageError;
 use crate::engine::wire::{
     WireError, decode_membership, encode_membership, open_bytes, seal_bytes,
 };

@@ -3,11 +3,11 @@
 
 use redb::{Builder, TableDefinition};
 
+use super::StateStore;
 use super::corruption_test::{apply_sample_commands, identity};
 use super::disk::Disk;
 use crate::base::Epoch;
 use crate::engine::state::{Row, RowChange, RowKey, StateMachine};
-use crate::engine::storage::StateStore;
 
 fn rows(disk: &Disk) -> Vec<(RowKey, Row)> {
     StateStore::create_or_open(disk.clone(), &identity()).unwrap().1

@@ -13,8 +13,8 @@ use redb::WriteTransaction;
 
 use super::format::{FACTS, KEY_INSTALLED, encode_cut};
 use super::state_rows::{ROWS, begin};
+use super::{Cut, StateStore, StorageError};
 use crate::engine::state::{RestoreError, Restorer, Row, RowKey, StateMachine};
-use crate::engine::storage::{Cut, StateStore, StorageError};
 use crate::engine::wire::{SnapshotChunk, SnapshotOffer, SnapshotRefusal, StoredRow, decode_row};
 
 /// A snapshot of which some chunks have arrived.

@@ -5,15 +5,15 @@
 use bytes::Bytes;
 
 use super::disk::Disk;
+use super::{
+    Cut, Identity, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check,
+    finish_install,
+};
 use crate::base::{
     Boot, Epoch, Index, NodeId, RequestId, Revision, Rng, Sequence, Term, WallMillis,
 };
 use crate::engine::raft::{Entry, HardState, LogStart, Payload};
 use crate::engine::state::{Command, Condition, Meta, Operation, Row, RowKey, StateMachine};
-use crate::engine::storage::{
-    Cut, Identity, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check,
-    finish_install,
-};
 use crate::engine::wire::{
     Genesis, SnapshotChunk, SnapshotOffer, SnapshotRefusal, StoredRow, encode_row, encode_row_key,
     samples_test as samples,

@@ -36,10 +36,10 @@ use std::io;
 
 use redb::StorageBackend;
 
+use super::StorageError;
 use super::backend::is_full;
 use super::format::{PAGE_BYTES, check_format, encode_format, marker};
 use crate::base::NodeId;
-use crate::engine::storage::StorageError;
 
 pub(super) const FILE: &str = "raft.log";
 

@@ -5,10 +5,10 @@ use redb::StorageBackend as _;
 
 use super::corruption_test::identity;
 use super::disk::Disk;
+use super::{Cut, LogBatch, RaftStore, RecoveredLog, StorageError};
 use crate::base::mutation::Mutation;
 use crate::base::{Index, Rng, Term};
 use crate::engine::raft::{Entry, HardState, Payload};
-use crate::engine::storage::{Cut, LogBatch, RaftStore, RecoveredLog, StorageError};
 
 const SECTOR_BYTES: usize = 512;
 const PAGE_BYTES: usize = 4_096;

@@ -20,9 +20,9 @@ use super::format::{
 use super::journal::{FILE, Journal, SEGMENT_BYTES};
 use super::log_extent::LogExtent;
 use super::raft_load::{Replayed, check_and_decode, replay};
+use super::{Cut, Identity, PeerMark, StorageError};
 use crate::base::{Boot, Index, NodeId, limits};
 use crate::engine::raft::{Entry, HardState, Membership, Payload};
-use crate::engine::storage::{Cut, Identity, PeerMark, StorageError};
 use crate::engine::wire::{Genesis, encode_entry_batch, encode_genesis, encode_hard_state};
 
 /// The newest value of each fact by its key. The identity has the smallest key.

@@ -8,12 +8,10 @@ use std::fmt::Debug;
 
 use super::corruption_test::{appended, apply_sample_commands, entries, identity, write_log};
 use super::disk::Disk;
+use super::{Cut, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check};
 use crate::base::{Boot, Epoch, Index, NodeId, RequestId, Rng, Sequence, Term, WallMillis};
 use crate::engine::state::{
     Command, Condition, Meta, Operation, Row, RowChange, RowKey, StateMachine,
-};
-use crate::engine::storage::{
-    Cut, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check,
 };
 
 /// The number of disk images for each crash.

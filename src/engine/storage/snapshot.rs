@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata};
 
+use super::StorageError;
 use super::backend::FileMonitor;
 use super::state_rows::ROWS;
 use crate::engine::state::{Meta, Row, RowKey};
-use crate::engine::storage::StorageError;
 use crate::engine::wire::{StoredRow, decode_row, encode_row_key};
 
 /// The saved state at one applied index. Later saves do not change it.

@@ -15,8 +15,8 @@ use super::format::{
     encode_identity, is_new_file, marker,
 };
 use super::install::Incoming;
+use super::{Cut, Identity, StateSnapshot, StorageError};
 use crate::engine::state::{Row, RowChange, RowKey};
-use crate::engine::storage::{Cut, Identity, StateSnapshot, StorageError};
 use crate::engine::wire::{decode_row, encode_row, encode_row_key};
 
 const FILE: &str = "state.redb";

@@ -2,12 +2,10 @@
 //! cost of a commit.
 
 use super::disk::Disk;
+use super::{Cut, Identity, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check};
 use crate::base::{Boot, Index, NodeId, Revision, Rng, Term};
 use crate::engine::raft::{Entry, HardState, Payload};
 use crate::engine::state::{Meta, Row, RowChange, RowKey};
-use crate::engine::storage::{
-    Cut, Identity, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check,
-};
 use crate::engine::wire::samples_test as samples;
 
 fn identity(node: u64) -> Identity {

@@ -8,12 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::{Epoch, Revision, limits};
-use crate::engine::state::{QueryError, Record, RevisionEvents, Selection, StateMachine};
-
 use super::filter::{Filter, Selected};
 use super::history::History;
 use super::unread::Unread;
+use crate::base::{Epoch, Revision, limits};
+use crate::engine::state::{QueryError, Record, RevisionEvents, Selection, StateMachine};
 
 /// The request for a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]

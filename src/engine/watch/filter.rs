@@ -16,8 +16,8 @@ pub enum Filter {
     /// A single key.
     Key(Bytes),
     /// All keys that begin with this prefix. An empty prefix selects every key outside the reserved
-    /// namespace `_`, as in [`Selection::Prefix`](crate::engine::state::Selection::Prefix): the daemon's
-    /// own lock queues are watched by name only.
+    /// namespace `_`, as in [`Selection::Prefix`](crate::engine::state::Selection::Prefix): the
+    /// daemon's own lock queues are watched by name only.
     Prefix(Bytes),
 }
 

@@ -10,14 +10,13 @@ use proptest::test_runner::Config;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::{Epoch, Revision};
-use crate::engine::state::{EventKind, Operation, RevisionEvents};
-use crate::engine::watch::{
+use super::script_test::{Node, transaction};
+use super::{
     Cursor, Delivery, Filter, HistoryOptions, Registry, WatchEnd, WatchError, WatchRequest,
     WatcherId,
 };
-
-use super::script_test::{Node, transaction};
+use crate::base::{Epoch, Revision};
+use crate::engine::state::{EventKind, Operation, RevisionEvents};
 
 const KEYS: [&str; 8] = ["B", "_q", "`", "a", "a/1", "a/2", "b", "c/1"];
 const FILTERS: [(bool, &str); 8] = [

@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::{Revision, is_reserved};
-use crate::engine::state::RevisionEvents;
-
 use super::cursor::Cursor;
 use super::filter::Filter;
 use super::history::{History, weight};
 use super::unread::{Backlog, Unread};
+use crate::base::{Revision, is_reserved};
+use crate::engine::state::RevisionEvents;
 
 /// The id of a registered watcher. The owner chooses the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

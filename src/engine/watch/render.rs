@@ -15,8 +15,8 @@ use crate::base::{Revision, limits};
 pub struct Format(pub u8);
 
 /// The encoded `changes` messages of the newest revisions. They are for watchers that receive *all*
-/// events of a revision ([`Selected::All`](crate::engine::watch::Selected::All)), because only these get
-/// equal bytes.
+/// events of a revision ([`Selected::All`](crate::engine::watch::Selected::All)), because only
+/// these get equal bytes.
 ///
 /// - `bytes` is the sum of the lengths of the stored messages, and never above `bytes_max`.
 /// - The oldest revision is dropped first. So a reader that lags does not displace the messages

@@ -9,14 +9,14 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
+use super::{
+    Cursor, Delivery, Filter, Format, History, HistoryOptions, MessageCache, Registry, Selected,
+    WatchEnd, WatchError, WatchRequest, WatcherId,
+};
 use crate::base::scripts_test::run_all;
 use crate::base::{Boot, Epoch, Index, NodeId, RequestId, Revision, Sequence, Term, WallMillis};
 use crate::engine::state::{
     Applied, Event, EventKind, Operation, Selection, StateMachine, Txn, TxnOperation,
-};
-use crate::engine::watch::{
-    Cursor, Delivery, Filter, Format, History, HistoryOptions, MessageCache, Registry, Selected,
-    WatchEnd, WatchError, WatchRequest, WatcherId,
 };
 
 /// A store and its history, which change together as in the daemon.

@@ -10,12 +10,12 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use super::WireError;
 use super::codec::{Value, message, one_of};
 use super::frame::{HEAD_BYTES, read_frame, write_frame};
 use super::values::Fixed;
 use crate::base::{Epoch, Revision, WallMillis, limits};
 use crate::engine::state::BackupRecord;
-use crate::engine::wire::WireError;
 
 const MAGIC: &[u8; 22] = b"quorumd backup format ";
 const VERSION: u32 = 1;

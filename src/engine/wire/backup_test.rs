@@ -3,12 +3,10 @@
 use bytes::Bytes;
 
 use super::frame::write_frame;
+use super::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter, WireError};
 use crate::base::fuzz_test::{mutate, run_cases};
 use crate::base::{Epoch, Revision, WallMillis};
 use crate::engine::state::BackupRecord;
-use crate::engine::wire::{
-    BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter, WireError,
-};
 
 pub(super) fn record(key: &str, value: &str) -> BackupRecord {
     BackupRecord { key: key.to_owned().into(), value: value.to_owned().into() }

@@ -10,19 +10,19 @@ use super::codec::BYTES;
 use super::frame::write_frame;
 use super::samples_test as samples;
 use super::seal::checksum;
-use crate::base::{Index, LeaseId, NodeId, Revision, Rng, Span, Term, WallMillis, limits};
-use crate::engine::raft::{Body, Entry, Message, Payload};
-use crate::engine::state::{
-    Command, IdempotencyKey, Operation, Outcome, Record, Remembered, Row, RowKey, Selection, Stamp,
-    Txn, TxnOperation, TxnResult,
-};
-use crate::engine::wire::{
+use super::{
     FrameDecoder, KeepaliveRequest, PeerMessage, SnapshotChunk, SnapshotMessage, StoredRow,
     WireError, decode_command, decode_entry_batch, decode_genesis, decode_hard_state, decode_hello,
     decode_hello_answer, decode_membership, decode_row, decode_row_key, decode_stamped,
     encode_command, encode_entry_batch, encode_frame, encode_frame_into, encode_genesis,
     encode_hard_state, encode_hello, encode_hello_answer, encode_membership, encode_row,
     encode_row_key, stamp_command,
+};
+use crate::base::{Index, LeaseId, NodeId, Revision, Rng, Span, Term, WallMillis, limits};
+use crate::engine::raft::{Body, Entry, Message, Payload};
+use crate::engine::state::{
+    Command, IdempotencyKey, Operation, Outcome, Record, Remembered, Row, RowKey, Selection, Stamp,
+    Txn, TxnOperation, TxnResult,
 };
 
 fn check<T: Debug + PartialEq>(value: &T, decoded: Result<T, WireError>) {

@@ -23,7 +23,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::engine::wire::WireError;
+use super::WireError;
 
 // The wire types of protobuf: they determine where a value ends.
 pub(super) const VARINT: u32 = 0;
@@ -365,7 +365,9 @@ macro_rules! message {
                 reader: &mut $crate::engine::wire::codec::Reader,
                 _: &(),
             ) -> Result<Self, $crate::engine::wire::WireError> {
-                $(let $field = $crate::engine::wire::codec::read_part!(reader, $number, ($($rule)?));)+
+                $(let $field = $crate::engine::wire::codec::read_part!(
+                    reader, $number, ($($rule)?)
+                );)+
                 let message = Self { $($field),+ };
                 $(let message = $check(message)?;)?
                 Ok(message)
@@ -400,7 +402,9 @@ macro_rules! one_of {
                     $(Self::$variant { $($only: value)? $($($field),*)? } => {
                         $(out.value($number, value, &($($only_rule)?));)?
                         $(out.field($number, $crate::engine::wire::codec::BYTES, |_out| {
-                            $($crate::engine::wire::codec::write_part!(_out, $inner, $field, ($($rule)?));)*
+                            $($crate::engine::wire::codec::write_part!(
+                                _out, $inner, $field, ($($rule)?)
+                            );)*
                         });)?
                     })+
                 }
@@ -417,7 +421,9 @@ macro_rules! one_of {
                             $(
                                 let reader = &mut reader.fields($number)?;
                                 $(let $field =
-                                    $crate::engine::wire::codec::read_part!(reader, $inner, ($($rule)?));)*
+                                    $crate::engine::wire::codec::read_part!(
+                                        reader, $inner, ($($rule)?)
+                                    );)*
                                 reader.end()?;
                             )?
                             Self::$variant { $($only: value)? $($($field),*)? }

@@ -5,6 +5,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::WireError;
 use super::codec::{Reader, Value, Writer, codes, message, one_of};
 use crate::base::{Epoch, RequestId, WallMillis, is_reserved, limits};
 use crate::engine::state::{
@@ -12,7 +13,6 @@ use crate::engine::state::{
     Holder, IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection, Stamp, Txn,
     TxnOperation, WaitPolicy,
 };
-use crate::engine::wire::WireError;
 
 const COMMAND_VERSION: u8 = 1;
 /// Stands in the place of the version if the leader's wall clock precedes the command.

@@ -8,9 +8,9 @@ use super::codec::{Field, Reader, Value, Writer, message, one_of};
 use super::command::check_epoch;
 use super::seal::{open, seal};
 use super::values::Size;
+use super::{Genesis, WireError};
 use crate::base::{Index, NodeId, Term, limits};
 use crate::engine::raft::{Entry, Goal, HardState, Member, Membership, Payload};
-use crate::engine::wire::{Genesis, WireError};
 
 const BATCH_VERSION: u8 = 1;
 const HARD_STATE_VERSION: u8 = 1;

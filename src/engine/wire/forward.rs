@@ -6,9 +6,9 @@
 use bytes::Bytes;
 
 use super::codec::{codes, message};
+use super::{DigestReport, MembersAnswer, MembersRequest, SnapshotMessage};
 use crate::base::{Index, LeaseId, Sequence, Span, limits};
 use crate::engine::raft::Message;
-use crate::engine::wire::{DigestReport, MembersAnswer, MembersRequest, SnapshotMessage};
 
 /// A message from one replica to another. The transport knows the sender.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,9 +7,9 @@ use bytes::{Bytes, BytesMut};
 
 use super::frame::{HEAD_BYTES, read_frame, write_frame};
 use super::peer::read_peer;
+use super::{PeerMessage, SnapshotMessage, WireError};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::engine::raft::{Body, Message};
-use crate::engine::wire::{PeerMessage, SnapshotMessage, WireError};
 
 /// The first format that has these frames. They leave nothing on a disk, so a connection uses them
 /// as soon as the hello has shown that both nodes can read them.

@@ -15,8 +15,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::codec::{Reader, Value, Writer};
 use super::peer::{assert_complete, read_peer, write_peer};
 use super::seal::checksum;
+use super::{Hello, HelloAnswer, JoinAnswer, JoinRequest, PeerMessage, WireError};
 use crate::base::limits;
-use crate::engine::wire::{Hello, HelloAnswer, JoinAnswer, JoinRequest, PeerMessage, WireError};
 
 pub(super) const HEAD_BYTES: usize = 4 + 1 + 4;
 

@@ -1,13 +1,14 @@
 //! The first frame of each connection between daemons, and its answer.
 //!
-//! `replica/members/known_peers.rs` decides which nodes may connect. This file only defines the messages.
+//! `replica/members/known_peers.rs` decides which nodes may connect. This file only defines the
+//! messages.
 
+use super::WireError;
 use super::codec::{codes, message, one_of};
 use super::values::Fixed;
 use crate::base::{Boot, ClusterId, Epoch, Index, NodeId, Term, limits};
 use crate::engine::raft::Membership;
 use crate::engine::state::StateMachine;
-use crate::engine::wire::WireError;
 
 /// The newest format that this program can read and write. It is the number of all formats in
 /// `docs/formats.md` together. `replica/members/upgrade.rs` explains when members write in it.

@@ -10,15 +10,15 @@ use super::codec::BYTES;
 use super::frame::write_frame;
 use super::samples_test as samples;
 use super::seal::checksum;
-use crate::base::fuzz_test::{mutate, run_cases};
-use crate::base::{Rng, WallMillis, limits};
-use crate::engine::wire::{
+use super::{
     FrameDecoder, WireError, decode_command, decode_entry_batch, decode_genesis, decode_hard_state,
     decode_hello, decode_hello_answer, decode_membership, decode_row, decode_row_key,
     decode_stamped, encode_command, encode_entry_batch, encode_frame, encode_genesis,
     encode_hard_state, encode_hello, encode_hello_answer, encode_membership, encode_row,
     encode_row_key, stamp_command,
 };
+use crate::base::fuzz_test::{mutate, run_cases};
+use crate::base::{Rng, WallMillis, limits};
 
 /// A decoded value, printed with `Debug`, is at most this many times as long as its bytes. The
 /// largest factor measured was 30.

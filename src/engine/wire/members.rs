@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use super::WireError;
 use super::codec::{message, one_of};
 use crate::base::{Index, NodeId, limits};
 use crate::engine::raft::{Goal, Member};
-use crate::engine::wire::WireError;
 
 /// A request to the leader, with its number.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,9 +12,9 @@
 //!   part of an entry would diverge from the others permanently. A node that stops can be upgraded.
 //! - **All formats together have one number**, [`FORMAT`]. A program reads every format that an
 //!   earlier release wrote. It writes the one that the replicated state names
-//!   (`StateMachine::format`), which all members can read: see `replica/members/upgrade.rs`. This holds for
-//!   commands, rows, the log and frames. So a new field or operation needs a new `FORMAT`, and a
-//!   condition where it is written.
+//!   (`StateMachine::format`), which all members can read: see `replica/members/upgrade.rs`. This
+//!   holds for commands, rows, the log and frames. So a new field or operation needs a new
+//!   `FORMAT`, and a condition where it is written.
 //! - **Data on disk** also carries a version byte and a checksum.
 //! - **Frames** carry no version. Only hellos, requests for certificates and the answers to both
 //!   may contain unknown fields. Otherwise nodes of different versions could not connect.

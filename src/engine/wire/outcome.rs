@@ -2,11 +2,11 @@
 //!
 //! `state/` defines the outcomes, and how long they are stored.
 
+use super::WireError;
 use super::codec::{Field, Reader, Value, Writer, codes, message, one_of};
 use super::values::Size;
 use crate::base::limits;
 use crate::engine::state::{Limit, Outcome, QueueEntry, Record, Refusal, TxnResult};
-use crate::engine::wire::WireError;
 
 one_of! {
     Outcome {

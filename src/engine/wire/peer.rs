@@ -8,9 +8,9 @@ use bytes::{Bytes, BytesMut};
 use super::codec::{Reader, codes, message, one_of, read_part, write_part};
 use super::entry::{assert_consecutive, set_indexes};
 use super::frame::write_frame;
+use super::{PeerMessage, WireError};
 use crate::base::{Index, limits};
 use crate::engine::raft::{AppendRejection, Body, Campaign, Message};
-use crate::engine::wire::{PeerMessage, WireError};
 
 /// Describes the content of each kind of frame: a message in parentheses, or a list of fields as in
 /// [`message!`].

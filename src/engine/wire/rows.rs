@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::WireError;
 use super::codec::{codes, message, one_of};
 use super::command::check_process;
 use super::seal::{open, seal};
@@ -14,7 +15,6 @@ use crate::engine::state::{
     Author, Cause, EndReason, Hold, HoldEnd, IdempotencyKey, Lease, Meta, PendingRestore,
     QueueKind, QueueName, Remembered, Row, RowKey,
 };
-use crate::engine::wire::WireError;
 
 const ROW_VERSION: u8 = 1;
 

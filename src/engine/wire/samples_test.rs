@@ -4,6 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::{
+    ChangeReport, Claim, ClaimedState, DigestReport, ForwardRefusal, ForwardedCommand, Genesis,
+    Hello, HelloAnswer, HelloRefusal, KeepaliveAnswer, KeepaliveRequest, LinkClass, MembersAction,
+    MembersAnswer, MembersRefusal, MembersReply, MembersRequest, Newcomer, PeerMessage,
+    SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal, StoredRow, WantedMembers,
+    encode_command, encode_row, encode_row_key,
+};
 use crate::base::{
     Boot, ClusterId, Epoch, Index, LeaseId, NodeId, ReadContext, RequestId, Revision, Rng,
     Sequence, Span, Term, Token, WallMillis, limits,
@@ -17,13 +24,6 @@ use crate::engine::state::{
     Hold, HoldEnd, Holder, IdempotencyKey, Lease, Limit, Meta, Mode, NewLease, Operation, Outcome,
     QueueEntry, QueueKind, QueueName, Record, Refusal, Remembered, Row, RowKey, Selection, Txn,
     TxnOperation, TxnResult, WaitPolicy,
-};
-use crate::engine::wire::{
-    ChangeReport, Claim, ClaimedState, DigestReport, ForwardRefusal, ForwardedCommand, Genesis,
-    Hello, HelloAnswer, HelloRefusal, KeepaliveAnswer, KeepaliveRequest, LinkClass, MembersAction,
-    MembersAnswer, MembersRefusal, MembersReply, MembersRequest, Newcomer, PeerMessage,
-    SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal, StoredRow, WantedMembers,
-    encode_command, encode_row, encode_row_key,
 };
 
 /// Returns zero, a small number, the largest one or any number.

@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::WireError;
 use super::codec::{Reader, Value, Writer};
-use crate::engine::wire::WireError;
 
 /// The bytes before the content of a sealed value: version and checksum.
 const SEAL_BYTES: usize = 1 + 4;

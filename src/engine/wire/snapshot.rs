@@ -6,12 +6,12 @@
 
 use bytes::Bytes;
 
+use super::WireError;
 use super::codec::{codes, message, one_of};
 use super::seal::checksum;
 use super::values::Fixed;
 use crate::base::{Epoch, Term, limits};
 use crate::engine::raft::LogStart;
-use crate::engine::wire::WireError;
 
 /// A message between the sender and the receiver of a snapshot. It may be lost or repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,8 @@ pub struct SnapshotChunk {
     pub checksum: u32,
 }
 
-/// A row as it is stored on disk, encoded by [`encode_row_key`](crate::engine::wire::encode_row_key) and
+/// A row as it is stored on disk, encoded by
+/// [`encode_row_key`](crate::engine::wire::encode_row_key) and
 /// [`encode_row`](crate::engine::wire::encode_row).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredRow {

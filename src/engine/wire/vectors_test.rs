@@ -8,19 +8,19 @@ use bytes::BytesMut;
 
 use super::backup_test::blocks as backup_blocks;
 use super::samples_test as samples;
-use crate::base::{Epoch, Index, LeaseId, NodeId, Revision, Rng, Span, Token, WallMillis, limits};
-use crate::engine::raft::{Body, Campaign, Message};
-use crate::engine::state::{
-    Author, Bind, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, NewLease, Operation,
-    PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
-};
-use crate::engine::wire::{
+use super::{
     BackupBlock, BackupReader, BackupWriter, FrameDecoder, Genesis, KeepaliveAnswer,
     KeepaliveRequest, LeaseAge, PeerMessage, Unfitness, decode_command, decode_entry_batch,
     decode_genesis, decode_hard_state, decode_hello, decode_hello_answer, decode_membership,
     decode_row, decode_stamped, encode_command, encode_entry_batch, encode_frame, encode_genesis,
     encode_hard_state, encode_hello, encode_hello_answer, encode_membership, encode_row,
     encode_row_key, stamp_command,
+};
+use crate::base::{Epoch, Index, LeaseId, NodeId, Revision, Rng, Span, Token, WallMillis, limits};
+use crate::engine::raft::{Body, Campaign, Message};
+use crate::engine::state::{
+    Author, Bind, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, NewLease, Operation,
+    PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
 };
 
 fn hex(bytes: &[u8]) -> String {

@@ -5,12 +5,6 @@
 use bytes::Bytes;
 use http::{Response, StatusCode};
 
-use crate::base::KeyRange;
-use crate::client::messages::{
-    AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
-};
-use crate::server::host::{AccessRuleOptions, Facts, RequiredRight, Subject, sees_all_users};
-
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::problem::ApiError;
@@ -18,13 +12,21 @@ use super::http::request::ApiRequest;
 use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::reservation;
+use crate::base::KeyRange;
+use crate::client::messages::{
+    AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
+};
+use crate::server::host::{AccessRuleOptions, Facts, RequiredRight, Subject, sees_all_users};
 
 /// `GET /v1/access`
-pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
+pub(super) async fn list(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
     let rules = context.services.host.access().list().map(rule_view).collect();
-    let answer = AccessAnswer { rules, sees_all_users: sees_all_users() };
-    Ok(json(StatusCode::OK, &answer, StoreVersion::of(&context.node.view())))
+    let response = AccessAnswer { rules, sees_all_users: sees_all_users() };
+    Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
 }
 
 fn rule_view(rule: &AccessRuleOptions) -> AccessRuleView {
@@ -44,19 +46,22 @@ fn rule_view(rule: &AccessRuleOptions) -> AccessRuleView {
 }
 
 /// `POST /v1/access/check`: any caller may check itself. Only administrators may check others.
-pub(super) async fn check(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
+pub(super) async fn check(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
     let max = context.options.request_bytes_max;
-    let request: AccessCheckRequest = body::json(ask.body, max).await?;
-    let wanted = wanted(&request)?;
-    let described = described(&request)?;
+    let payload: AccessCheckRequest = body::json(request.body, max).await?;
+    let wanted = wanted(&payload)?;
+    let described = described(&payload)?;
     if described.is_some() {
-        context.permit(&ask.subject, vec![RequiredRight::Admin])?;
+        context.permit(&request.subject, vec![RequiredRight::Admin])?;
     }
-    let subject = described.as_ref().unwrap_or(&ask.subject);
+    let subject = described.as_ref().unwrap_or(&request.subject);
     let decision = context.services.host.access().decide(subject, &wanted);
     let facts = subject.facts();
-    let answer = AccessCheckAnswer {
+    let response = AccessCheckAnswer {
         allowed: decision.allowed_by.is_some() && reservation::is_free(context, &wanted),
         rule: decision.allowed_by,
         applies: decision.applies,
@@ -67,7 +72,7 @@ pub(super) async fn check(context: &Context, ask: ApiRequest) -> Result<Response
             unit: facts.unit.clone(),
         },
     };
-    Ok(json(StatusCode::OK, &answer, StoreVersion::of(&context.node.view())))
+    Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
 }
 
 fn wanted(request: &AccessCheckRequest) -> Result<RequiredRight, ApiError> {

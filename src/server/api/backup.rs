@@ -14,6 +14,13 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use jiff::Timestamp;
 
+use super::http::answer::{StoreVersion, json, stamp};
+use super::http::body::RequestBody;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
+use super::shared::page::read_page;
 use crate::base::{Epoch, Revision, Span, WallMillis, limits};
 use crate::client::messages::RestoreAnswer;
 use crate::engine::replica::RequestError;
@@ -26,14 +33,6 @@ use crate::server::host::RequiredRight;
 use crate::server::node::{Clock, Consistency};
 use crate::support::os::{millis_since_1970, random_u64};
 
-use super::http::answer::{StoreVersion, json, stamp};
-use super::http::body::RequestBody;
-use super::http::problem::ApiError;
-use super::http::request::ApiRequest;
-use super::http::stream::Body;
-use super::shared::context::Context;
-use super::shared::page::read_page;
-
 /// Number of records in one list while a backup is collected. A single list of a million records
 /// would be moved again and again while it grows, and the replica would wait for that.
 const PAGE_KEYS: usize = 16 * limits::LIST_STEP_KEYS;
@@ -45,12 +44,12 @@ const PAGE_KEYS: usize = 16 * limits::LIST_STEP_KEYS;
 /// compacted meanwhile.
 pub(super) async fn save(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let params = ask.params(&["consistency", "min_revision"])?;
-    let permit = context.permit(&ask.subject, vec![RequiredRight::Admin])?;
+    let params = request.params(&["consistency", "min_revision"])?;
+    let permit = context.permit(&request.subject, vec![RequiredRight::Admin])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let slot = context.stream_slot(ask.caller.uid)?;
+    let slot = context.stream_slot(request.caller.uid)?;
     let (header, pages, store_version) = collect(context).await?;
     let context = context.clone();
     let body = Body::stream(|sender| async move {
@@ -147,22 +146,23 @@ fn next_block(
 /// `PUT /v1/backup`
 pub(super) async fn restore(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let timeout = ask.params(&[])?.timeout()?;
-    let idempotency = ask.idempotency()?;
+    let timeout = request.params(&[])?.timeout()?;
+    let idempotency = request.idempotency()?;
     let upload = Upload {
         context: context.clone(),
-        uid: ask.caller.uid,
-        body: ask.body,
+        uid: request.caller.uid,
+        body: request.body,
         reader: Default::default(),
     };
     // A task of its own gives up the restore in the log, even if the caller disconnects.
     let restored = tokio::spawn(upload.restore(idempotency, timeout)).await;
     let (keys, revision) = restored.map_err(|_| ApiError::shutting_down())??;
     let store_version = context.stamp(revision);
-    let answer = RestoreAnswer { keys, revision: revision.get(), epoch: store_version.epoch.get() };
-    Ok(json(StatusCode::OK, &answer, store_version))
+    let response =
+        RestoreAnswer { keys, revision: revision.get(), epoch: store_version.epoch.get() };
+    Ok(json(StatusCode::OK, &response, store_version))
 }
 
 /// A backup that a client sends.

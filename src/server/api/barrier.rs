@@ -1,17 +1,11 @@
 //! `/v1/barriers`: participants wait until their number is complete.
 //!
-//! `state/` decides when a barrier opens. `shared/place.rs` waits for it.
+//! `state/` decides when a barrier opens. `shared/waiter.rs` waits for it.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-
-use crate::base::limits;
-use crate::client::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, BarriersAnswer};
-use crate::engine::replica::View;
-use crate::engine::state::{Mode, QueueEntry, QueueKind, QueueName};
-use crate::server::node::NodeStatus;
 
 use super::http::answer::json;
 use super::http::body;
@@ -21,34 +15,40 @@ use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
-use super::shared::place::{self, Head, PlaceRequest};
 use super::shared::queue::{self, names, requested_queue};
-use super::shared::views::place_view;
+use super::shared::views::entry_view;
+use super::shared::waiter::{self, Head, QueueRequest};
+use crate::base::limits;
+use crate::client::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, BarriersAnswer};
+use crate::engine::replica::View;
+use crate::engine::state::{Mode, QueueEntry, QueueKind, QueueName};
+use crate::server::node::NodeStatus;
 
 /// `POST /v1/barriers/{name}`
 pub(super) async fn enter(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let (queue, head) = (ask.queue(QueueKind::Barrier)?, Head::of(&ask)?);
-    let permit = context.permit(&ask.subject, vec![use_queue(&queue)])?;
-    let request: BarrierRequest = body::json(ask.body, context.options.request_bytes_max).await?;
-    if let Some(info) = &request.info {
+    let (queue, head) = (request.queue(QueueKind::Barrier)?, Head::of(&request)?);
+    let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
+    let payload: BarrierRequest =
+        body::json(request.body, context.options.request_bytes_max).await?;
+    if let Some(info) = &payload.info {
         check_info(info)?;
     }
-    let request = PlaceRequest {
+    let payload = QueueRequest {
         queue,
-        slots: count(request.count)?,
+        slots: count(payload.count)?,
         mode: Mode::Exclusive,
         value: Bytes::new(),
-        lease: request.lease,
-        ttl: request.ttl,
-        bind: request.bind,
-        pid: request.pid,
-        info: request.info,
-        wait: request.wait,
+        lease: payload.lease,
+        ttl: payload.ttl,
+        bind: payload.bind,
+        pid: payload.pid,
+        info: payload.info,
+        wait: payload.wait,
     };
-    place::acquire(context, head, request, permit).await
+    waiter::acquire(context, head, payload, permit).await
 }
 
 fn count(wanted: u32) -> Result<u32, ApiError> {
@@ -61,14 +61,20 @@ fn count(wanted: u32) -> Result<u32, ApiError> {
 }
 
 /// `GET /v1/barriers/{name}`
-pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let queue = requested_queue(context, ask, QueueKind::Barrier).await?;
+pub(super) async fn get(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let queue = requested_queue(context, request, QueueKind::Barrier).await?;
     Ok(context.render(|view, status| barrier_view(view, status, &queue)))
 }
 
 /// `GET /v1/barriers`
-pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let (names, more) = names(context, ask, QueueKind::Barrier).await?;
+pub(super) async fn list(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let (names, more) = names(context, request, QueueKind::Barrier).await?;
     Ok(context.render(|view, status| BarriersAnswer {
         barriers: names.iter().map(|name| barrier_view(view, status, name)).collect(),
         more,
@@ -79,7 +85,7 @@ pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<
 fn barrier_view(view: &View, status: &NodeStatus, name: &QueueName) -> BarrierView {
     let queue = view.machine.queue(name);
     let places = |entries: &[QueueEntry]| {
-        entries.iter().map(|entry| place_view(view, status, name.kind, entry)).collect()
+        entries.iter().map(|entry| entry_view(view, status, name.kind, entry)).collect()
     };
     BarrierView {
         name: name.name.clone(),
@@ -93,9 +99,10 @@ fn barrier_view(view: &View, status: &NodeStatus, name: &QueueName) -> BarrierVi
 /// `DELETE /v1/barriers/{name}?place=N`
 pub(super) async fn remove_place(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let (place, revision) = queue::remove_place(context, &ask, QueueKind::Barrier, "place").await?;
-    let answer = BarrierLeaveAnswer { place: place.get(), revision: revision.get() };
-    Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+    let (place, revision) =
+        queue::remove_place(context, &request, QueueKind::Barrier, "place").await?;
+    let response = BarrierLeaveAnswer { place: place.get(), revision: revision.get() };
+    Ok(json(StatusCode::OK, &response, context.stamp(revision)))
 }

@@ -4,35 +4,44 @@
 
 use http::{Response, StatusCode};
 
-use crate::client::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
-use crate::server::enroll::{CaMember, CaStatus, Phase};
-
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::problem::ApiError;
 use super::http::request::ApiRequest;
 use super::http::stream::Body;
 use super::shared::context::Context;
+use crate::client::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
+use crate::server::enroll::{CaMember, CaStatus, Phase};
 
 /// `GET /v1/ca`
-pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
+pub(super) async fn status(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
     Ok(answer(context, context.services.enrolment.ca()))
 }
 
 /// `POST /v1/ca/rotate`
-pub(super) async fn rotate(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
-    body::json::<EmptyBody>(ask.body, context.options.request_bytes_max).await?;
+pub(super) async fn rotate(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
+    body::json::<EmptyBody>(request.body, context.options.request_bytes_max).await?;
     let seen = context.services.enrolment.rotate().await?;
     Ok(answer(context, seen))
 }
 
 /// `POST /v1/ca/finish`
-pub(super) async fn finish(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
-    let request: CaFinishRequest = body::json(ask.body, context.options.request_bytes_max).await?;
-    if !request.force {
+pub(super) async fn finish(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
+    let payload: CaFinishRequest =
+        body::json(request.body, context.options.request_bytes_max).await?;
+    if !payload.force {
         return Err(ApiError::invalid(
             "a rotation completes by itself; with \"force\", its current phase ends although some \
              members have not completed it",
@@ -62,6 +71,6 @@ fn answer(context: &Context, seen: CaStatus) -> Response<Body> {
         not_after_ms: member.not_after_ms,
     };
     let members = members.into_iter().map(view).collect();
-    let answer = CaAnswer { pin, signers, phase, next_pin, members };
-    json(StatusCode::OK, &answer, StoreVersion::of(&context.node.view()))
+    let response = CaAnswer { pin, signers, phase, next_pin, members };
+    json(StatusCode::OK, &response, StoreVersion::of(&context.node.view()))
 }

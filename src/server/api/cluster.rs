@@ -10,13 +10,6 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::base::limits;
-use crate::client::messages::{
-    ClusterAnswer, ClusterMemberView, Incarnation, MemberView, StatusAnswer,
-};
-use crate::server::enroll::Enrolment;
-use crate::support::os::millis_since_1970;
-
 use super::http::answer::{StoreVersion, json};
 use super::http::problem::ApiError;
 use super::http::request::ApiRequest;
@@ -25,14 +18,20 @@ use super::shared::context::Context;
 use super::shared::services::Services;
 use super::shared::views::member_views;
 use super::status::status_of;
+use crate::base::limits;
+use crate::client::messages::{
+    ClusterAnswer, ClusterMemberView, Incarnation, MemberView, StatusAnswer,
+};
+use crate::server::enroll::Enrolment;
+use crate::support::os::millis_since_1970;
 
 /// `GET /v1/cluster`. The members are asked at the same time. If the caller disconnects, the
 /// remaining ones are not asked.
 pub(super) async fn cluster(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let time_limit = ask.params(&[])?.timeout()?.as_duration();
+    let time_limit = request.params(&[])?.timeout()?.as_duration();
     let enrolment = &context.services.enrolment;
     let status = context.node.status();
     let permits = Arc::new(Semaphore::new(limits::MEMBERS_ASKED_AT_ONCE_MAX));
@@ -55,15 +54,15 @@ pub(super) async fn cluster(
                 .await
             };
             let late = || "it did not answer in time".to_owned();
-            let answer = timeout(time_limit, asked).await;
-            let answer = answer.ok().and_then(Result::ok).unwrap_or_else(|| Err(late()));
-            view(member, answer)
+            let response = timeout(time_limit, asked).await;
+            let response = response.ok().and_then(Result::ok).unwrap_or_else(|| Err(late()));
+            view(member, response)
         });
     }
     let mut members = asking.join_all().await;
     members.sort_by(|one, other| one.name.cmp(&other.name));
-    let answer = ClusterAnswer { node: status.name.clone(), members };
-    Ok(json(StatusCode::OK, &answer, StoreVersion::of(&context.node.view())))
+    let response = ClusterAnswer { node: status.name.clone(), members };
+    Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
 }
 
 /// Returns the status of a member, and how far its clock is ahead in milliseconds.

@@ -7,6 +7,16 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use tokio::time::Instant;
 
+use super::http::answer::{StoreVersion, json, stamp};
+use super::http::body;
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
+use super::http::stream::{Body, Framing, MessageSender};
+use super::shared::context::{Context, StreamSlot};
+use super::shared::permit::{AccessPermit, Requester, read_queue, use_queue};
+use super::shared::queue::{names, release_place, token};
+use super::shared::views::{entry_view, past_holders};
+use super::shared::waiter::{self, Head, QueueRequest};
 use crate::base::{Revision, Token, limits};
 use crate::client::messages::{
     CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, ReleaseAnswer,
@@ -18,65 +28,59 @@ use crate::engine::state::{
 use crate::engine::watch::{Delivery, Filter, WatchEnd, WatchRequest};
 use crate::server::node::{NodeStatus, Watcher};
 
-use super::http::answer::{StoreVersion, json, stamp};
-use super::http::body;
-use super::http::problem::{ApiError, idempotency_conflict};
-use super::http::request::ApiRequest;
-use super::http::stream::{Body, Framing, MessageSender};
-use super::shared::context::{Context, StreamSlot};
-use super::shared::permit::{AccessPermit, Requester, read_queue, use_queue};
-use super::shared::place::{self, Head, PlaceRequest};
-use super::shared::queue::{names, release_place, token};
-use super::shared::views::{past_holders, place_view};
-
 /// `POST /v1/elections/{name}`
 pub(super) async fn campaign(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let (queue, head) = (ask.queue(QueueKind::Election)?, Head::of(&ask)?);
-    let permit = context.permit(&ask.subject, vec![use_queue(&queue)])?;
-    let request: CampaignRequest = body::json(ask.body, context.options.request_bytes_max).await?;
-    context.check_value(&request.value)?;
-    let request = PlaceRequest {
+    let (queue, head) = (request.queue(QueueKind::Election)?, Head::of(&request)?);
+    let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
+    let payload: CampaignRequest =
+        body::json(request.body, context.options.request_bytes_max).await?;
+    context.check_value(&payload.value)?;
+    let payload = QueueRequest {
         queue,
         slots: 1,
         mode: Mode::Exclusive,
-        value: request.value,
-        lease: request.lease,
-        ttl: request.ttl,
-        bind: request.bind,
-        pid: request.pid,
-        info: request.info,
-        wait: request.wait,
+        value: payload.value,
+        lease: payload.lease,
+        ttl: payload.ttl,
+        bind: payload.bind,
+        pid: payload.pid,
+        info: payload.info,
+        wait: payload.wait,
     };
-    place::acquire(context, head, request, permit).await
+    waiter::acquire(context, head, payload, permit).await
 }
 
 /// `DELETE /v1/elections/{name}?token=N`
-pub(super) async fn resign(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    release_place(context, ask, QueueKind::Election).await
+pub(super) async fn resign(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    release_place(context, request, QueueKind::Election).await
 }
 
 /// `PUT /v1/elections/{name}?token=N`
 pub(super) async fn proclaim(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let queue = ask.queue(QueueKind::Election)?;
-    let params = ask.params(&["token"])?;
+    let queue = request.queue(QueueKind::Election)?;
+    let params = request.params(&["token"])?;
     let (token, timeout) = (token(&params, "token")?, params.timeout()?);
-    let idempotency = ask.idempotency()?;
-    context.permit(&ask.subject, vec![use_queue(&queue)])?;
-    let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
-    context.check_place_owner(&requester, &queue, token).await?;
-    let value = body::read(ask.body, context.options.value_bytes_max, "the value").await?;
+    let idempotency = request.idempotency()?;
+    context.permit(&request.subject, vec![use_queue(&queue)])?;
+    let requester =
+        Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
+    context.check_entry_owner(&requester, &queue, token).await?;
+    let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;
     let operation = Operation::Proclaim { name: queue.name, token, value };
     let outcome = context.node.submit(operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Put { revision, .. } => {
-            let answer = ReleaseAnswer { token: token.get(), revision: revision.get() };
-            Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+            let response = ReleaseAnswer { token: token.get(), revision: revision.get() };
+            Ok(json(StatusCode::OK, &response, context.stamp(revision)))
         }
         other => Err(idempotency_conflict(&other)),
     }
@@ -85,16 +89,16 @@ pub(super) async fn proclaim(
 /// `GET /v1/elections/{name}`
 pub(super) async fn get(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let queue = ask.queue(QueueKind::Election)?;
-    let params = ask.params(&["consistency", "min_revision", "watch"])?;
+    let queue = request.queue(QueueKind::Election)?;
+    let params = request.params(&["consistency", "min_revision", "watch"])?;
     let watch = params.flag("watch")?;
-    let framing = Framing::of(&ask.parts.headers);
-    let permit = context.permit(&ask.subject, vec![read_queue(&queue)])?;
+    let framing = Framing::of(&request.parts.headers);
+    let permit = context.permit(&request.subject, vec![read_queue(&queue)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     if watch {
-        let slot = context.stream_slot(ask.caller.uid)?;
+        let slot = context.stream_slot(request.caller.uid)?;
         return stream(context, slot, queue, framing, permit);
     }
     Ok(context.render(|view, status| ElectionView {
@@ -104,8 +108,11 @@ pub(super) async fn get(
 }
 
 /// `GET /v1/elections`
-pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let (names, more) = names(context, ask, QueueKind::Election).await?;
+pub(super) async fn list(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let (names, more) = names(context, request, QueueKind::Election).await?;
     Ok(context.render(|view, status| ElectionsAnswer {
         elections: names.iter().map(|name| election_view(view, status, name)).collect(),
         more,
@@ -116,7 +123,7 @@ pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<
 fn election_view(view: &View, status: &NodeStatus, name: &QueueName) -> ElectionView {
     let queue = view.machine.queue(name);
     let (holders, waiters) = queue.map(|queue| (queue.holders, queue.waiters)).unwrap_or_default();
-    let render = |entry: &QueueEntry| place_view(view, status, QueueKind::Election, entry);
+    let render = |entry: &QueueEntry| entry_view(view, status, QueueKind::Election, entry);
     ElectionView {
         name: name.name.clone(),
         leader: holders.first().map(render),
@@ -261,7 +268,7 @@ impl LeaderStream {
         });
         let status = self.context.node.status();
         let view = self.context.node.view();
-        let leader = entry.map(|entry| place_view(&view, &status, QueueKind::Election, &entry));
+        let leader = entry.map(|entry| entry_view(&view, &status, QueueKind::Election, &entry));
         Some(ElectionMessage::Leader { leader, revision: revision.get() })
     }
 }

@@ -11,8 +11,8 @@ use super::shared::context::Context;
 const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
 
 /// `GET /problems/{code}`
-pub(super) async fn problem(_: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let text = section(&ask.rest).ok_or_else(ApiError::no_such_route)?;
+pub(super) async fn problem(_: &Context, request: ApiRequest) -> Result<Response<Body>, ApiError> {
+    let text = section(&request.rest).ok_or_else(ApiError::no_such_route)?;
     Ok(answer::text(text, HeaderValue::from_static("text/markdown; charset=utf-8")))
 }
 

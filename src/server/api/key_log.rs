@@ -2,13 +2,6 @@
 
 use http::Response;
 
-use crate::base::{Revision, Span, limits};
-use crate::client::messages::{
-    CompactAnswer, HexId, KeyChange as ChangeView, KeyChangeKind, LogAnswer,
-};
-use crate::engine::state::{Cause, KeyChange, Operation, Outcome, Refusal, Selection};
-use crate::server::node::{Consistency, NodeStatus};
-
 use super::http::problem::ApiError;
 use super::http::request::ApiRequest;
 use super::http::stream::Body;
@@ -16,14 +9,23 @@ use super::shared::context::Context;
 use super::shared::page::limit;
 use super::shared::permit::read_key;
 use super::shared::views::node_name;
+use crate::base::{Revision, Span, limits};
+use crate::client::messages::{
+    CompactAnswer, HexId, KeyChange as ChangeView, KeyChangeKind, LogAnswer,
+};
+use crate::engine::state::{Cause, KeyChange, Operation, Outcome, Refusal, Selection};
+use crate::server::node::{Consistency, NodeStatus};
 
 /// `GET /v1/log/{key}`
-pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let key = ask.key()?;
-    let params = ask.params(&["consistency", "min_revision", "limit", "revision"])?;
+pub(super) async fn get(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let key = request.key()?;
+    let params = request.params(&["consistency", "min_revision", "limit", "revision"])?;
     context.check_key(&key)?;
     let (limit, last) = (limit(&params)?, params.revision("revision")?);
-    context.permit(&ask.subject, vec![read_key(&key)])?;
+    context.permit(&request.subject, vec![read_key(&key)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     Ok(context.render(|view, status| {
         let revision = view.machine.revision();
@@ -66,9 +68,9 @@ fn change_view(status: &NodeStatus, change: KeyChange) -> ChangeView {
 /// `DELETE /v1/log/{key}`
 pub(super) async fn forget_key(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let (key, timeout) = (ask.key()?, ask.params(&[])?.timeout()?);
+    let (key, timeout) = (request.key()?, request.params(&[])?.timeout()?);
     context.check_key(&key)?;
     forget(context, Selection::Key(key), timeout).await
 }
@@ -76,9 +78,9 @@ pub(super) async fn forget_key(
 /// `DELETE /v1/log?prefix=`
 pub(super) async fn forget_prefix(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let params = ask.params(&["prefix", "all"])?;
+    let params = request.params(&["prefix", "all"])?;
     let prefix =
         params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
     match (prefix.is_empty(), params.flag("all")?) {

@@ -5,13 +5,6 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use tokio::time::Instant;
 
-use crate::base::{Revision, Span, is_reserved_prefix, limits};
-use crate::client::messages::{DeleteAnswer, ListAnswer, PutAnswer, Record as RecordView};
-use crate::engine::state::{
-    Condition, Operation, Outcome, RangeContent, RangeQuery, Record, Selection,
-};
-use crate::engine::watch::{Delivery, Filter, WatchRequest};
-
 use super::http::answer::{StoreVersion, etag, json, stamp};
 use super::http::body;
 use super::http::params::{self, IfNoneMatch, accepts};
@@ -25,6 +18,12 @@ use super::shared::permit::{
 };
 use super::shared::reservation;
 use super::shared::views::record_view;
+use crate::base::{Revision, Span, is_reserved_prefix, limits};
+use crate::client::messages::{DeleteAnswer, ListAnswer, PutAnswer, Record as RecordView};
+use crate::engine::state::{
+    Condition, Operation, Outcome, RangeContent, RangeQuery, Record, Selection,
+};
+use crate::engine::watch::{Delivery, Filter, WatchRequest};
 
 const CREATE_REVISION: HeaderName = HeaderName::from_static("quorumd-create-revision");
 const MOD_REVISION: HeaderName = HeaderName::from_static("quorumd-mod-revision");
@@ -32,22 +31,25 @@ const VERSION: HeaderName = HeaderName::from_static("quorumd-version");
 const LEASE: HeaderName = HeaderName::from_static("quorumd-lease");
 
 /// `GET /v1/kv/{key}`
-pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let key = ask.key()?;
+pub(super) async fn get(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let key = request.key()?;
     let params =
-        ask.conditional_params(&["consistency", "min_revision", "revision", "wait_after"])?;
+        request.conditional_params(&["consistency", "min_revision", "revision", "wait_after"])?;
     context.check_key(&key)?;
-    let none_match = IfNoneMatch::parse(&ask.parts.headers)?;
+    let none_match = IfNoneMatch::parse(&request.parts.headers)?;
     let (at, wait_after) = (params.revision("revision")?, params.revision("wait_after")?);
     if at.is_some() && wait_after.is_some() {
         return Err(ApiError::invalid("\"revision\" and \"wait_after\" exclude each other"));
     }
     let timeout = params.timeout()?;
-    let permit = context.permit(&ask.subject, vec![read_key(&key)])?;
+    let permit = context.permit(&request.subject, vec![read_key(&key)])?;
     let deadline = Instant::now() + timeout.as_duration();
     let freshness = params.consistency()?;
     context.wait_until_fresh(freshness, timeout).await?;
-    let as_json = accepts(&ask.parts.headers, "application/json");
+    let as_json = accepts(&request.parts.headers, "application/json");
     let (mut record, mut store_version) = read(context, &key, at)?;
     if let Some(after) = wait_after {
         // The cluster has not reached this revision, so the caller has it from an earlier cluster.
@@ -158,25 +160,29 @@ fn add_record_headers(response: &mut Response<Body>, record: &Record, store_vers
 }
 
 /// `PUT /v1/kv/{key}`
-pub(super) async fn put(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let key = ask.key()?;
-    let params = ask.conditional_params(&["lease"])?;
+pub(super) async fn put(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let key = request.key()?;
+    let params = request.conditional_params(&["lease"])?;
     reservation::check_key(context, &key)?;
     let (lease, timeout) = (params.lease("lease")?, params.timeout()?);
     let is_reservation = reservation::name(&key).is_some();
     if is_reservation && lease.is_some() {
         return Err(ApiError::invalid("\"lease\": a reservation cannot be attached to a lease"));
     }
-    let condition = params::condition(&ask.parts.headers)?;
-    let idempotency = ask.idempotency()?;
-    context.permit(&ask.subject, vec![write_key(&key)])?;
-    let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
+    let condition = params::condition(&request.parts.headers)?;
+    let idempotency = request.idempotency()?;
+    context.permit(&request.subject, vec![write_key(&key)])?;
+    let requester =
+        Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_lease_owners(&requester, lease).await?;
-    let value = body::read(ask.body, context.options.value_bytes_max, "the value").await?;
+    let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;
     let value = if is_reservation { reservation::canonical(context, &value)? } else { value };
     let operation = Operation::Put { key: key.clone(), value, lease, condition };
     let outcome =
-        context.node.submit_as(Some(ask.caller.uid), operation, idempotency, timeout).await?;
+        context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Put { revision, create_revision, version } => {
             let created = version == 1;
@@ -197,24 +203,27 @@ pub(super) async fn put(context: &Context, ask: ApiRequest) -> Result<Response<B
 }
 
 /// `DELETE /v1/kv/{key}`
-pub(super) async fn delete(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let key = ask.key()?;
-    let timeout = ask.conditional_params(&[])?.timeout()?;
+pub(super) async fn delete(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let key = request.key()?;
+    let timeout = request.conditional_params(&[])?.timeout()?;
     reservation::check_key(context, &key)?;
-    if ask.parts.headers.contains_key(http::header::IF_NONE_MATCH) {
+    if request.parts.headers.contains_key(http::header::IF_NONE_MATCH) {
         return Err(ApiError::invalid("a deletion does not accept \"If-None-Match\""));
     }
-    let condition = params::condition(&ask.parts.headers)?;
-    context.permit(&ask.subject, vec![write_key(&key)])?;
-    remove(context, &ask, Selection::Key(key), condition, timeout).await
+    let condition = params::condition(&request.parts.headers)?;
+    context.permit(&request.subject, vec![write_key(&key)])?;
+    remove(context, &request, Selection::Key(key), condition, timeout).await
 }
 
 /// `DELETE /v1/kv?prefix=`
 pub(super) async fn delete_prefix(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let params = ask.params(&["prefix", "all"])?;
+    let params = request.params(&["prefix", "all"])?;
     let (timeout, all) = (params.timeout()?, params.flag("all")?);
     let prefix =
         params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
@@ -226,33 +235,36 @@ pub(super) async fn delete_prefix(
     if is_reserved_prefix(&prefix) {
         return Err(ApiError::reserved());
     }
-    context.permit(&ask.subject, vec![write_prefix(&prefix)])?;
-    remove(context, &ask, Selection::Prefix(prefix), Condition::None, timeout).await
+    context.permit(&request.subject, vec![write_prefix(&prefix)])?;
+    remove(context, &request, Selection::Prefix(prefix), Condition::None, timeout).await
 }
 
 async fn remove(
     context: &Context,
-    ask: &ApiRequest,
+    request: &ApiRequest,
     selection: Selection,
     condition: Condition,
     timeout: Span,
 ) -> Result<Response<Body>, ApiError> {
-    let idempotency = ask.idempotency()?;
+    let idempotency = request.idempotency()?;
     let operation = Operation::Delete { selection, condition };
     let outcome =
-        context.node.submit_as(Some(ask.caller.uid), operation, idempotency, timeout).await?;
+        context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Deleted { deleted, revision } => {
-            let answer = DeleteAnswer { deleted, revision: revision.get() };
-            Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+            let response = DeleteAnswer { deleted, revision: revision.get() };
+            Ok(json(StatusCode::OK, &response, context.stamp(revision)))
         }
         other => Err(idempotency_conflict(&other)),
     }
 }
 
 /// `GET /v1/kv?prefix=`
-pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let params = ask.params(&[
+pub(super) async fn list(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let params = request.params(&[
         "prefix",
         "limit",
         "start_after",
@@ -265,7 +277,7 @@ pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<
     let prefix =
         params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
     check_prefix(context, &prefix)?;
-    context.permit(&ask.subject, vec![read_prefix(&prefix)])?;
+    context.permit(&request.subject, vec![read_prefix(&prefix)])?;
     let content = match (params.flag("keys_only")?, params.flag("count_only")?) {
         (_, true) => RangeContent::Count,
         (true, false) => RangeContent::Keys,
@@ -287,19 +299,16 @@ pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<
         true => record_view(record),
         false => RecordView { value: None, ..record_view(record) },
     };
-    let answer = ListAnswer {
+    let response = ListAnswer {
         revision: page.revision.get(),
         count: page.count,
         keys: page.records.iter().map(view).collect(),
         more: page.more,
     };
-    Ok(json(StatusCode::OK, &answer, store_version))
+    Ok(json(StatusCode::OK, &response, store_version))
 }
 
 fn check_prefix(context: &Context, prefix: &[u8]) -> Result<(), ApiError> {
     let max = context.options.key_bytes_max;
-    match prefix.len() > max {
-        true => Err(ApiError::too_large("the prefix", max, "bytes")),
-        false => Ok(()),
-    }
+    if prefix.len() > max { Err(ApiError::too_large("the prefix", max, "bytes")) } else { Ok(()) }
 }

@@ -8,6 +8,18 @@ use std::sync::Arc;
 use http::{Response, StatusCode};
 use tokio::time::Instant;
 
+use super::http::answer::{StoreVersion, json, stamp};
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
+use super::http::stream::{Body, Framing, MessageSender};
+use super::http::{body, params};
+use super::shared::changes::Changes;
+use super::shared::context::Context;
+use super::shared::new_lease::{bind, follow_process, new_lease, target};
+use super::shared::page::limit;
+use super::shared::permit::{AccessPermit, Requester};
+use super::shared::validity::{ENDED, LeaseReport, report_due, valid_for, wait_for_deadline};
+use super::shared::views::node_name;
 use crate::base::{LeaseId, Revision, Span, limits};
 use crate::client::messages::{
     Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, KeyName, LeaseAnswer,
@@ -18,35 +30,21 @@ use crate::engine::state::{Bind, Lease, Operation, Outcome};
 use crate::server::host::RequiredRight;
 use crate::server::node::NodeStatus;
 
-use super::http::answer::{StoreVersion, json, stamp};
-use super::http::body;
-use super::http::params;
-use super::http::problem::{ApiError, idempotency_conflict};
-use super::http::request::ApiRequest;
-use super::http::stream::{Body, Framing, MessageSender};
-use super::shared::changes::Changes;
-use super::shared::context::Context;
-use super::shared::new_lease::{bind, follow_process, new_lease, target};
-use super::shared::page::limit;
-use super::shared::permit::{AccessPermit, Requester};
-use super::shared::promise::{ENDED, LeaseReport, valid_for, wait_for_promise_end, when};
-use super::shared::views::node_name;
-
 /// `POST /v1/leases`
 pub(super) async fn grant(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let timeout = ask.params(&[])?.timeout()?;
-    let idempotency = ask.idempotency()?;
-    let framing = Framing::of(&ask.parts.headers);
-    let permit = context.permit(&ask.subject, vec![RequiredRight::Lease])?;
-    let request: GrantLeaseRequest =
-        body::json(ask.body, context.options.request_bytes_max).await?;
-    let bind = bind(request.bind.unwrap_or(BindView::None), request.pid)?;
-    let target = target(&ask.caller, bind, request.pid)?;
-    let ttl = request.ttl.map(params::span);
-    let lease = new_lease(&ask.caller, ttl, bind, request.info, target.as_deref())?;
+    let timeout = request.params(&[])?.timeout()?;
+    let idempotency = request.idempotency()?;
+    let framing = Framing::of(&request.parts.headers);
+    let permit = context.permit(&request.subject, vec![RequiredRight::Lease])?;
+    let payload: GrantLeaseRequest =
+        body::json(request.body, context.options.request_bytes_max).await?;
+    let bind = bind(payload.bind.unwrap_or(BindView::None), payload.pid)?;
+    let target = target(&request.caller, bind, payload.pid)?;
+    let ttl = payload.ttl.map(params::span);
+    let lease = new_lease(&request.caller, ttl, bind, payload.info, target.as_deref())?;
     let (ttl, operation) = (lease.ttl, Operation::GrantLease(lease));
     if bind == Bind::None {
         let outcome = context.node.submit(operation, idempotency, timeout).await?;
@@ -73,10 +71,10 @@ pub(super) async fn grant(
         };
         return Ok(json(StatusCode::CREATED, &answer, context.stamp(revision)));
     }
-    let slot = context.stream_slot(ask.caller.uid)?;
+    let slot = context.stream_slot(request.caller.uid)?;
     let (outcome, mut guard) = context.bound.submit(operation, idempotency, timeout).await?;
     let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
-    guard.report_to(&ask.connection);
+    guard.report_to(&request.connection);
     let first = LeaseMessage {
         ttl_ms: Some(ttl.as_millis()),
         bind: Some(BindView::Connection),
@@ -105,14 +103,14 @@ fn granted(outcome: Outcome) -> Result<(LeaseId, Revision), ApiError> {
 /// `POST /v1/leases/{id}/keepalive`
 pub(super) async fn keepalive(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let lease = ask.lease()?;
-    let timeout = ask.params(&[])?.timeout()?;
-    context.permit(&ask.subject, vec![RequiredRight::Lease])?;
-    let requester = Requester { subject: &ask.subject, idempotency: None, timeout };
+    let lease = request.lease()?;
+    let timeout = request.params(&[])?.timeout()?;
+    context.permit(&request.subject, vec![RequiredRight::Lease])?;
+    let requester = Requester { subject: &request.subject, idempotency: None, timeout };
     context.check_lease_owners(&requester, [lease]).await?;
-    let text = body::read(ask.body, context.options.request_bytes_max, "the request").await?;
+    let text = body::read(request.body, context.options.request_bytes_max, "the request").await?;
     if !text.is_empty() && text.as_ref() != b"{}" {
         return Err(ApiError::invalid("a keepalive has no body"));
     }
@@ -122,68 +120,79 @@ pub(super) async fn keepalive(
         return Err(ApiError::lease_not_found());
     }
     let ttl = context.node.view().machine.lease(lease).map(|lease| lease.ttl);
-    let answer = KeepaliveAnswer {
+    let response = KeepaliveAnswer {
         lease: HexId(lease.get()),
         ttl_ms: ttl.ok_or_else(ApiError::lease_not_found)?.as_millis(),
         valid_for_ms: valid_for(context.node.promise(lease).or(Some(promise))),
     };
     let store_version = StoreVersion::of(&context.node.view());
-    Ok(json(StatusCode::OK, &answer, store_version))
+    Ok(json(StatusCode::OK, &response, store_version))
 }
 
 /// `DELETE /v1/leases/{id}`
-pub(super) async fn revoke(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let lease = ask.lease()?;
-    let timeout = ask.params(&[])?.timeout()?;
-    let idempotency = ask.idempotency()?;
-    context.permit(&ask.subject, vec![RequiredRight::Lease])?;
-    let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
+pub(super) async fn revoke(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let lease = request.lease()?;
+    let timeout = request.params(&[])?.timeout()?;
+    let idempotency = request.idempotency()?;
+    context.permit(&request.subject, vec![RequiredRight::Lease])?;
+    let requester =
+        Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_revocation(&requester, lease).await?;
     let bind = context.node.view().machine.lease(lease).map(|lease| lease.bind);
     if bind.is_some_and(Bind::is_of_daemon) {
         let detail = "this is the lease of a whole host, and ends with its daemon";
         return Err(ApiError::forbidden(detail));
     }
-    let operation = Operation::RevokeLeases { leases: vec![lease], by: Some(ask.subject.uid()) };
+    let operation =
+        Operation::RevokeLeases { leases: vec![lease], by: Some(request.subject.uid()) };
     let outcome = context.node.submit(operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Revoked { revoked: 0, .. } => Err(ApiError::lease_not_found()),
         Outcome::Revoked { revision, .. } => {
-            let answer = RevokeAnswer { lease: HexId(lease.get()), revision: revision.get() };
-            Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+            let response = RevokeAnswer { lease: HexId(lease.get()), revision: revision.get() };
+            Ok(json(StatusCode::OK, &response, context.stamp(revision)))
         }
         other => Err(idempotency_conflict(&other)),
     }
 }
 
 /// `GET /v1/leases/{id}`
-pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let lease = ask.lease()?;
-    let params = ask.params(&["consistency", "min_revision"])?;
-    context.permit(&ask.subject, vec![RequiredRight::Lease])?;
+pub(super) async fn get(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let lease = request.lease()?;
+    let params = request.params(&["consistency", "min_revision"])?;
+    context.permit(&request.subject, vec![RequiredRight::Lease])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let (status, promise) = (context.node.status(), context.node.promise(lease));
     let (answer, store_version) = {
         let view = context.node.view();
         let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
-        context.permit_lease(&ask.subject, lease.uid)?;
-        let keys = context.visible_keys(&ask.subject, lease).into_iter().map(KeyName).collect();
+        context.permit_lease(&request.subject, lease.uid)?;
+        let keys = context.visible_keys(&request.subject, lease).into_iter().map(KeyName).collect();
         (LeaseView { keys, ..lease_view(lease, promise, &status) }, StoreVersion::of(&view))
     };
     Ok(json(StatusCode::OK, &answer, store_version))
 }
 
 /// `GET /v1/leases`: returns the caller's own leases, and all leases for administrators.
-pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let params = ask.params(&["consistency", "min_revision", "limit", "start_after"])?;
+pub(super) async fn list(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
     let (limit, after) = (limit(&params)?, params.lease("start_after")?);
-    context.permit(&ask.subject, vec![RequiredRight::Lease])?;
-    let all = context.may_use_all_leases(&ask.subject);
+    context.permit(&request.subject, vec![RequiredRight::Lease])?;
+    let all = context.may_use_all_leases(&request.subject);
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let status = context.node.status();
     let (mut leases, store_version) = {
         let view = context.node.view();
-        let shown = |lease: &&Lease| all || lease.uid == ask.caller.uid;
+        let shown = |lease: &&Lease| all || lease.uid == request.caller.uid;
         let later = view.machine.leases().filter(|lease| Some(lease.id) > after).filter(shown);
         let leases = later.take(limit + 1).map(|lease| lease_view(lease, None, &status));
         (leases.collect::<Vec<_>>(), StoreVersion::of(&view))
@@ -194,8 +203,8 @@ pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<
         let promise = context.node.promise(LeaseId(lease.lease.0));
         (lease.remaining_ms, lease.valid_for_ms) = times(promise, lease.ttl_ms);
     }
-    let answer = LeasesAnswer { leases, more, revision: store_version.revision.get() };
-    Ok(json(StatusCode::OK, &answer, store_version))
+    let response = LeasesAnswer { leases, more, revision: store_version.revision.get() };
+    Ok(json(StatusCode::OK, &response, store_version))
 }
 
 fn lease_view(lease: &Lease, promise: Option<Promise>, status: &NodeStatus) -> LeaseView {
@@ -235,20 +244,20 @@ fn times(promise: Option<Promise>, ttl_ms: u64) -> (Option<u64>, Option<u64>) {
 /// `GET /v1/leases/{id}/events`
 pub(super) async fn events(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let lease = ask.lease()?;
-    let params = ask.params(&["consistency", "min_revision"])?;
-    let framing = Framing::of(&ask.parts.headers);
-    context.permit(&ask.subject, vec![RequiredRight::Lease])?;
+    let lease = request.lease()?;
+    let params = request.params(&["consistency", "min_revision"])?;
+    let framing = Framing::of(&request.parts.headers);
+    context.permit(&request.subject, vec![RequiredRight::Lease])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let slot = context.stream_slot(ask.caller.uid)?;
+    let slot = context.stream_slot(request.caller.uid)?;
     let (owner, store_version) = {
         let view = context.node.view();
         let found = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
         (found.uid, StoreVersion::of(&view))
     };
-    let permit = context.permit_lease(&ask.subject, owner)?;
+    let permit = context.permit_lease(&request.subject, owner)?;
     let renewed_by = match context.node.promise(lease) {
         Some(_) => RenewedBy::ThisNode,
         None => RenewedBy::OtherNode,
@@ -313,7 +322,7 @@ impl LeaseStates {
             if lease_report.state == LeaseState::Lost {
                 self.context.node.abandon_lease(self.lease);
             }
-            let (due, next) = when(reported, lease_report.state, lease_report.valid_for, now);
+            let (due, next) = report_due(reported, lease_report.state, lease_report.valid_for, now);
             if due {
                 let mut message = lease_report.message(self.lease);
                 if lease_report.state == LeaseState::Active
@@ -333,7 +342,7 @@ impl LeaseStates {
                 let message = message(self.lease, LeaseState::Error, None, Some(ending.reason));
                 sender.send(self.framing.encode(None, &message)).await;
                 if self.ends_with_stream {
-                    wait_for_promise_end(&self.context.node, self.lease).await;
+                    wait_for_deadline(&self.context.node, self.lease).await;
                 }
                 return;
             }

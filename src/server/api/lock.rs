@@ -5,11 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::Response;
 
-use crate::client::messages::{AcquireRequest, LockView, LocksAnswer, Mode as ModeView};
-use crate::engine::replica::View;
-use crate::engine::state::{Mode, QueueKind, QueueName, QueueView};
-use crate::server::node::NodeStatus;
-
 use super::http::body;
 use super::http::problem::ApiError;
 use super::http::request::ApiRequest;
@@ -17,39 +12,44 @@ use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
-use super::shared::place::{self, Head, PlaceRequest};
 use super::shared::queue::{names, release_place, requested_queue};
-use super::shared::views::{past_holders, place_view};
+use super::shared::views::{entry_view, past_holders};
+use super::shared::waiter::{self, Head, QueueRequest};
+use crate::client::messages::{AcquireRequest, LockView, LocksAnswer, Mode as ModeView};
+use crate::engine::replica::View;
+use crate::engine::state::{Mode, QueueKind, QueueName, QueueView};
+use crate::server::node::NodeStatus;
 
 /// `POST /v1/locks/{name}`
 pub(super) async fn acquire(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let (queue, head) = (ask.queue(QueueKind::Lock)?, Head::of(&ask)?);
-    let permit = context.permit(&ask.subject, vec![use_queue(&queue)])?;
-    let request: AcquireRequest = body::json(ask.body, context.options.request_bytes_max).await?;
-    let info = request.info.clone().unwrap_or_default();
+    let (queue, head) = (request.queue(QueueKind::Lock)?, Head::of(&request)?);
+    let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
+    let payload: AcquireRequest =
+        body::json(request.body, context.options.request_bytes_max).await?;
+    let info = payload.info.clone().unwrap_or_default();
     check_info(&info)?;
-    let (slots, mode) = (place::slots(request.slots)?, mode(request.mode));
+    let (slots, mode) = (waiter::slots(payload.slots)?, mode(payload.mode));
     if mode == Mode::Shared && slots != 1 {
         return Err(ApiError::invalid(
             "\"slots\" above 1 and \"mode\": \"shared\" exclude each other",
         ));
     }
-    let request = PlaceRequest {
+    let payload = QueueRequest {
         queue,
         slots,
         mode,
         value: Bytes::from(info),
-        lease: request.lease,
-        ttl: request.ttl,
-        bind: request.bind,
-        pid: request.pid,
-        info: request.info,
-        wait: request.wait,
+        lease: payload.lease,
+        ttl: payload.ttl,
+        bind: payload.bind,
+        pid: payload.pid,
+        info: payload.info,
+        wait: payload.wait,
     };
-    place::acquire(context, head, request, permit).await
+    waiter::acquire(context, head, payload, permit).await
 }
 
 fn mode(wanted: Option<ModeView>) -> Mode {
@@ -60,8 +60,11 @@ fn mode(wanted: Option<ModeView>) -> Mode {
 }
 
 /// `GET /v1/locks/{name}`
-pub(super) async fn get(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let queue = requested_queue(context, ask, QueueKind::Lock).await?;
+pub(super) async fn get(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let queue = requested_queue(context, request, QueueKind::Lock).await?;
     Ok(context.render(|view, status| LockView {
         history: Some(past_holders(view, status, &queue)),
         ..lock_view(view, status, &queue)
@@ -76,7 +79,7 @@ fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> LockView {
         waiters: Vec::new(),
     });
     let places = |entries: &[crate::engine::state::QueueEntry]| {
-        entries.iter().map(|entry| place_view(view, status, name.kind, entry)).collect()
+        entries.iter().map(|entry| entry_view(view, status, name.kind, entry)).collect()
     };
     LockView {
         name: name.name.clone(),
@@ -89,8 +92,11 @@ fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> LockView {
 }
 
 /// `GET /v1/locks`
-pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let (names, more) = names(context, ask, QueueKind::Lock).await?;
+pub(super) async fn list(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let (names, more) = names(context, request, QueueKind::Lock).await?;
     Ok(context.render(|view, status| LocksAnswer {
         locks: names.iter().map(|name| lock_view(view, status, name)).collect(),
         more,
@@ -101,7 +107,7 @@ pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<
 /// `DELETE /v1/locks/{name}?token=N`
 pub(super) async fn release(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    release_place(context, ask, QueueKind::Lock).await
+    release_place(context, request, QueueKind::Lock).await
 }

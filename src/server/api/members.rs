@@ -1,9 +1,9 @@
 //! Handles `/v1/members` and `/v1/leader`: shows the members, changes them, and transfers
 //! leadership.
 //!
-//! `replica/members/mod.rs` on the leader decides about each change. This file finds the incarnation
-//! for each name, connects to new nodes to identify them, and follows an accepted change until it
-//! is complete.
+//! `replica/members/mod.rs` on the leader decides about each change. This file finds the
+//! incarnation for each name, connects to new nodes to identify them, and follows an accepted
+//! change until it is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,6 +11,14 @@ use std::sync::Arc;
 use http::{Response, StatusCode};
 use tokio::time::{Instant, timeout_at};
 
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::params::accepts;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::{Body, Framing, MessageSender};
+use super::shared::context::Context;
+use super::shared::views::{member_views, node_name};
 use crate::base::{Index, NodeId, Span, limits};
 use crate::client::messages::{
     ChangeDone, ChangePhase, Incarnation, LeaderAnswer, LeaderRequest, MemberAddress,
@@ -22,21 +30,15 @@ use crate::server::node::{
     NodeStatus, Topic, WantedMembers,
 };
 
-use super::http::answer::{StoreVersion, json};
-use super::http::body;
-use super::http::params::accepts;
-use super::http::problem::ApiError;
-use super::http::request::ApiRequest;
-use super::http::stream::{Body, Framing, MessageSender};
-use super::shared::context::Context;
-use super::shared::views::{member_views, node_name};
-
 /// Interval between two checks of a change. Some of its progress is visible only on the leader.
 const POLL_INTERVAL: Span = Span::from_millis(500);
 
 /// `GET /v1/members`: returns the members in this node's log.
-pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
+pub(super) async fn list(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
     let status = context.node.status();
     let replica = &status.replica;
     let phase = if replica.membership.goal().is_some() {
@@ -45,7 +47,7 @@ pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<
         let is_complete = replica.membership_committed && !replica.joint;
         (!is_complete).then_some(ChangePhase::Joint)
     };
-    let answer = MembersAnswer {
+    let response = MembersAnswer {
         members: member_views(&status),
         joint: replica.joint,
         phase,
@@ -53,24 +55,25 @@ pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<
         index: replica.membership_index.get(),
         revision: status.revision.get(),
     };
-    Ok(json(StatusCode::OK, &answer, stamp_of(&status)))
+    Ok(json(StatusCode::OK, &response, stamp_of(&status)))
 }
 
 /// `PUT /v1/members`
 pub(super) async fn put(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let timeout = ask.params(&[])?.timeout()?;
+    let timeout = request.params(&[])?.timeout()?;
     let deadline = Instant::now() + timeout.as_duration();
-    let framing = Framing::of(&ask.parts.headers);
-    let wants_json = accepts(&ask.parts.headers, "application/json");
-    let request: MembersRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    let framing = Framing::of(&request.parts.headers);
+    let wants_json = accepts(&request.parts.headers, "application/json");
+    let payload: MembersRequest =
+        body::json(request.body, context.options.request_bytes_max).await?;
     let (status, base) = leader_members(context, timeout).await?;
     // An index that this node has shown for the present members stands for the leader's.
     let outdated =
-        request.index.map(Index).filter(|index| *index != status.replica.membership_index);
-    let wanted = resolve(context, &status, outdated.unwrap_or(base), &request).await?;
+        payload.index.map(Index).filter(|index| *index != status.replica.membership_index);
+    let wanted = resolve(context, &status, outdated.unwrap_or(base), &payload).await?;
     let goal = wanted.goal();
     let warnings = warnings(&wanted);
     let reply = context.node.order(MembersAction::Change(wanted), timeout).await?;
@@ -81,7 +84,7 @@ pub(super) async fn put(
         let done = done.map_err(|_| change.outcome_unknown())??;
         return Ok(json(StatusCode::OK, &done, stamp_of(&context.node.status())));
     }
-    let slot = context.stream_slot(ask.caller.uid)?;
+    let slot = context.stream_slot(request.caller.uid)?;
     let body = Body::stream(|sender| async move {
         let _slot = slot;
         change.run(framing, &sender).await;
@@ -122,10 +125,10 @@ pub(super) async fn edit_members(
 /// `POST /v1/members/cancel`
 pub(super) async fn cancel(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let timeout = ask.params(&[])?.timeout()?;
-    body::json::<EmptyBody>(ask.body, context.options.request_bytes_max).await?;
+    let timeout = request.params(&[])?.timeout()?;
+    body::json::<EmptyBody>(request.body, context.options.request_bytes_max).await?;
     let (status, base) = leader_members(context, timeout).await?;
     let reply = context.node.order(MembersAction::Cancel { base }, timeout).await?;
     let report = accepted_report(context, reply)?;
@@ -142,12 +145,13 @@ pub(super) async fn cancel(
 /// `POST /v1/leader`
 pub(super) async fn transfer(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let timeout = ask.params(&[])?.timeout()?;
-    let request: LeaderRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    let timeout = request.params(&[])?.timeout()?;
+    let payload: LeaderRequest =
+        body::json(request.body, context.options.request_bytes_max).await?;
     let status = context.node.status();
-    let to = match &request.to {
+    let to = match &payload.to {
         None => None,
         Some(name) => Some(voter_named(&status.replica.membership, name).ok_or_else(|| {
             ApiError::precondition_unmet(format!("there is no voter named {name}"))
@@ -171,8 +175,8 @@ pub(super) async fn lead(
         let status = context.node.status();
         let leader = status.replica.leader.filter(|&leader| to.is_none_or(|to| to == leader));
         if let Some(name) = leader.and_then(|leader| node_name(&status, leader)) {
-            let answer = LeaderAnswer { leader: name, term: status.replica.term.get() };
-            return Ok((answer, status));
+            let response = LeaderAnswer { leader: name, term: status.replica.term.get() };
+            return Ok((response, status));
         }
         if timeout_at(deadline, follower.changed()).await.is_err() {
             return Err(RequestError::Timeout.into());

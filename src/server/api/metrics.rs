@@ -3,20 +3,16 @@
 use http::{HeaderValue, Response};
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use crate::server::telemetry::{METRICS_CONTENT_TYPE, render};
-
 use super::http::answer::text;
 use super::http::problem::ApiError;
 use super::http::request::ApiRequest;
 use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::reboots::RebootReport;
+use crate::server::telemetry::{METRICS_CONTENT_TYPE, render};
 
 /// `GET /metrics`: returns the metrics as text for Prometheus.
-pub(super) async fn metrics(
-    context: &Context,
-    _ask: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn metrics(context: &Context, _: ApiRequest) -> Result<Response<Body>, ApiError> {
     let media_type = HeaderValue::from_static(METRICS_CONTENT_TYPE);
     let node = &context.node;
     let body = render(&node.status(), node.timings(), |registry| {

@@ -43,14 +43,14 @@ mod metrics;
 mod openapi_test;
 #[cfg(test)]
 mod permit_test;
-#[cfg(test)]
-mod place_test;
 mod shared;
 #[cfg(test)]
 mod socket_test;
 mod status;
 mod tokens;
 mod txn;
+#[cfg(test)]
+mod waiter_test;
 mod watch;
 
 pub use cluster::status_for_member;

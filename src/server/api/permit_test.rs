@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::base::{KeyRange, LeaseId, Revision, Rng};
-use crate::engine::state::{Compare, CompareField, CompareOp, Selection, Txn, TxnOperation};
-use crate::server::host::{AccessRuleOptions, AccessRules, Caller, Facts, Subject};
-
 use super::Options;
 use super::http::route::{Access, ROUTES, Route};
 use super::socket_test::{Reply, Server};
 use super::txn::required_access;
+use crate::base::{KeyRange, LeaseId, Revision, Rng};
+use crate::engine::state::{Compare, CompareField, CompareOp, Selection, Txn, TxnOperation};
+use crate::server::host::{AccessRuleOptions, AccessRules, Caller, Facts, Subject};
 
 /// Returns rules with a single one, which applies to the user of this test.
 fn own(change: impl FnOnce(&mut AccessRuleOptions)) -> AccessRules {

@@ -16,6 +16,7 @@ use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use super::{Listeners, Options, Services, serve};
 use crate::base::fuzz_test::{mutate, run_cases};
 use crate::engine::replica::Seed;
 use crate::engine::state::{QueueKind, QueueName};
@@ -24,8 +25,6 @@ use crate::server::host::{AccessOptions, AccessRules, Host};
 use crate::server::node::{Node, Topic};
 use crate::server::peer::join_queue;
 use crate::server::pki::{Authority, Credentials, GuardedFiles, LiveTls, Validity};
-
-use super::{Listeners, Options, Services, serve};
 
 /// Starts a node that is the only member of its cluster.
 async fn cluster_of_one(directory: &Path) -> Node {
@@ -752,7 +751,7 @@ async fn status_health_and_metrics_answer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_loopback_port_requires_its_token() {
     let server = Server::start(Options::default()).await;
-    let ask = async |more: &str| {
+    let send = async |more: &str| {
         let mut socket = TcpStream::connect(("127.0.0.1", server.port)).await.unwrap();
         let head = format!(
             "GET /healthz HTTP/1.1\r\nhost: localhost:{}\r\nconnection: close\r\n{more}\r\n",
@@ -763,11 +762,11 @@ async fn the_loopback_port_requires_its_token() {
         socket.read_to_string(&mut answer).await.unwrap();
         answer
     };
-    let answer = ask("authorization: Bearer secret\r\n").await;
+    let answer = send("authorization: Bearer secret\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    let answer = ask("").await;
+    let answer = send("").await;
     assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
-    let answer = ask("authorization: Bearer secret\r\norigin: http://localhost\r\n").await;
+    let answer = send("authorization: Bearer secret\r\norigin: http://localhost\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
 }
 

@@ -6,15 +6,6 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use tokio::sync::oneshot;
 
-use crate::base::{Epoch, NodeId, Revision, limits};
-use crate::client::messages::{
-    CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
-    SnapshotView, StatusAnswer, StorageView,
-};
-use crate::engine::replica::{Role, SnapshotPhase, SnapshotStatus};
-use crate::server::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartStatus};
-use crate::support::os::millis_since_1970;
-
 use super::etcd::alarm_note;
 use super::http::answer::{StoreVersion, json};
 use super::http::problem::ApiError;
@@ -26,13 +17,24 @@ use super::shared::permit::read_prefix;
 use super::shared::reboots::RebootReport;
 use super::shared::services::Services;
 use super::shared::views::{member_views, node_name};
+use crate::base::{Epoch, NodeId, Revision, limits};
+use crate::client::messages::{
+    CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
+    SnapshotView, StatusAnswer, StorageView,
+};
+use crate::engine::replica::{Role, SnapshotPhase, SnapshotStatus};
+use crate::server::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartStatus};
+use crate::support::os::millis_since_1970;
 
 /// `GET /v1/status`
-pub(super) async fn status(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
+pub(super) async fn status(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
     let mut view = status_of(&context.services);
     // Digests from before and after a write would confirm a guess of the written value.
-    if !context.may(&ask.subject, read_prefix(&Bytes::new())) {
+    if !context.may(&request.subject, read_prefix(&Bytes::new())) {
         view.digest = HexId(0);
     }
     let store_version =
@@ -67,11 +69,14 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
 }
 
 /// `POST /v1/reload`: reads the files of the daemon again.
-pub(super) async fn reload(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
-    let (request, answer) = oneshot::channel();
+pub(super) async fn reload(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
+    let (payload, answer) = oneshot::channel();
     // A closed queue drops the request, which ends the wait for its answer.
-    let _ = context.services.reloads.send(request).await;
+    let _ = context.services.reloads.send(payload).await;
     let stopping = |_| Err("the daemon cannot reload its files now: it is stopping".to_owned());
     let changed = answer.await.unwrap_or_else(stopping).map_err(ApiError::precondition_unmet)?;
     let status = context.node.status();

@@ -4,6 +4,12 @@
 
 use http::{Response, StatusCode};
 
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::problem::ApiError;
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::shared::context::Context;
 use crate::base::Span;
 use crate::client::messages::{
     DurationText, MemberRole, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
@@ -12,54 +18,56 @@ use crate::server::enroll::{
     EnrollError, NewToken, Role, TokenInfo, TokenState, create_token, list_tokens, revoke_token,
 };
 
-use super::http::answer::{StoreVersion, json};
-use super::http::body;
-use super::http::problem::ApiError;
-use super::http::request::ApiRequest;
-use super::http::stream::Body;
-use super::shared::context::Context;
-
 /// The life of a token if the request contains none.
 const LIFE_DEFAULT: Span = Span::from_secs(60 * 60);
 
 /// `POST /v1/tokens`
-pub(super) async fn create(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
-    if ask.idempotency()?.is_some() {
+pub(super) async fn create(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
+    if request.idempotency()?.is_some() {
         let sentence = "a token is returned only once: \"Idempotency-Key\" is not accepted";
         return Err(ApiError::invalid(sentence));
     }
-    let request: TokenRequest = body::json(ask.body, context.options.request_bytes_max).await?;
+    let payload: TokenRequest = body::json(request.body, context.options.request_bytes_max).await?;
     let life = |DurationText(ttl): DurationText| Span::from_duration(ttl);
     let order = NewToken {
-        role: match request.role {
+        role: match payload.role {
             Some(MemberRole::Voter) => Role::Voter,
             Some(MemberRole::Learner) | None => Role::Learner,
             Some(MemberRole::Unknown) => {
                 return Err(ApiError::invalid("\"role\" is neither \"learner\" nor \"voter\""));
             }
         },
-        life: request.ttl.map_or(LIFE_DEFAULT, life),
-        name: request.name,
-        replace: request.replace,
-        uid: ask.caller.uid,
+        life: payload.ttl.map_or(LIFE_DEFAULT, life),
+        name: payload.name,
+        replace: payload.replace,
+        uid: request.caller.uid,
     };
     let (token, seen) = create_token(&context.node, &order).await?;
-    let answer = TokenAnswer { token, seen: view(seen) };
-    Ok(json(StatusCode::CREATED, &answer, stamp(context)))
+    let response = TokenAnswer { token, seen: view(seen) };
+    Ok(json(StatusCode::CREATED, &response, stamp(context)))
 }
 
 /// `GET /v1/tokens`
-pub(super) async fn list(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
+pub(super) async fn list(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
     let tokens = list_tokens(&context.node).await?.into_iter().map(view).collect();
     Ok(json(StatusCode::OK, &TokensAnswer { tokens }, stamp(context)))
 }
 
 /// `DELETE /v1/tokens/{id}`
-pub(super) async fn revoke(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    ask.params(&[])?.timeout()?;
-    let seen = revoke_token(&context.node, &ask.rest).await?;
+pub(super) async fn revoke(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    request.refuse_params()?;
+    let seen = revoke_token(&context.node, &request.rest).await?;
     Ok(json(StatusCode::OK, &view(seen), stamp(context)))
 }
 

@@ -2,6 +2,14 @@
 
 use http::{Response, StatusCode};
 
+use super::http::answer::json;
+use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::request::ApiRequest;
+use super::http::stream::Body;
+use super::http::{body, params};
+use super::shared::context::Context;
+use super::shared::permit::{Requester, write_key};
+use super::shared::views::record_view;
 use crate::base::{LeaseId, Revision, Span, is_reserved_prefix};
 use crate::client::messages::{
     CompactAnswer, CompactRequest, Compare as CompareView, CompareOp as CompareOpView, Field,
@@ -15,29 +23,23 @@ use crate::engine::state::{
 use crate::server::host::RequiredRight;
 use crate::server::node::Consistency;
 
-use super::http::answer::json;
-use super::http::body;
-use super::http::params;
-use super::http::problem::{ApiError, idempotency_conflict};
-use super::http::request::ApiRequest;
-use super::http::stream::Body;
-use super::shared::context::Context;
-use super::shared::permit::{Requester, write_key};
-use super::shared::views::record_view;
-
 /// `POST /v1/txn`
-pub(super) async fn txn(context: &Context, ask: ApiRequest) -> Result<Response<Body>, ApiError> {
-    let timeout = ask.params(&[])?.timeout()?;
-    let idempotency = ask.idempotency()?;
-    let request: TxnRequest = body::json(ask.body, context.options.request_bytes_max).await?;
-    let txn = read(context, request)?;
+pub(super) async fn txn(
+    context: &Context,
+    request: ApiRequest,
+) -> Result<Response<Body>, ApiError> {
+    let timeout = request.params(&[])?.timeout()?;
+    let idempotency = request.idempotency()?;
+    let payload: TxnRequest = body::json(request.body, context.options.request_bytes_max).await?;
+    let txn = read(context, payload)?;
     let (wanted, leases) = required_access(&txn);
-    context.permit(&ask.subject, wanted)?;
-    let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
+    context.permit(&request.subject, wanted)?;
+    let requester =
+        Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_lease_owners(&requester, leases).await?;
     // Only a request with an idempotency key can receive a stored answer.
     let reads = idempotency.is_some().then(|| reads_of(&txn));
-    let outcome = run_txn(context, ask.caller.uid, txn, idempotency, timeout).await?;
+    let outcome = run_txn(context, request.caller.uid, txn, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Txn { results, .. }
             if reads.as_ref().is_some_and(|it| !has_read_only(&results, it)) =>
@@ -50,8 +52,8 @@ pub(super) async fn txn(context: &Context, ask: ApiRequest) -> Result<Response<B
             // This API has no nested transactions.
             let results =
                 results.ok_or_else(|| idempotency_conflict(&Outcome::Done { revision }))?;
-            let answer = TxnAnswer { succeeded, revision: revision.get(), results };
-            Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+            let response = TxnAnswer { succeeded, revision: revision.get(), results };
+            Ok(json(StatusCode::OK, &response, context.stamp(revision)))
         }
         other => Err(idempotency_conflict(&other)),
     }
@@ -246,20 +248,21 @@ fn result_view(result: TxnResult, revision: Revision) -> Option<ResultView> {
 /// `POST /v1/compact`
 pub(super) async fn compact(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let timeout = ask.params(&[])?.timeout()?;
-    let idempotency = ask.idempotency()?;
-    let request: CompactRequest = body::json(ask.body, context.options.request_bytes_max).await?;
-    let operation = Operation::Compact { revision: Revision(request.revision) };
+    let timeout = request.params(&[])?.timeout()?;
+    let idempotency = request.idempotency()?;
+    let payload: CompactRequest =
+        body::json(request.body, context.options.request_bytes_max).await?;
+    let operation = Operation::Compact { revision: Revision(payload.revision) };
     let outcome = context.node.submit(operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Compacted { compact_revision, revision } => {
-            let answer = CompactAnswer {
+            let response = CompactAnswer {
                 compact_revision: compact_revision.get(),
                 revision: revision.get(),
             };
-            Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+            Ok(json(StatusCode::OK, &response, context.stamp(revision)))
         }
         other => Err(idempotency_conflict(&other)),
     }

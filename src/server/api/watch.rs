@@ -10,12 +10,6 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode};
 use tokio::time::Instant;
 
-use crate::base::{Epoch, Revision, limits};
-use crate::client::messages::{Record as RecordView, WatchEvent, WatchEventKind, WatchMessage};
-use crate::engine::state::{EventKind, RevisionEvents};
-use crate::engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
-use crate::server::node::{Clock, Consistency, Topic, Watcher};
-
 use super::http::answer::{StoreVersion, stamp};
 use super::http::params::Params;
 use super::http::problem::ApiError;
@@ -24,6 +18,11 @@ use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
 use super::shared::permit::{AccessPermit, read_key, read_prefix};
 use super::shared::views::record_view;
+use crate::base::{Epoch, Revision, limits};
+use crate::client::messages::{Record as RecordView, WatchEvent, WatchEventKind, WatchMessage};
+use crate::engine::state::{EventKind, RevisionEvents};
+use crate::engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
+use crate::server::node::{Clock, Consistency, Topic, Watcher};
 
 /// Size of one part of a snapshot. It is small, so that a thousand readers at the same time need
 /// little memory.
@@ -39,31 +38,31 @@ const PARAMETERS: [&str; 7] =
 /// `GET /v1/watch`
 pub(super) async fn watch(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
 ) -> Result<Response<Body>, ApiError> {
-    let params = ask.params(&PARAMETERS)?;
+    let params = request.params(&PARAMETERS)?;
     let timeout = params.timeout()?;
     let require_leader = params.flag("require_leader")?;
-    let mut request = read(context, &params)?;
-    request.resume_after = last_event_id(&ask)?;
-    let wanted = match &request.filter {
+    let mut payload = read(context, &params)?;
+    payload.resume_after = last_event_id(&request)?;
+    let wanted = match &payload.filter {
         Filter::Key(key) => read_key(key),
         Filter::Prefix(prefix) => read_prefix(prefix),
     };
-    let permit = context.permit(&ask.subject, vec![wanted])?;
-    let framing = Framing::of(&ask.parts.headers);
+    let permit = context.permit(&request.subject, vec![wanted])?;
+    let framing = Framing::of(&request.parts.headers);
     context.node.barrier(Consistency::Local { min_revision: None }, timeout).await?;
-    if request.epoch > Some(context.node.view().machine.epoch()) {
+    if payload.epoch > Some(context.node.view().machine.epoch()) {
         // This node may lag behind the entry that began this epoch.
         context.node.barrier(Consistency::Linearizable, timeout).await?;
     }
-    let slot = context.stream_slot(ask.caller.uid)?;
+    let slot = context.stream_slot(request.caller.uid)?;
     let status = context.node.follow(Topic::Status);
     if require_leader && context.node.status().replica.leader.is_none() {
         return Err(ApiError::no_leader());
     }
-    let previous = request.previous;
-    let watcher = context.node.watch(request)?;
+    let previous = payload.previous;
+    let watcher = context.node.watch(payload)?;
     let store_version = StoreVersion::of(&context.node.view());
     let stream = Stream {
         context: context.clone(),
@@ -109,8 +108,8 @@ fn read(context: &Context, params: &Params<'_>) -> Result<WatchRequest, ApiError
     })
 }
 
-fn last_event_id(ask: &ApiRequest) -> Result<Option<Revision>, ApiError> {
-    let value = ask.parts.headers.get("last-event-id");
+fn last_event_id(request: &ApiRequest) -> Result<Option<Revision>, ApiError> {
+    let value = request.parts.headers.get("last-event-id");
     let text = value.map(HeaderValue::to_str);
     match text {
         None | Some(Ok("")) => Ok(None),
@@ -307,11 +306,10 @@ fn encode(
 mod tests {
     use bytes::Bytes;
 
+    use super::{Framing, PREVIOUS_BYTES_MAX, encode};
     use crate::base::Revision;
     use crate::engine::state::{Event, EventKind, Record, RevisionEvents};
     use crate::engine::watch::Selected;
-
-    use super::{Framing, PREVIOUS_BYTES_MAX, encode};
 
     /// Without the limit, one message could have had a gigabyte, once for each node and format.
     #[test]

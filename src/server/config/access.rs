@@ -7,11 +7,10 @@ use std::collections::BTreeSet;
 
 use nix::unistd::{Group, User};
 
+use super::options::Config;
 use crate::base::limits;
 use crate::server::host::{AccessOptions, AccessRuleOptions};
 use crate::support::yaml::{Finding, Node, Report, Section, Setting, Value, found, values};
-
-use super::options::Config;
 
 /// The message about a section without content. It is only a warning while the file is read,
 /// because a daemon that ran with such a file must start again.
@@ -36,12 +35,12 @@ pub(super) fn read(node: Option<&Node>, report: &mut Report) -> Option<Vec<Acces
     let Value::Map(pairs) = &node.value else {
         let found = found(&node.value);
         let text = format!("`access` must be a section with a name for each rule; found {found}");
-        report.mistakes.push((node.at, text));
+        report.errors.push((node.at, text));
         return None;
     };
     if pairs.len() > limits::ACCESS_RULES_MAX {
         let most = limits::ACCESS_RULES_MAX;
-        report.mistakes.push((node.at, format!("`access` has at most {most} rules")));
+        report.errors.push((node.at, format!("`access` has at most {most} rules")));
         return None;
     }
     let mut rules: Vec<AccessRuleOptions> = Vec::new();
@@ -52,14 +51,14 @@ pub(super) fn read(node: Option<&Node>, report: &mut Report) -> Option<Vec<Acces
         };
         let Some(name) = name else {
             let text = "the name of an access rule has 1 to 63 letters, digits, `-`, `_` or `.`";
-            report.mistakes.push((key.at, text.to_owned()));
+            report.errors.push((key.at, text.to_owned()));
             continue;
         };
         if RESERVED.contains(&name.as_str()) {
             let text = format!("the name `{name}` is reserved for a built-in rule: use another");
-            report.mistakes.push((key.at, text));
+            report.errors.push((key.at, text));
         } else if rules.iter().any(|other| other.name == name) {
-            report.mistakes.push((key.at, format!("the rule `{name}` appears twice")));
+            report.errors.push((key.at, format!("the rule `{name}` appears twice")));
         } else {
             rules.push(read_rule(name, value, report));
         }
@@ -73,7 +72,7 @@ pub fn empty_access(warnings: &[Finding]) -> Option<String> {
 }
 
 fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOptions {
-    let before = report.mistakes.len();
+    let before = report.errors.len();
     let path = format!("access.{name}");
     let mut section = Section::open(&path, Some(node), report);
     let mut uids = Vec::new();
@@ -99,7 +98,7 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOption
     };
     section.close(report);
     // Do not report a key as missing if it exists and is invalid.
-    if report.mistakes.len() == before {
+    if report.errors.len() == before {
         check_rule(&path, node, &rule, report);
     }
     rule
@@ -111,7 +110,7 @@ fn check_rule(path: &str, node: &Node, rule: &AccessRuleOptions, report: &mut Re
         let text = format!(
             "`{path}` matches nobody: add `user`, `uid`, `uids`, `group`, `gid`, `unit` or `cgroup`"
         );
-        report.mistakes.push((node.at, text));
+        report.errors.push((node.at, text));
     }
     let lists = [&rule.read, &rule.write, &rule.lock, &rule.campaign];
     if lists.iter().all(|list| list.is_empty()) && !rule.admin {
@@ -119,7 +118,7 @@ fn check_rule(path: &str, node: &Node, rule: &AccessRuleOptions, report: &mut Re
             "`{path}` allows nothing: add `read`, `write`, `lock`, `campaign` or \
              `admin: true`"
         );
-        report.mistakes.push((node.at, text));
+        report.errors.push((node.at, text));
     }
 }
 
@@ -133,7 +132,7 @@ fn patterns(section: &mut Section<'_>, key: &'static str, report: &mut Report) -
     };
     if nodes.len() > limits::ACCESS_PATTERNS_MAX {
         let most = limits::ACCESS_PATTERNS_MAX;
-        report.mistakes.push((node.at, format!("`{path}` has at most {most} patterns")));
+        report.errors.push((node.at, format!("`{path}` has at most {most} patterns")));
         return Vec::new();
     }
     let mut patterns = Vec::new();
@@ -141,12 +140,12 @@ fn patterns(section: &mut Section<'_>, key: &'static str, report: &mut Report) -
         let Value::Text(text) = &node.value else {
             let found = found(&node.value);
             let text = format!("`{path}` must be a list of patterns, in quotes; found {found}");
-            report.mistakes.push((node.at, text));
+            report.errors.push((node.at, text));
             continue;
         };
         match AccessOptions::check_pattern(text) {
             Ok(()) => patterns.push(text.clone()),
-            Err(why) => report.mistakes.push((node.at, format!("`{path}`: {why}"))),
+            Err(why) => report.errors.push((node.at, format!("`{path}`: {why}"))),
         }
     }
     patterns

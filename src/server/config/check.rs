@@ -8,15 +8,14 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
+use super::file::{self, File};
+use super::options::{self, Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 use crate::base::{Span, limits};
 use crate::engine::raft;
 use crate::server::enroll::AuthorityOptions;
 use crate::server::telemetry::LogOptions;
 use crate::support::yaml::values::duration_text;
 use crate::support::yaml::{self, ConfigError, Finding, Node, Report, Setting};
-
-use super::file::{self, File};
-use super::options::{self, Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 
 /// Maximum length of a socket's path in bytes: `sun_path` also needs a zero at the end (unix(7)).
 const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -108,7 +107,7 @@ fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config>
 }
 
 fn check_required(file: &File, report: &mut Report) {
-    let mut missing = |what: &str| report.mistakes.push((file.at, what.to_owned()));
+    let mut missing = |what: &str| report.errors.push((file.at, what.to_owned()));
     if file.cluster == Setting::Absent {
         missing("`cluster` is missing: the name of the cluster, the same on all nodes");
     }
@@ -130,7 +129,7 @@ fn check_members(file: &File, report: &mut Report) {
             .map(|other| &other.name)
             .next();
         if let Some(duplicate) = duplicate {
-            report.mistakes.push((
+            report.errors.push((
                 at,
                 format!("`members.{}` has the same address as `members.{duplicate}`", member.name),
             ));
@@ -139,9 +138,9 @@ fn check_members(file: &File, report: &mut Report) {
     let Some(at) = members.at.filter(|_| members.whole) else { return };
     let voters = members.list.iter().filter(|member| member.role == MemberRole::Voter).count();
     if voters == 0 {
-        report.mistakes.push((at, "`members` needs at least one voter; three are usual".into()));
+        report.errors.push((at, "`members` needs at least one voter; three are usual".into()));
     } else if voters > limits::VOTERS_MAX {
-        report.mistakes.push((
+        report.errors.push((
             at,
             format!(
                 "`members` has {voters} voters, but the maximum is {}: make the others learners \
@@ -169,7 +168,7 @@ fn check_name(file: &File, report: &mut Report) {
     let names: Vec<_> = file.members.list.iter().map(|member| member.name.as_str()).collect();
     let message =
         format!("`name` must be one of `members` ({}); found \"{name}\"", names.join(", "));
-    report.mistakes.push((at, message));
+    report.errors.push((at, message));
 }
 
 fn check_raft(file: &File, report: &mut Report) -> (Span, Span) {
@@ -184,7 +183,7 @@ fn check_raft(file: &File, report: &mut Report) -> (Span, Span) {
     if let Some(at) =
         at.filter(|_| both_valid && heartbeat_interval > election_timeout.divided_by(3))
     {
-        report.mistakes.push((
+        report.errors.push((
             at,
             format!(
                 "`raft.heartbeat_interval` ({}) must be at most a third of \
@@ -201,7 +200,7 @@ fn check_socket(file: &File, directory: &Path, report: &mut Report) -> Socket {
     let path = directory.join(file.socket_path.clone().or(options::SOCKET_PATH.into()));
     let bytes = path.as_os_str().len();
     if let Some((at, _)) = file.socket_path.given().filter(|_| bytes > SOCKET_PATH_BYTES_MAX) {
-        report.mistakes.push((
+        report.errors.push((
             at,
             format!(
                 "`socket.path` is {} with {bytes} bytes, but the system allows only \
@@ -223,10 +222,10 @@ fn check_socket(file: &File, directory: &Path, report: &mut Report) -> Socket {
 fn check_http(file: &File, directory: &Path, report: &mut Report) -> Option<Http> {
     let at = file.http?;
     if file.http_listen == Setting::Absent && file.http_token_file != Setting::Absent {
-        report.mistakes.push((at, "`http.listen` is missing: a loopback address".into()));
+        report.errors.push((at, "`http.listen` is missing: a loopback address".into()));
     }
     if file.http_token_file == Setting::Absent && file.http_listen != Setting::Absent {
-        report.mistakes.push((
+        report.errors.push((
             at,
             "`http.token_file` is missing: any user and any web page on this host can reach a \
              loopback port, so callers must send a token"
@@ -242,7 +241,7 @@ fn check_authority(file: &File, directory: &Path, report: &mut Report) -> Option
     if let Some((at, true)) = file.tls_renew.given()
         && file.tls_cert.given().map(|(_, path)| path) != file.tls_key.given().map(|(_, path)| path)
     {
-        report.mistakes.push((
+        report.errors.push((
             at,
             "`tls.renew: auto` needs the same file for `tls.cert` and `tls.key`, so that both are \
              replaced at once"
@@ -251,9 +250,7 @@ fn check_authority(file: &File, directory: &Path, report: &mut Report) -> Option
     }
     let at = file.ca?;
     if file.ca_dir == Setting::Absent {
-        report
-            .mistakes
-            .push((at, "`ca.dir` is missing: the directory of ca.pem and ca.key".into()));
+        report.errors.push((at, "`ca.dir` is missing: the directory of ca.pem and ca.key".into()));
     }
     let (_, dir) = file.ca_dir.given()?;
     let life = file.certificate_life.clone().or(options::CERTIFICATE_LIFE);
@@ -274,7 +271,7 @@ fn check_limits(file: &File, report: &mut Report) -> Limits {
     };
     let either = file.limits.request_bytes.given().or(file.limits.value_bytes.given());
     if let Some((at, _)) = either.filter(|_| limits.request_bytes < limits.value_bytes) {
-        report.mistakes.push((
+        report.errors.push((
             at,
             format!(
                 "`limits.request_bytes` ({}) must not be below `limits.value_bytes` ({}): a \

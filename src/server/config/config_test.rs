@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
 
+use super::{Config, ConfigError, Finding, MemberRole, load, parse};
 use crate::base::Span;
 use crate::server::telemetry::{LogFormat, LogLevel};
-
-use super::{Config, ConfigError, Finding, MemberRole, load, parse};
 
 const MINIMAL: &str = r#"cluster: prod
 name: web1

@@ -4,20 +4,19 @@
 
 use std::net::SocketAddr;
 
+use super::access;
+use super::options::MemberRole;
 use crate::base::{Span, limits};
 use crate::server::host::AccessRuleOptions;
 use crate::server::telemetry::{LogFormat, LogLevel};
 use crate::support::yaml::{
-    Node, Place, Report, Section, Setting, Value, found, path, read_text, values,
+    Node, NodeIndex, Report, Section, Setting, Value, found, path, read_text, values,
 };
-
-use super::access;
-use super::options::MemberRole;
 
 /// The settings of one file.
 pub(super) struct File {
     /// The place of the whole file, for reports of missing keys.
-    pub at: Place,
+    pub at: NodeIndex,
     pub cluster: Setting<String>,
     pub name: Setting<String>,
     pub listen: Setting<SocketAddr>,
@@ -27,7 +26,7 @@ pub(super) struct File {
     pub tls_ca: Setting<String>,
     pub tls_renew: Setting<bool>,
     /// The place of the section, if there is one.
-    pub ca: Option<Place>,
+    pub ca: Option<NodeIndex>,
     pub ca_dir: Setting<String>,
     pub certificate_life: Setting<Span>,
     pub data_dir: Setting<String>,
@@ -35,7 +34,7 @@ pub(super) struct File {
     pub socket_mode: Setting<u32>,
     pub socket_group: Setting<String>,
     /// The place of the section, if there is one.
-    pub http: Option<Place>,
+    pub http: Option<NodeIndex>,
     pub http_listen: Setting<SocketAddr>,
     pub http_token_file: Setting<String>,
     pub etcd_listen: Setting<SocketAddr>,
@@ -70,7 +69,7 @@ pub(super) struct LimitSettings {
 /// The section `members`.
 pub(super) struct Members {
     /// The place of the section, if there is one.
-    pub at: Option<Place>,
+    pub at: Option<NodeIndex>,
     /// True if all members could be read. Otherwise the list is not checked as a whole.
     pub whole: bool,
     pub list: Vec<MemberSetting>,
@@ -198,7 +197,7 @@ fn read_members(node: Option<&Node>, report: &mut Report) -> Members {
     let Some(node) = node else { return members };
     let Value::Map(pairs) = &node.value else {
         members.whole = false;
-        report.mistakes.push((
+        report.errors.push((
             node.at,
             format!(
                 "`members` must be a section with a name and an address for each member; found {}",
@@ -211,19 +210,19 @@ fn read_members(node: Option<&Node>, report: &mut Report) -> Members {
     if pairs.len() > limits::MEMBERS_MAX {
         members.whole = false;
         let most = limits::MEMBERS_MAX;
-        report.mistakes.push((node.at, format!("`members` names at most {most} members")));
+        report.errors.push((node.at, format!("`members` names at most {most} members")));
         return members;
     }
     for (key, value) in pairs {
-        let before = report.mistakes.len();
+        let before = report.errors.len();
         if let Setting::Given(at, name) = read_text("a member's name", key, report, values::name) {
             if members.list.iter().any(|other| other.name == name) {
-                report.mistakes.push((at, format!("the member `{name}` appears twice")));
+                report.errors.push((at, format!("the member `{name}` appears twice")));
             } else {
                 members.list.push(read_member(name, value, report));
             }
         }
-        members.whole &= report.mistakes.len() == before;
+        members.whole &= report.errors.len() == before;
     }
     members
 }
@@ -238,7 +237,7 @@ fn read_member(name: String, node: &Node, report: &mut Report) -> MemberSetting 
     let address = section.text("address", report, values::address);
     let role = section.text("role", report, role).or(MemberRole::Voter);
     if address == Setting::Absent {
-        report.mistakes.push((node.at, format!("`{path}.address` is missing")));
+        report.errors.push((node.at, format!("`{path}.address` is missing")));
     }
     section.close(report);
     MemberSetting { name, address, role }

@@ -4,9 +4,8 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use crate::base::fuzz_test::{mutate, run_cases};
-
 use super::{Config, ConfigError, Finding, load, parse};
+use crate::base::fuzz_test::{mutate, run_cases};
 
 const SAMPLE: &str = include_str!("../../../examples/quorumd.yaml");
 

@@ -7,8 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::base::{Span, limits};
-use crate::engine::raft;
-use crate::engine::replica;
+use crate::engine::{raft, replica};
 use crate::server::api;
 use crate::server::enroll::AuthorityOptions;
 use crate::server::host::AccessRuleOptions;

@@ -8,6 +8,8 @@ use std::time::SystemTime;
 
 use anyhow::anyhow;
 
+use super::exit::{ExitCode, Failure, print_line, report_result};
+use super::{daemon_user, sockets};
 use crate::engine::replica;
 use crate::server::config::{self, Config, Finding, MemberRole, Seed};
 use crate::server::enroll::{EnrollOptions, MemberFile};
@@ -15,9 +17,6 @@ use crate::server::node::free_bytes;
 use crate::server::pki::{
     Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, replace_obstacle,
 };
-
-use super::exit::{ExitCode, Failure, print_line, report_result};
-use super::{daemon_user, sockets};
 
 /// Prints every mistake that can be found without starting the node. Root reads the files as
 /// `user`, or else as the user that runs the daemon.

@@ -8,10 +8,9 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 use nix::unistd::{Uid, User, geteuid, initgroups, setgid, setuid};
 
-use crate::server::config::Config;
-
 use super::exit::{ExitCode, Failure};
 use super::node_files::USER;
+use crate::server::config::Config;
 
 /// The configuration of the packaged unit.
 const PACKAGED_CONFIG: &str = "/etc/quorumd/quorumd.yaml";

@@ -163,8 +163,8 @@ impl<'a> Processes<'a> {
             let socket = process.node.config.socket.path.clone();
             let name = process.node.name.clone();
             waiting.spawn(async move {
-                let answer = wait_until_ready(&socket, deadline).await;
-                answer.map_err(|last| anyhow!("node {name} is not ready: {last}"))
+                let response = wait_until_ready(&socket, deadline).await;
+                response.map_err(|last| anyhow!("node {name} is not ready: {last}"))
             });
         }
         loop {
@@ -180,7 +180,7 @@ impl<'a> Processes<'a> {
                     );
                 }
                 done = waiting.join_next() => match done {
-                    Some(answer) => answer.context("a task that waits for a node failed")??,
+                    Some(response) => response.context("a task that waits for a node failed")??,
                     None => return Ok(()),
                 },
             }
@@ -309,9 +309,9 @@ async fn ask_ready(socket: &Path) -> std::io::Result<String> {
     let mut stream = UnixStream::connect(socket).await?;
     let request = b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     stream.write_all(request).await?;
-    let mut answer = Vec::new();
-    stream.take(64).read_to_end(&mut answer).await?;
-    let line = String::from_utf8_lossy(&answer);
+    let mut response = Vec::new();
+    stream.take(64).read_to_end(&mut response).await?;
+    let line = String::from_utf8_lossy(&response);
     Ok(line.split(' ').nth(1).unwrap_or("nothing").to_owned())
 }
 

@@ -23,13 +23,12 @@ use anyhow::{Context, anyhow, bail};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 
+use super::check;
+use super::exit::{ExitCode, Failure};
 use crate::base::{Rng, limits};
 use crate::server::config::Config;
 use crate::server::pki::{Authority, Validity};
 use crate::support::os::{random_u64, replace_file};
-
-use super::check;
-use super::exit::{ExitCode, Failure};
 
 /// The name of every developer's cluster.
 const CLUSTER: &str = "dev";

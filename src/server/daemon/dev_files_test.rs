@@ -6,11 +6,10 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::server::config::MemberRole;
-use crate::server::pki::Credentials;
-
 use super::dev_files::{DevCluster, prepare, reserve};
 use super::exit::{ExitCode, Failure};
+use crate::server::config::MemberRole;
+use crate::server::pki::Credentials;
 
 fn made(directory: &Path, voters: Option<usize>) -> DevCluster {
     match prepare(directory, voters, None) {

@@ -7,12 +7,11 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Args;
 
-use crate::server::node::Member;
-use crate::server::pki::{Authority, Validity, replace_file};
-
 use super::check;
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::node_files::{NodeFiles, NodeOptions};
+use crate::server::node::Member;
+use crate::server::pki::{Authority, Validity, replace_file};
 
 /// The command line options of `quorumd init`.
 #[derive(Args, Debug)]

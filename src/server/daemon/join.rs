@@ -17,16 +17,15 @@ use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 
+use super::exit::{ExitCode, Failure, print_line, report_result};
+use super::node_files::{NodeFiles, NodeOptions};
+use super::prompt::ask_secret;
 use crate::client::messages::DurationText;
 use crate::engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 use crate::server::node::Member;
 use crate::server::peer::{JoinCall, PeerError, PeerFault};
 use crate::server::pki::{Credentials, JoinToken, KeyRequest, Pin, pinned_client, replace_file};
 use crate::support::os::decode_text;
-
-use super::exit::{ExitCode, Failure, print_line, report_result};
-use super::node_files::{NodeFiles, NodeOptions};
-use super::prompt::ask_secret;
 
 /// Maximum size of the token's file or of the standard input, in bytes.
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;

@@ -23,7 +23,6 @@ mod init;
 mod join;
 mod new_authority;
 mod node_files;
-mod notify;
 mod parent;
 mod prompt;
 mod recover;

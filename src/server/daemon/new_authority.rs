@@ -10,11 +10,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 
-use crate::server::config::{self, Config};
-use crate::server::pki::{Authority, read_pem, replace_file};
-
 use super::check;
 use super::exit::{ExitCode, print_line, report_result};
+use crate::server::config::{self, Config};
+use crate::server::pki::{Authority, read_pem, replace_file};
 
 /// What is added to a configuration that names no authority.
 const SECTION: &str = "\nca: {dir: ca}\n";

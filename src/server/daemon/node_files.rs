@@ -20,10 +20,9 @@ use clap::Args;
 use nix::unistd::User;
 use rustix::fs::Mode;
 
+use super::exit::{ExitCode, Failure};
 use crate::server::config::{self, Config};
 use crate::server::node::Member;
-
-use super::exit::{ExitCode, Failure};
 
 /// The user that runs the daemon in the packaged units.
 pub(super) const USER: &str = "quorumd";

@@ -15,6 +15,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, anyhow};
 
+use super::check::read;
+use super::exit::{ExitCode, Failure, print_line, report_result};
+use super::run::lock_data_dir;
 use crate::base::ClusterId;
 use crate::client::messages::Incarnation;
 use crate::engine::replica::{LastMember, MemberRole, RecoverError, StateSummary};
@@ -23,14 +26,8 @@ use crate::engine::storage::{
     Identity, RaftStore, RecoveredLog, StateStore, StorageError, check, finish_install,
 };
 use crate::server::config::Config;
-use crate::server::node::Clock;
-use crate::server::node::refuse_diverged;
-use crate::support::os::random_u64;
-use crate::support::os::{since_1970, time_text};
-
-use super::check::read;
-use super::exit::{ExitCode, Failure, print_line, report_result};
-use super::run::lock_data_dir;
+use crate::server::node::{Clock, refuse_diverged};
+use crate::support::os::{random_u64, since_1970, time_text};
 
 /// The command line options of `quorumd recover`.
 #[derive(Clone, Debug, clap::Args)]

@@ -15,6 +15,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
+use super::check::{self, CheckedFiles};
 use crate::server::api::{self, ReloadRequest};
 use crate::server::config::{Config, empty_access};
 use crate::server::enroll::EnrollOptions;
@@ -22,9 +23,7 @@ use crate::server::host::{AccessRules, Host, check_open_files};
 use crate::server::pki::{Credentials, LiveTls};
 use crate::server::telemetry::LogControl;
 use crate::support::file_watch::FileWatch;
-
-use super::check::{self, CheckedFiles};
-use super::notify;
+use crate::support::systemd::{NotifyState, notify};
 
 /// Time between two checks of files that cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -200,7 +199,10 @@ impl Reloader {
 
     /// Reloads the files because somebody requested it.
     async fn reload(&mut self, host: &Host) -> Result<Vec<String>, String> {
-        notify::reloading();
+        // A unit of `Type=notify-reload` waits for this message, and then for `Ready`.
+        if let Ok(now) = NotifyState::monotonic_usec_now() {
+            notify(&[NotifyState::Reloading, now]);
+        }
         let paths = self.paths();
         self.checked_contents = blocking(move || contents(&paths)).await;
         let before = self.refused.borrow().is_some();
@@ -209,7 +211,7 @@ impl Reloader {
         if result.as_ref().is_ok_and(Vec::is_empty) && !before {
             tracing::info!("reloaded: nothing has changed");
         }
-        notify::ready();
+        notify(&[NotifyState::Ready]);
         result
     }
 
@@ -426,9 +428,8 @@ fn changed_settings(old: &Config, new: &Config) -> Vec<String> {
 mod tests {
     use std::path::Path;
 
-    use crate::server::config::{Config, parse};
-
     use super::{changed_settings, needs_restart};
+    use crate::server::config::{Config, parse};
 
     fn config(more: &str) -> Config {
         let text = format!("name: n1\ncluster: c\nmembers: {{n1: '10.0.0.1:1'}}\n{more}");

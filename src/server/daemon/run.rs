@@ -15,22 +15,21 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use super::descriptors::Descriptors;
+use super::exit::{ExitCode, Failure, report_result};
+use super::reload::Reloader;
+use super::signals::StopSignals;
+use super::watchdog::WatchdogTask;
+use super::{check, dev_files, parent, services, sockets};
 use crate::engine::raft::Role;
 use crate::server::api::{self, ReloadRequest, Services};
 use crate::server::config::Config;
 use crate::server::enroll::{self, EnrollOptions};
 use crate::server::host::check_open_files;
 use crate::server::node::{self, Node, NodeStatus, Starting, Topic};
-use crate::server::peer;
 use crate::server::pki::LiveTls;
-use crate::server::telemetry;
-
-use super::descriptors::Descriptors;
-use super::exit::{ExitCode, Failure, report_result};
-use super::reload::Reloader;
-use super::signals::StopSignals;
-use super::watchdog::WatchdogTask;
-use super::{check, dev_files, notify, parent, services, sockets};
+use crate::server::{peer, telemetry};
+use crate::support::systemd::{NotifyState, notify};
 
 /// Maximum number of runtime threads. They only carry the bytes of callers and peers, because the
 /// node has threads of its own. Few are enough, and leave the cores of a large host to its
@@ -150,8 +149,11 @@ async fn serve(
         node = %config.name, cluster = %config.cluster, version = env!("CARGO_PKG_VERSION"),
         socket = %config.socket.path.display(), peers = %config.listen, "starting"
     );
-    notify::ready();
-    notify::status("starting; at the first boot all members must run at the same time");
+    // Ready means that the local socket accepts requests, not that there is a quorum. Otherwise
+    // systemd would restart the first node of a cluster again and again (etcd#13785).
+    let status = "starting; at the first boot all members must run at the same time";
+    notify(&[NotifyState::Ready]);
+    notify(&[NotifyState::Status(status)]);
     let watchdog_task = WatchdogTask::while_starting();
     let enroll = reloader.enroll_options().borrow().clone();
     let starting = Starting::new(&config.name, &config.cluster).with_past(enroll::past(&enroll));
@@ -234,7 +236,7 @@ async fn serve_until_stopped(
     };
     let config = reloader.config();
     tracing::info!(signal, "stopping; a second signal stops at once");
-    notify::stopping();
+    notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
     let grace = config.shutdown_grace.as_duration();
     let election = config.election_timeout.times(2);
     let orderly_stop = async {
@@ -267,8 +269,8 @@ async fn serve_until_stopped(
 async fn report_start(starting: &Starting) -> std::convert::Infallible {
     let mut changes = starting.subscribe();
     loop {
-        let sentence = changes.borrow_and_update().phase.sentence();
-        notify::status(&sentence);
+        let line = changes.borrow_and_update().phase.sentence();
+        notify(&[NotifyState::Status(&line)]);
         // This cannot fail, because `starting` holds the sender.
         if changes.changed().await.is_err() {
             std::future::pending::<()>().await;
@@ -285,7 +287,7 @@ async fn report_status(node: &Node) -> std::convert::Infallible {
         let line = status_line(&node.status());
         if line != last_line {
             tracing::info!("{line}");
-            notify::status(&line);
+            notify(&[NotifyState::Status(&line)]);
             last_line = line;
         }
         follower.changed().await;

@@ -2,13 +2,12 @@
 
 use tokio::sync::mpsc;
 
+use super::reload::Reloader;
 use crate::server::api::{ReloadRequest, Services, status_for_member};
 use crate::server::enroll::Enrolment;
 use crate::server::host::{AccessRules, Host, sees_all_users};
 use crate::server::node::Node;
 use crate::server::peer::JoinRequests;
-
-use super::reload::Reloader;
 
 /// Largest number of queued requests for a reload.
 const RELOADS_MAX: usize = 16;

@@ -12,10 +12,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 use tokio::net::UnixListener;
 
+use super::exit::{ExitCode, Failure};
 use crate::server::config;
 use crate::support::os::decode_text;
-
-use super::exit::{ExitCode, Failure};
 
 /// Minimum length of the bearer token in bytes: 128 bits in hexadecimal.
 const TOKEN_BYTES_MIN: usize = 32;
@@ -194,11 +193,9 @@ mod tests {
     use std::os::unix::net::UnixListener;
     use std::path::Path;
 
-    use crate::server::config::Socket;
-
-    use crate::server::daemon::exit::ExitCode;
-
     use super::{LocalSocket, bind_local, find_group, read_token};
+    use crate::server::config::Socket;
+    use crate::server::daemon::exit::ExitCode;
 
     fn socket(directory: &Path) -> Socket {
         Socket { path: directory.join("run/s"), mode: 0o640, group: None }

@@ -9,9 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::server::node::Node;
-use crate::support::systemd::watchdog_limit;
-
-use super::notify;
+use crate::support::systemd::{NotifyState, notify, watchdog_limit};
 
 /// A task that notifies the watchdog until this is dropped. Does nothing if the unit has no
 /// watchdog.
@@ -55,7 +53,7 @@ async fn notify_at_intervals(notify_interval: Duration) {
     let mut ticks = interval(notify_interval);
     loop {
         ticks.tick().await;
-        notify::watchdog();
+        notify(&[NotifyState::Watchdog]);
     }
 }
 
@@ -82,6 +80,6 @@ async fn notify_while_threads_respond(notify_interval: Duration, node: Node) {
             // The node has stopped, and the process is about to end.
             return;
         }
-        notify::watchdog();
+        notify(&[NotifyState::Watchdog]);
     }
 }

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::records::{JOINS, JoinRecord, Role, TOKENS, TokenRecord};
+use super::store::{Change, Stored, has_expired, list, now_ms};
 use crate::base::{NodeId, Span};
 use crate::engine::raft;
-use crate::server::enroll::records::{JOINS, JoinRecord, Role, TOKENS, TokenRecord};
-use crate::server::enroll::store::{Change, Stored, has_expired, list, now_ms};
 use crate::server::node::{
     Member, MembersAction, MembersRefusal, MembersReply, Membership, Node, NodeStatus,
     WantedMembers,

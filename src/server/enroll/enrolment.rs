@@ -10,18 +10,16 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use super::issuer::Issuer;
+use super::keyring::Keyring;
+use super::records::{NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord};
+use super::store::{Change, Stored, find, list};
+use super::{
+    EnrollError, MemberFile, add_members, listed, member_file, member_status, renew, rotation,
+};
 use crate::base::Span;
 use crate::engine::replica::Seed;
 use crate::engine::wire::{JoinAnswer, JoinRequest};
-use crate::server::enroll::issuer::Issuer;
-use crate::server::enroll::keyring::Keyring;
-use crate::server::enroll::records::{
-    NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord,
-};
-use crate::server::enroll::store::{Change, Stored, find, list};
-use crate::server::enroll::{
-    EnrollError, MemberFile, add_members, listed, member_file, member_status, renew, rotation,
-};
 use crate::server::node::{Node, Topic};
 use crate::server::peer::JoinRequester;
 use crate::server::pki::GuardedFiles;

@@ -11,18 +11,16 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use crate::base::{Revision, Span, limits};
-use crate::engine::replica::MemberStatus;
-use crate::engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
-use crate::server::enroll::enrolment::LiveOptions;
-use crate::server::enroll::keyring::{Keyring, Signer};
-use crate::server::enroll::records::{
+use super::enrolment::LiveOptions;
+use super::keyring::{Keyring, Signer};
+use super::records::{
     JOINS, JoinRecord, NODES, NodeRecord, Role, SIGNERS, SignerRecord, TOKENS, TokenRecord,
     TokenState,
 };
-use crate::server::enroll::store::{
-    Change, Stored, find, has_expired, list, now_ms, wait_until_current,
-};
+use super::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
+use crate::base::{Revision, Span, limits};
+use crate::engine::replica::MemberStatus;
+use crate::engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 use crate::server::node::{Member, Node, NodeStatus};
 use crate::server::peer::JoinRequester;
 use crate::server::pki::{CheckedRequest, Identity, is_token_id, is_valid_proof, read_pem};

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::server::enroll::enrolment::{AuthorityOptions, LiveOptions};
-use crate::server::enroll::rotation::pin_in_force;
+use super::enrolment::{AuthorityOptions, LiveOptions};
+use super::rotation::pin_in_force;
 use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{Authority, CheckedRequest, Pin, PkiError, Validity, replace_file};
 

@@ -14,9 +14,9 @@ use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::enrolment::{EnrollOptions, LiveOptions};
+use super::records::decode;
 use crate::engine::replica::Seed;
-use crate::server::enroll::enrolment::{EnrollOptions, LiveOptions};
-use crate::server::enroll::records::decode;
 use crate::server::node::{Node, NodeStatus, Past, Topic};
 use crate::server::pki::{PkiError, replace_file};
 

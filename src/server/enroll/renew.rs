@@ -16,11 +16,11 @@ use bytes::Bytes;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
+use super::enrolment::LiveOptions;
+use super::keyring::Keyring;
+use super::records::{SIGNERS, SignerRecord};
+use super::store::list;
 use crate::engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
-use crate::server::enroll::enrolment::LiveOptions;
-use crate::server::enroll::keyring::Keyring;
-use crate::server::enroll::records::{SIGNERS, SignerRecord};
-use crate::server::enroll::store::list;
 use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{
     CheckedRequest, Credentials, KeyRequest, Renewal, read_pem, replace_file, replace_obstacle,

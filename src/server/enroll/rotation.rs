@@ -19,15 +19,15 @@ use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
-use crate::base::Revision;
-use crate::server::enroll::enrolment::{EnrollOptions, LiveOptions};
-use crate::server::enroll::keyring::Keyring;
-use crate::server::enroll::records::{
+use super::enrolment::{EnrollOptions, LiveOptions};
+use super::keyring::Keyring;
+use super::records::{
     AUTHORITY, JOINS, JoinRecord, NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS,
     SignerRecord,
 };
-use crate::server::enroll::store::{Change, Stored, find, list, wait_until_current};
-use crate::server::enroll::{EnrollError, renew, tokens};
+use super::store::{Change, Stored, find, list, wait_until_current};
+use super::{EnrollError, renew, tokens};
+use crate::base::Revision;
 use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{Credentials, Pin, is_signed_successor, read_pem, replace_file};
 use crate::support::os::millis_since_1970;

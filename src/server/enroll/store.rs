@@ -9,12 +9,12 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::records::{decode, encode};
 use crate::base::{Revision, Span};
 use crate::engine::replica::RequestError;
 use crate::engine::state::{
     Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation,
 };
-use crate::server::enroll::records::{decode, encode};
 use crate::server::node::{Consistency, Node};
 use crate::support::os::millis_since_1970;
 
@@ -116,16 +116,16 @@ pub(super) fn has_expired(expires_ms: u64, now: u64) -> bool {
 /// node's clock and the clock of the log.
 pub(super) fn now_ms(node: &Node) -> u64 {
     let own = millis_since_1970(SystemTime::now());
-    later(own, node.view().machine.wall().0)
+    trusted_time(own, node.view().machine.wall().0)
 }
 
-fn later(own: u64, log: u64) -> u64 {
+fn trusted_time(own: u64, log: u64) -> u64 {
     if log.saturating_sub(own) > AHEAD_MAX_MS { own } else { own.max(log) }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{has_expired, later};
+    use super::{has_expired, trusted_time};
 
     const HOUR: u64 = 3_600_000;
     const TEN_YEARS: u64 = 10 * 365 * 24 * HOUR;
@@ -137,7 +137,7 @@ mod tests {
         let made_ahead = now + TEN_YEARS + HOUR;
         assert!(!has_expired(made_well, now) && has_expired(made_well, now + HOUR));
         assert!(has_expired(made_ahead, now), "a token cannot live for ten years");
-        assert_eq!(later(now, now + HOUR), now + HOUR, "this node's clock is behind");
-        assert_eq!(later(now, now + TEN_YEARS), now, "the first leader's clock was wrong");
+        assert_eq!(trusted_time(now, now + HOUR), now + HOUR, "this node's clock is behind");
+        assert_eq!(trusted_time(now, now + TEN_YEARS), now, "the first leader's clock was wrong");
     }
 }

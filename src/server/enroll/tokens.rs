@@ -8,14 +8,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use tokio::time::sleep;
 
-use crate::base::{Revision, Span, limits};
-use crate::server::enroll::EnrollError;
-use crate::server::enroll::records::{
+use super::EnrollError;
+use super::records::{
     Phase, ROTATION, Role, RotationRecord, SIGNERS, SignerRecord, TOKENS, TokenRecord, TokenState,
 };
-use crate::server::enroll::store::{
-    Change, Stored, find, has_expired, list, now_ms, wait_until_current,
-};
+use super::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
+use crate::base::{Revision, Span, limits};
 use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{JoinToken, Pin, is_token_id};
 

@@ -10,11 +10,10 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 
-use crate::base::{KeyRange, NamePattern};
-
 use super::Caller;
 use super::credentials::{OverflowIds, unit_of};
 use super::resource::Resource;
+use crate::base::{KeyRange, NamePattern};
 
 /// The access rules of a configuration, as written there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,12 +9,10 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::{LeaseId, Span, limits};
-use crate::server::host::{Bindings, Found, Process, ProcessIdentity};
-use crate::server::node::{Consistency, Node};
-
 use super::fd_store::STORED_PROCESS_PREFIX;
-use super::lost_leases;
+use super::{Bindings, Found, Process, ProcessIdentity, lost_leases};
+use crate::base::{LeaseId, Span, limits};
+use crate::server::node::{Consistency, Node};
 
 /// Time limit of one attempt to get the complete state.
 const STATE_TIMEOUT: Span = Span::from_secs(10);

@@ -13,21 +13,20 @@ use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::base::{LeaseId, limits};
-use crate::server::host::{Process, ProcessIdentity, is_reserved_file};
-use crate::server::node::Node;
-
 use super::fd_store::FdStore;
 use super::process::watch_readable;
+use super::{Process, ProcessIdentity, is_reserved_file};
+use crate::base::{LeaseId, limits};
+use crate::server::node::Node;
 
 /// The leases of this host that are bound to processes. Clones are cheap and share the same table.
 #[derive(Clone, Debug)]
 pub struct Bindings {
-    shared: Arc<Shared>,
+    shared: Arc<BindingsInner>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct BindingsInner {
     node: Node,
     /// An epoll descriptor that contains all pidfds, so that one task can watch thousands of
     /// processes. It is readable when a process has exited. `None` if the kernel refused to create
@@ -70,7 +69,7 @@ impl Bindings {
         let exits = exits.inspect_err(|error| {
             tracing::error!(%error, "cannot watch processes: no lease can be bound to one");
         });
-        let shared = Shared {
+        let shared = BindingsInner {
             node,
             exits: exits.ok(),
             table: Mutex::default(),
@@ -134,7 +133,7 @@ impl Bindings {
     }
 }
 
-impl Shared {
+impl BindingsInner {
     fn table(&self) -> MutexGuard<'_, Table> {
         // No change can panic half-way, so the table is valid even after a panic elsewhere.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
@@ -221,7 +220,7 @@ impl Shared {
 }
 
 /// Handles the exits of processes until the last [`Bindings`] is dropped.
-async fn watch(bindings: Weak<Shared>) {
+async fn watch(bindings: Weak<BindingsInner>) {
     let watched = bindings.upgrade().and_then(|shared| {
         let exits = shared.exits.as_ref()?.try_clone().and_then(watch_readable);
         exits.inspect_err(|error| tracing::error!(%error, "cannot watch processes")).ok()

@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::server::host::Process;
-
+use super::Process;
 use super::socket_owner::socket_owner;
 
 /// The process that called `connect(2)`, as the kernel recorded it then (unix(7), `SO_PEERCRED`).

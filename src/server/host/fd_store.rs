@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::server::host::{Process, ProcessIdentity};
+use super::{Process, ProcessIdentity};
 use crate::support::systemd::{self, NotifyState};
 
 /// The prefix in the names of stored pidfds. The identity of the process follows it.
@@ -22,17 +22,17 @@ pub const STORED_PROCESS_PREFIX: &str = "process-";
 /// Maximum number of messages that wait for systemd. When the queue is full, further messages are
 /// dropped. This does no harm: without its descriptor a lease expires after a restart, and a
 /// superfluous descriptor is removed after the next start.
-const ORDERS_MAX: usize = 1_024;
+const MESSAGES_MAX: usize = 1_024;
 
 /// Sends messages to the descriptor store. Does nothing if systemd did not start the daemon.
 #[derive(Debug)]
 pub(super) struct FdStore {
     /// The queue to the task that sends to systemd. `None` if there is no store.
-    orders: Option<mpsc::Sender<Order>>,
+    messages: Option<mpsc::Sender<Message>>,
 }
 
 #[derive(Debug)]
-enum Order {
+enum Message {
     Drop(String),
     Keep(Arc<Process>),
 }
@@ -43,34 +43,34 @@ impl FdStore {
     pub(super) fn of_environment() -> Self {
         let number = |value: &OsStr| value.to_str().and_then(|text| text.parse::<u32>().ok());
         if env::var_os("FDSTORE").as_deref().and_then(number) == Some(0) {
-            return Self { orders: None };
+            return Self { messages: None };
         }
-        let Some(socket) = systemd::connect() else { return Self { orders: None } };
-        let (orders, received) = mpsc::channel(ORDERS_MAX);
+        let Some(socket) = systemd::connect() else { return Self { messages: None } };
+        let (messages, received) = mpsc::channel(MESSAGES_MAX);
         tokio::spawn(serve(socket, received));
-        Self { orders: Some(orders) }
+        Self { messages: Some(messages) }
     }
 
     /// Stores the pidfd of a process under the name of the process, if the next daemon needs it.
     pub(super) fn keep(&self, process: &Arc<Process>) {
         if process.identity().is_comparable() && !process.identity().has_pid_here() {
-            self.order(|| Order::Keep(process.clone()));
+            self.message(|| Message::Keep(process.clone()));
         }
     }
 
     /// Removes the pidfd of a process from the store.
     pub(super) fn drop_process(&self, identity: &ProcessIdentity) {
-        self.order(|| Order::Drop(stored_name(identity)));
+        self.message(|| Message::Drop(stored_name(identity)));
     }
 
     /// Removes a descriptor by the name under which systemd returned it.
     pub(super) fn drop_name(&self, name: &str) {
-        self.order(|| Order::Drop(name.to_owned()));
+        self.message(|| Message::Drop(name.to_owned()));
     }
 
-    fn order(&self, order: impl FnOnce() -> Order) {
-        if let Some(orders) = &self.orders
-            && orders.try_send(order()).is_err()
+    fn message(&self, message: impl FnOnce() -> Message) {
+        if let Some(messages) = &self.messages
+            && messages.try_send(message()).is_err()
         {
             tracing::debug!("dropped a message to systemd's descriptor store: the queue is full");
         }
@@ -83,22 +83,22 @@ fn stored_name(identity: &ProcessIdentity) -> String {
 
 /// Sends the messages one after the other. Runs on a thread for blocking work, because systemd may
 /// be slow.
-async fn serve(socket: UnixDatagram, mut orders: mpsc::Receiver<Order>) {
+async fn serve(socket: UnixDatagram, mut messages: mpsc::Receiver<Message>) {
     let socket = Arc::new(socket);
-    while let Some(order) = orders.recv().await {
+    while let Some(message) = messages.recv().await {
         let socket = socket.clone();
         // This fails only when the runtime ends.
-        let _ = tokio::task::spawn_blocking(move || send(&socket, &order)).await;
+        let _ = tokio::task::spawn_blocking(move || send(&socket, &message)).await;
     }
 }
 
-fn send(socket: &UnixDatagram, order: &Order) {
-    match order {
-        Order::Drop(name) => {
+fn send(socket: &UnixDatagram, message: &Message) {
+    match message {
+        Message::Drop(name) => {
             let text = format!("FDSTOREREMOVE=1\nFDNAME={name}");
             systemd::send(socket, &[NotifyState::Custom(&text)], &[]);
         }
-        Order::Keep(process) => {
+        Message::Keep(process) => {
             let name = stored_name(process.identity());
             // With polling, systemd would remove the descriptor when the process exits. The next
             // daemon needs it to detect that exit.
@@ -118,7 +118,7 @@ mod tests {
 
     use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 
-    use super::{FdStore, Order, send, stored_name};
+    use super::{FdStore, Message, send, stored_name};
     use crate::server::host::process::Found;
     use crate::server::host::{Process, ProcessIdentity};
 
@@ -126,7 +126,7 @@ mod tests {
     fn a_pidfd_goes_to_the_store_with_its_name_and_comes_back_as_the_same_process() {
         let (daemon, systemd) = UnixDatagram::pair().unwrap();
         let process = Arc::new(Process::open(std::process::id()).unwrap());
-        send(&daemon, &Order::Keep(process.clone()));
+        send(&daemon, &Message::Keep(process.clone()));
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let mut buffer = [0; 512];
@@ -151,9 +151,9 @@ mod tests {
 
     #[test]
     fn a_process_that_is_found_by_its_id_is_not_stored() {
-        let (orders, received) = tokio::sync::mpsc::channel(1);
+        let (messages, received) = tokio::sync::mpsc::channel(1);
         let process = Arc::new(Process::open(std::process::id()).unwrap());
-        FdStore { orders: Some(orders) }.keep(&process);
+        FdStore { messages: Some(messages) }.keep(&process);
         assert!(received.is_empty());
         assert!(matches!(Process::find(process.identity(), None), Found::Alive(_)));
     }
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn a_descriptor_is_dropped_by_name() {
         let (daemon, systemd) = UnixDatagram::pair().unwrap();
-        send(&daemon, &Order::Drop("process-x".to_owned()));
+        send(&daemon, &Message::Drop("process-x".to_owned()));
         let mut buffer = [0; 512];
         let length = systemd.recv(&mut buffer).unwrap();
         assert_eq!(&buffer[..length], b"FDSTOREREMOVE=1\nFDNAME=process-x\n");

@@ -4,20 +4,18 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::server::host::Bindings;
-use crate::server::node::Node;
-
 use super::refusal_log::RefusalLog;
-use super::{AccessRules, Denied};
+use super::{AccessRules, Bindings, Denied};
+use crate::server::node::Node;
 
 /// The services that one daemon offers on its host. Clones are cheap and share the same state.
 #[derive(Clone, Debug)]
 pub struct Host {
-    shared: Arc<Shared>,
+    shared: Arc<HostInner>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct HostInner {
     node: Node,
     bindings: Bindings,
     /// The access rules in force. Each open stream receives new rules and checks its rights again.
@@ -32,7 +30,7 @@ impl Host {
         warn_of_hidden_cgroups(&rules);
         let access = watch::Sender::new(Arc::new(rules));
         let (bindings, refusals) = (Bindings::new(node.clone()), RefusalLog::default());
-        Self { shared: Arc::new(Shared { node, bindings, access, refusals }) }
+        Self { shared: Arc::new(HostInner { node, bindings, access, refusals }) }
     }
 
     /// Returns the node.

@@ -16,8 +16,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::UnixStream;
 
-use crate::server::host::ProcessIdentity;
-
+use super::ProcessIdentity;
 use super::identity::Mark;
 use super::proc_files::{self, Owner};
 

@@ -6,9 +6,8 @@ use std::process::{Child, Command, Stdio};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::identity::Mark;
-use super::proc_files;
-use crate::server::host::process::Found;
-use crate::server::host::{Caller, Process, ProcessIdentity};
+use super::process::Found;
+use super::{Caller, Process, ProcessIdentity, proc_files};
 
 /// A process that ends with the test.
 struct Sleeper(Child);

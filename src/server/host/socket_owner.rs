@@ -37,9 +37,9 @@ pub(super) fn socket_owner(client: SocketAddr, server: SocketAddr) -> io::Result
     )?;
     let kernel = SocketAddrNetlink::new(0, 0);
     rustix::net::sendto(&socket, &question(client, server), SendFlags::empty(), &kernel)?;
-    let mut answer = [0; 512];
-    let (length, _) = rustix::net::recv(&socket, &mut answer[..], RecvFlags::empty())?;
-    read_owner(&answer[..length])
+    let mut response = [0; 512];
+    let (length, _) = rustix::net::recv(&socket, &mut response[..], RecvFlags::empty())?;
+    read_owner(&response[..length])
         .ok_or_else(|| io::Error::new(ErrorKind::NotFound, "the socket of the caller is not open"))
 }
 

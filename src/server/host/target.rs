@@ -6,9 +6,7 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-use crate::server::host::{Caller, Process};
-
-use super::proc_files;
+use super::{Caller, Process, proc_files};
 
 /// The reason why a lease cannot be bound to a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

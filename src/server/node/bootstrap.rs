@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use super::error::StartError;
+use super::peer_auth::NodePeerAuth;
+use super::{Clock, StartPhase, Starting};
 use crate::base::{Rng, Span};
 use crate::engine::replica::{Bootstrap, BootstrapStep, Seed};
 use crate::engine::wire::{Genesis, Hello, HelloRefusal, LinkClass};
-use crate::server::node::error::StartError;
-use crate::server::node::peer_auth::NodePeerAuth;
-use crate::server::node::{Clock, StartPhase, Starting};
 use crate::server::peer::{PeerAuth, introduce};
 use crate::server::pki::LiveTls;
 use crate::support::os::Backoff;
@@ -97,7 +97,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
             return Ok(genesis);
         }
         let mut round = Round::default();
-        if let Some(genesis) = ask_all(newcomer, &mut bootstrap, &mut round).await {
+        if let Some(genesis) = greet_all(newcomer, &mut bootstrap, &mut round).await {
             return Ok(genesis);
         }
         newcomer.starting.waits(newcomer.phase_after(round, &bootstrap)?);
@@ -109,7 +109,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
 }
 
 /// Asks all nodes at the same time, so that hosts that are gone do not delay the others.
-async fn ask_all(
+async fn greet_all(
     newcomer: &BlankNode<'_>,
     bootstrap: &mut Bootstrap,
     round: &mut Round,

@@ -11,8 +11,8 @@ use std::thread::{self, JoinHandle};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use crate::server::node::runner::Runner;
-use crate::server::node::threads::report_end;
+use super::runner::Runner;
+use super::threads::report_end;
 
 /// The running thread. If it is dropped before `run`, the thread ends and closes all connections.
 pub(super) struct ConsensusThread {

@@ -4,13 +4,13 @@
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::oneshot;
 
-use crate::server::node::mailbox::Answer;
+use super::mailbox::RequestResult;
 
 /// The answers of one poll of the replica, with the callers that wait for them.
-pub(super) type Answers = Vec<(oneshot::Sender<Answer>, Answer)>;
+pub(super) type Responses = Vec<(oneshot::Sender<RequestResult>, RequestResult)>;
 
 /// Runs until the replica thread has ended. `answers` needs no bound, because each caller has one.
-pub(super) async fn run(mut answers: UnboundedReceiver<Answers>) {
+pub(super) async fn run(mut answers: UnboundedReceiver<Responses>) {
     while let Some(batch) = answers.recv().await {
         for (caller, answer) in batch {
             // The caller may no longer wait.

@@ -13,9 +13,9 @@ use rustix::fs::FallocateFlags;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use super::mailbox::Mailbox;
+use super::runner::Gauges;
 use crate::engine::replica::Event;
-use crate::server::node::mailbox::Mailbox;
-use crate::server::node::runner::Gauges;
 
 /// Time between two checks of the free space.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -42,7 +42,7 @@ struct Threshold {
 impl Threshold {
     /// Returns whether the threshold is reached now, and whether to report that: it is reached now,
     /// or was before.
-    fn look(&self, free: u64) -> (bool, bool) {
+    fn compare(&self, free: u64) -> (bool, bool) {
         let bound = if self.reached { self.bytes + self.bytes / 4 } else { self.bytes };
         let reached = free < bound;
         (reached, reached || self.reached)
@@ -78,7 +78,7 @@ pub(super) async fn run(
         gauges.raft_bytes.store(log_bytes, Ordering::Relaxed);
         gauges.state_bytes.store(length_and_spare(&state_path).0, Ordering::Relaxed);
         // The spare space is a part of the reserve.
-        let (is_low, tell_low) = low.look(bytes + spare.min(spare_wanted));
+        let (is_low, tell_low) = low.compare(bytes + spare.min(spare_wanted));
         if is_low != low.reached {
             log(is_low, bytes, reserve);
         }
@@ -100,7 +100,7 @@ pub(super) async fn run(
         // Repeated while the disk is full, because the writer reports "not full" after each
         // successful write.
         let (is_full, tell_full) =
-            full.look(if spare > spare_wanted / 4 { u64::MAX } else { bytes });
+            full.compare(if spare > spare_wanted / 4 { u64::MAX } else { bytes });
         if !tell_full || mailbox.send_event(Event::Disk { full: is_full }) {
             full.reached = is_full;
         }

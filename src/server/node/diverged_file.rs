@@ -8,8 +8,8 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use super::StartError;
 use crate::engine::replica::Divergence;
-use crate::server::node::StartError;
 
 const NAME: &str = "diverged";
 

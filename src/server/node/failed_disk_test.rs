@@ -7,16 +7,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc;
 
+use super::duration_histogram;
+use super::error::Ended;
+use super::mailbox::{Inbox, Mail, Mailbox};
+use super::saver::{Saver, Work};
+use super::writer::{Write, Writer};
 use crate::base::{Epoch, Index, NodeId, Term};
 use crate::engine::raft::{Entry, HardState, Payload, PersistToken};
 use crate::engine::replica::{Event, OpenSnapshots};
 use crate::engine::state::StateMachine;
 use crate::engine::storage::{Disk, Identity, LogBatch, RaftStore, StateStore, StorageError};
-use crate::server::node::duration_histogram;
-use crate::server::node::error::Ended;
-use crate::server::node::mailbox::{Inbox, Mail, Mailbox};
-use crate::server::node::saver::{Saver, Work};
-use crate::server::node::writer::{Write, Writer};
 
 fn identity() -> Identity {
     Identity { node: NodeId(7), name: "alpha".to_owned(), cluster_name: "test".to_owned() }

@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use tokio::sync::{oneshot, watch};
 
+use super::error::Ended;
+use super::introduce::Introducer;
+use super::mailbox::{Mail, Mailbox, RequestResult};
+use super::timings::{Timings, observe};
+use super::wakeups::Wakeups;
+use super::{Clock, NodeStatus, Subscription, Topic, Watcher};
 use crate::base::{Index, Instant, LeaseId, Revision, Span, Token, limits};
 use crate::engine::raft::Role;
 use crate::engine::replica::{Event, Promise, RequestError, Ticket, UnavailableReason, View};
 use crate::engine::state::{IdempotencyKey, Operation, Outcome, QueueName, Refusal};
 use crate::engine::watch::{Cursor, MessageCache, WatchError, WatchRequest};
 use crate::engine::wire::{MembersAction, MembersReply};
-use crate::server::node::error::Ended;
-use crate::server::node::introduce::Introducer;
-use crate::server::node::mailbox::{Answer, Mail, Mailbox};
-use crate::server::node::timings::{Timings, observe};
-use crate::server::node::wakeups::Wakeups;
-use crate::server::node::{Clock, NodeStatus, Subscription, Topic, Watcher};
 
 /// The state that a read must see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,12 +34,12 @@ pub enum Consistency {
 /// A handle of a running node.
 #[derive(Clone, Debug)]
 pub struct Node {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<NodeInner>,
 }
 
 /// The data that the handles and the node's threads share.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct NodeInner {
     pub(super) mailbox: Mailbox,
     pub(super) view: Arc<RwLock<View>>,
     pub(super) wakeups: Wakeups,
@@ -93,11 +93,11 @@ impl Node {
         let deadline = self.deadline(timeout);
         let start = Clock.instant();
         let event = |ticket| Event::Submit { ticket, operation, idempotency, uid, deadline };
-        let answer = self.ask(event).await;
-        if answer.is_ok() {
+        let response = self.ask(event).await;
+        if response.is_ok() {
             observe(&self.shared.timings.commit, Clock.instant().since(start));
         }
-        answer
+        response
     }
 
     /// Waits until [`view`](Self::view) is as new as `consistency` requires.
@@ -206,9 +206,9 @@ impl Node {
         let mailbox = &self.shared.mailbox;
         mailbox.ask(Mail::OrderMembers(event, ticket, sender))?;
         let mut guard = Abandon { mailbox, ticket: Some(ticket) };
-        let answer = receiver.await;
+        let response = receiver.await;
         guard.ticket = None;
-        answer.unwrap_or(Err(unanswered))
+        response.unwrap_or(Err(unanswered))
     }
 
     /// Opens a watch stream.
@@ -355,7 +355,7 @@ impl Node {
         Clock.instant() + timeout.min(limits::TIMEOUT_MAX)
     }
 
-    async fn ask(&self, event: impl FnOnce(Ticket) -> Event) -> Answer {
+    async fn ask(&self, event: impl FnOnce(Ticket) -> Event) -> RequestResult {
         let ticket = self.ticket();
         let (sender, receiver) = oneshot::channel();
         let mailbox = &self.shared.mailbox;
@@ -368,9 +368,9 @@ impl Node {
         };
         mailbox.ask(Mail::Request(event, ticket, sender))?;
         let mut guard = Abandon { mailbox, ticket: Some(ticket) };
-        let answer = receiver.await;
+        let response = receiver.await;
         guard.ticket = None;
-        answer.unwrap_or(Err(unanswered))
+        response.unwrap_or(Err(unanswered))
     }
 
     /// Sends an event that must not be lost. For example, if the end of a lease were lost, the

@@ -6,12 +6,12 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::Node;
+use super::peer_auth::NodePeerAuth;
 use crate::base::NodeId;
 use crate::engine::wire::{
     Claim, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
 };
-use crate::server::node::Node;
-use crate::server::node::peer_auth::NodePeerAuth;
 use crate::server::peer::{JoinCall, PeerAuth, PeerError, PeerFault, introduce};
 use crate::server::pki::LiveTls;
 

@@ -23,18 +23,18 @@ use crate::engine::state::Outcome;
 use crate::engine::wire::MembersReply;
 
 /// The answer to a caller's request.
-pub(super) type Answer = Result<Outcome, RequestError>;
+pub(super) type RequestResult = Result<Outcome, RequestError>;
 
 /// The answer to an order about the members.
-pub(super) type MembersAnswered = Result<MembersReply, RequestError>;
+pub(super) type MembersResult = Result<MembersReply, RequestError>;
 
 /// One item for the replica thread.
 #[derive(Debug)]
 pub(super) enum Mail {
     /// An event with a ticket, and where to send its answer.
-    Request(Event, Ticket, oneshot::Sender<Answer>),
+    Request(Event, Ticket, oneshot::Sender<RequestResult>),
     /// An order about the members, and where to send its reply.
-    OrderMembers(Event, Ticket, oneshot::Sender<MembersAnswered>),
+    OrderMembers(Event, Ticket, oneshot::Sender<MembersResult>),
     /// The watchdog's check. The replica thread passes it to the writer thread, which answers.
     CheckThreads(oneshot::Sender<()>),
     /// Stop after everything before this item was handled.

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::{Consistency, Node, Options, StartError, StartPhase, Starting, Topic};
 use crate::base::{Revision, Span};
 use crate::engine::replica::Seed;
 use crate::engine::state::{Condition, Operation, Outcome};
 use crate::engine::watch::{Delivery, Filter, WatchRequest};
-use crate::server::node::{Consistency, Node, Options, StartError, StartPhase, Starting, Topic};
 use crate::server::pki::{Authority, Credentials, LiveTls, Validity};
 
 const CLUSTER: &str = "test";

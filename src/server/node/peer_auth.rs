@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, mpsc};
 
+use super::Past;
+use super::error::Ended;
 use crate::base::{NodeId, limits};
 use crate::engine::replica::KnownPeers;
 use crate::engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
-use crate::server::node::Past;
-use crate::server::node::error::Ended;
 use crate::server::peer::PeerAuth;
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
@@ -162,11 +162,11 @@ impl PeerAuth for NodePeerAuth {
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
         let known_peers = self.known_peers();
         let mut known_peers = lock(&known_peers);
-        let answer = known_peers.answer_hello(hello);
+        let response = known_peers.answer_hello(hello);
         if known_peers.cluster().is_none() {
-            return self.answer_as_blank(hello, answer);
+            return self.answer_as_blank(hello, response);
         }
-        match &answer {
+        match &response {
             HelloAnswer::Accepted { .. } if hello.class == LinkClass::Consensus => {
                 if !self.has_replica.load(Ordering::Relaxed) {
                     return HelloAnswer::Refused(HelloRefusal::NotReady);
@@ -183,7 +183,7 @@ impl PeerAuth for NodePeerAuth {
             HelloAnswer::Accepted { .. } | HelloAnswer::Blank { .. } => {}
             HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) => {}
         }
-        answer
+        response
     }
 
     fn accept_answer(&self, peer_name: &str, answer: &HelloAnswer) -> Result<NodeId, HelloRefusal> {
@@ -211,44 +211,25 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
 
     use tokio::sync::mpsc::UnboundedReceiver;
 
     use super::{NodePeerAuth, Past, PeerReport};
-    use crate::base::{Boot, ClusterId, Index, NodeId, Term};
-    use crate::engine::raft::{Member, Membership};
+    use crate::base::{Boot, Index, NodeId};
+
     use crate::engine::replica::KnownPeers;
-    use crate::engine::wire::{Claim, ClaimedState, Genesis, HelloAnswer, HelloRefusal};
+    use crate::engine::wire::{Claim, HelloAnswer, HelloRefusal};
     use crate::server::peer::PeerAuth;
 
     fn claim(node: u64) -> Claim {
-        let state = ClaimedState::Member {
-            cluster: ClusterId(1),
-            term: Term(1),
-            last_term: Term(1),
-            last_index: Index(1),
-            membership: Index(0),
-        };
+        let state = crate::engine::fixtures::member_state();
         Claim { node: NodeId(node), boot: Boot(1), format: 1, state }
     }
 
     /// Returns the `NodePeerAuth` of the first of `count` voters, and its reports.
     fn peer_auth(count: u64) -> (std::sync::Arc<NodePeerAuth>, UnboundedReceiver<PeerReport>) {
-        let voters: BTreeSet<NodeId> = (1..=count).map(NodeId).collect();
-        let member = |node: &NodeId| {
-            (*node, Member { name: format!("n{node}"), address: format!("n{node}:1") })
-        };
-        let members: BTreeMap<NodeId, Member> = voters.iter().map(member).collect();
-        let membership = Membership::new(voters, BTreeSet::new(), BTreeSet::new(), members);
-        let membership = membership.expect("all vote");
-        let genesis = Genesis {
-            cluster: ClusterId(1),
-            membership: membership.clone(),
-            index: Index(0),
-            epoch: None,
-            format: None,
-        };
+        let membership = crate::engine::fixtures::voters(count);
+        let genesis = crate::engine::fixtures::genesis(membership.clone());
         let committed = (Index(5), membership);
         let known_peers = KnownPeers::member(claim(1), genesis, committed, Vec::new());
         // The node has started when n2 was the only voter.

@@ -10,19 +10,18 @@ use std::sync::{Arc, PoisonError};
 use tokio::sync::mpsc::{Receiver, UnboundedSender};
 use tokio::sync::oneshot;
 
+use super::courier::Responses;
+use super::error::Ended;
+use super::handle::NodeInner;
+use super::mailbox::{Inbox, Mail, MembersResult, RequestResult};
+use super::pauses::Pauses;
+use super::saver::Work;
+use super::timings::RoundTrips;
+use super::writer::Write;
+use super::{Clock, NodeStatus, PeerStatus, StorageStatus, diverged_file};
 use crate::base::{Instant, NodeId, Span};
 use crate::engine::raft::{Member, PersistToken};
 use crate::engine::replica::{Action, Event, Replica, ReplicaStatus, Ticket, View};
-use crate::server::node::courier::Answers;
-use crate::server::node::diverged_file;
-use crate::server::node::error::Ended;
-use crate::server::node::handle::Shared;
-use crate::server::node::mailbox::{Answer, Inbox, Mail, MembersAnswered};
-use crate::server::node::pauses::Pauses;
-use crate::server::node::saver::Work;
-use crate::server::node::timings::RoundTrips;
-use crate::server::node::writer::Write;
-use crate::server::node::{Clock, NodeStatus, PeerStatus, StorageStatus};
 use crate::server::peer::{Inbound, Links, Target};
 
 /// Maximum number of events between two polls of the replica. Large enough that many requests share
@@ -57,11 +56,11 @@ pub(super) struct Facts {
 /// The replica thread and all that it owns.
 pub(super) struct Runner {
     pub(super) replica: Replica,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<NodeInner>,
     pub(super) inbox: Inbox,
     /// Messages and events from `peer/`. While this queue is full, nothing is read from members.
     pub(super) inbound: Receiver<Inbound>,
-    pub(super) courier: UnboundedSender<Answers>,
+    pub(super) courier: UnboundedSender<Responses>,
     /// The queue of the writer thread. Unbounded, because the replica must never wait for the
     /// writer, which itself reports to the replica. Raft limits its length by windows and
     /// uncommitted bytes.
@@ -73,8 +72,8 @@ pub(super) struct Runner {
     pub(super) gauges: Gauges,
     pub(super) facts: Facts,
     pub(super) contacts: BTreeMap<NodeId, Member>,
-    pub(super) waiting: HashMap<Ticket, oneshot::Sender<Answer>>,
-    pub(super) waiting_orders: HashMap<Ticket, oneshot::Sender<MembersAnswered>>,
+    pub(super) waiting: HashMap<Ticket, oneshot::Sender<RequestResult>>,
+    pub(super) waiting_orders: HashMap<Ticket, oneshot::Sender<MembersResult>>,
     pub(super) status_at: Instant,
     pub(super) pauses: Pauses,
     pub(super) round_trips: RoundTrips,
@@ -191,7 +190,7 @@ impl Runner {
     }
 
     fn perform_all(&mut self, actions: Vec<Action>) -> Result<(), Ended> {
-        let mut answers = Answers::new();
+        let mut answers = Responses::new();
         for action in actions {
             self.perform(action, &mut answers)?;
         }
@@ -202,7 +201,7 @@ impl Runner {
         Ok(())
     }
 
-    fn perform(&mut self, action: Action, answers: &mut Answers) -> Result<(), Ended> {
+    fn perform(&mut self, action: Action, answers: &mut Responses) -> Result<(), Ended> {
         match action {
             Action::Answer { ticket, result } => {
                 answers.extend(self.waiting.remove(&ticket).map(|caller| (caller, result)));

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::sync::mpsc::Receiver;
 
+use super::error::Ended;
+use super::mailbox::Mailbox;
 use crate::base::Span;
 use crate::engine::replica::{Event, OpenSnapshots, SnapshotJob};
 use crate::engine::state::UnsavedRows;
 use crate::engine::storage::{Identity, StateStore, StorageError};
-use crate::server::node::error::Ended;
-use crate::server::node::mailbox::Mailbox;
 
 /// Time between two attempts to write on a full disk.
 const FULL_DISK_RETRY: Span = Span::from_millis(500);

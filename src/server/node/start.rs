@@ -5,6 +5,15 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::bootstrap::{self, BlankNode};
+use super::consensus_thread::ConsensusThread;
+use super::diverged_file::refuse_diverged;
+use super::error::StartError;
+use super::handle::NodeInner;
+use super::introduce::Introducer;
+use super::peer_auth::{NodePeerAuth, PeerReport};
+use super::threads::{Stores, spawn};
+use super::{Clock, Node, Past, StartPhase, Starting};
 use crate::base::{Index, NodeId, Rng};
 use crate::engine::replica::{Bootstrap, Event, KnownPeers, Recovery, Replica, Seed};
 use crate::engine::state::{Row, StateMachine};
@@ -12,15 +21,6 @@ use crate::engine::storage::{
     Identity, RaftStore, RecoveredLog, StateStore, check, finish_install,
 };
 use crate::engine::wire::{Claim, ClaimedState};
-use crate::server::node::bootstrap::{self, BlankNode};
-use crate::server::node::consensus_thread::ConsensusThread;
-use crate::server::node::diverged_file::refuse_diverged;
-use crate::server::node::error::StartError;
-use crate::server::node::handle::Shared;
-use crate::server::node::introduce::Introducer;
-use crate::server::node::peer_auth::{NodePeerAuth, PeerReport};
-use crate::server::node::threads::{Stores, spawn};
-use crate::server::node::{Clock, Node, Past, StartPhase, Starting};
 use crate::server::peer::{JoinSender, Links};
 use crate::server::pki::LiveTls;
 use crate::support::os::random_u64;
@@ -128,7 +128,7 @@ fn peer_port(source: std::io::Error) -> StartError {
 }
 
 /// Forwards what other nodes report about this node.
-fn forward_report(shared: &Shared, reports: PeerReport) {
+fn forward_report(shared: &NodeInner, reports: PeerReport) {
     match reports {
         PeerReport::Ended(reason) => drop(shared.ended.send_replace(Some(Arc::new(reason)))),
         PeerReport::Removed(removed) => {

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use tokio::sync::watch;
 
+use super::Past;
 use crate::base::NodeId;
-use crate::server::node::Past;
 
 /// A starting node. All clones share its status.
 #[derive(Clone, Debug)]

@@ -9,21 +9,21 @@ use std::thread;
 use tokio::sync::mpsc::{Receiver, unbounded_channel};
 use tokio::sync::watch;
 
+use super::consensus_thread::ConsensusThread;
+use super::error::Ended;
+use super::handle::NodeInner;
+use super::introduce::Introducer;
+use super::mailbox::Mailbox;
+use super::pauses::Pauses;
+use super::runner::{Facts, Gauges, Runner, collect};
+use super::saver::Saver;
+use super::timings::{RoundTrips, Timings};
+use super::wakeups::Wakeups;
+use super::writer::Writer;
+use super::{Clock, Node, Options, courier, disk};
 use crate::engine::replica::{OpenSnapshots, Replica};
 use crate::engine::storage::{Identity, RaftStore, StateStore};
 use crate::engine::watch::MessageCache;
-use crate::server::node::consensus_thread::ConsensusThread;
-use crate::server::node::error::Ended;
-use crate::server::node::handle::Shared;
-use crate::server::node::introduce::Introducer;
-use crate::server::node::mailbox::Mailbox;
-use crate::server::node::pauses::Pauses;
-use crate::server::node::runner::{Facts, Gauges, Runner, collect};
-use crate::server::node::saver::Saver;
-use crate::server::node::timings::{RoundTrips, Timings};
-use crate::server::node::wakeups::Wakeups;
-use crate::server::node::writer::Writer;
-use crate::server::node::{Clock, Node, Options, courier, disk};
 use crate::server::peer::{Inbound, Links};
 
 /// The two open files, and the identity of the node that they belong to.
@@ -124,13 +124,13 @@ fn share(
     (facts, gauges): (&Facts, &Gauges),
     replica: &Replica,
     introducer: Introducer,
-) -> Arc<Shared> {
+) -> Arc<NodeInner> {
     let first = {
         let view = replica.shared_view();
         let view = view.read().expect("no other thread uses this view yet");
         collect(facts, gauges, replica.status(), &view, Vec::new(), false)
     };
-    Arc::new(Shared {
+    Arc::new(NodeInner {
         mailbox: mailbox.clone(),
         view: replica.shared_view(),
         wakeups: Wakeups::default(),
@@ -148,7 +148,7 @@ fn share(
 /// Starts a thread. If the thread fails or panics, the node ends with that reason.
 fn supervise(
     name: &'static str,
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeInner>,
     body: impl FnOnce() -> Result<(), Ended> + Send + 'static,
 ) -> thread::JoinHandle<()> {
     let shared = Arc::clone(shared);
@@ -161,7 +161,7 @@ fn supervise(
 /// Runs the body of a thread. If it fails or panics, the node ends with that reason.
 pub(super) fn report_end(
     name: &'static str,
-    shared: &Shared,
+    shared: &NodeInner,
     body: impl FnOnce() -> Result<(), Ended>,
 ) {
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(body));
@@ -181,7 +181,7 @@ pub(super) fn report_end(
 
 /// Waits for all threads, then reports the end. The replica thread ends first. That closes the
 /// queues of the other two, which then end too.
-fn finish_when_stopped(threads: Vec<thread::JoinHandle<()>>, shared: &Arc<Shared>) {
+fn finish_when_stopped(threads: Vec<thread::JoinHandle<()>>, shared: &Arc<NodeInner>) {
     let stopped = shared.stopped.clone();
     thread::Builder::new()
         .name("finish".to_owned())

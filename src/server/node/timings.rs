@@ -6,10 +6,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 
+use super::Clock;
 use crate::base::{Instant, NodeId, Revision, Span};
 use crate::engine::raft::{Body, Member};
 use crate::engine::wire::PeerMessage;
-use crate::server::node::Clock;
 
 /// The upper bounds of the buckets of all histograms, in seconds.
 pub const DURATION_BUCKETS: [f64; 14] =
@@ -160,12 +160,11 @@ mod tests {
     use prometheus_client::metrics::histogram::Histogram;
     use prometheus_client::registry::Registry;
 
+    use super::{PUBLISHED_MAX, RoundTrips, Timings};
     use crate::base::{Index, Instant, NodeId, Revision, Span, Term};
     use crate::engine::raft::{Body, Member, Message};
     use crate::engine::wire::PeerMessage;
     use crate::server::node::Clock;
-
-    use super::{PUBLISHED_MAX, RoundTrips, Timings};
 
     /// Returns the number and the sum of the measured durations.
     fn measured(histogram: &Histogram) -> (u64, f64) {

@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
+use super::Node;
 use crate::base::{LeaseId, Token, limits};
 use crate::engine::replica::Published;
 use crate::engine::state::{LeaseChange, QueueName, StateMachine};
 use crate::engine::watch::{Cursor, Delivery, History, Registry, WatcherId};
-use crate::server::node::Node;
 
 /// Something other than keys whose changes a task can follow.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

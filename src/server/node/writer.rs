@@ -12,14 +12,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::oneshot;
 
+use super::Clock;
+use super::error::Ended;
+use super::mailbox::Mailbox;
+use super::timings::observe;
 use crate::base::Span;
 use crate::engine::raft::PersistToken;
 use crate::engine::replica::Event;
 use crate::engine::storage::{Identity, LogBatch, RaftStore, StorageError};
-use crate::server::node::Clock;
-use crate::server::node::error::Ended;
-use crate::server::node::mailbox::Mailbox;
-use crate::server::node::timings::observe;
 
 /// One item of work for the writer thread.
 pub(super) enum Write {
@@ -88,7 +88,7 @@ impl Writer {
         loop {
             match self.queue.recv().ok()? {
                 Write::Batch(token, batch) => return Some((token, *batch)),
-                Write::CheckThreads(answer) => answer_check(answer),
+                Write::CheckThreads(answer) => confirm_check(answer),
             }
         }
     }
@@ -152,7 +152,7 @@ fn join(token: &mut PersistToken, batch: &mut LogBatch, write: Write) -> Option<
     let (later, more) = match write {
         Write::Batch(later, more) => (later, *more),
         Write::CheckThreads(answer) => {
-            answer_check(answer);
+            confirm_check(answer);
             return None;
         }
     };
@@ -165,6 +165,6 @@ fn join(token: &mut PersistToken, batch: &mut LogBatch, write: Write) -> Option<
 }
 
 /// Answers the watchdog's check. The caller may no longer wait.
-fn answer_check(answer: oneshot::Sender<()>) {
+fn confirm_check(answer: oneshot::Sender<()>) {
     let _ = answer.send(());
 }

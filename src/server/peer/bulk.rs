@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::hello::{self, Accepted};
+use super::links::{LinkContext, Peer};
+use super::outbox::Outbox;
+use super::{PeerError, link};
 use crate::engine::wire::{LinkClass, PeerMessage, SnapshotMessage};
-use crate::server::peer::hello::{self, Accepted};
-use crate::server::peer::links::{Peer, Shared};
-use crate::server::peer::outbox::Outbox;
-use crate::server::peer::{PeerError, link};
 
 /// Wait after the connection failed.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ pub(super) fn is_bulk(message: &PeerMessage) -> bool {
 }
 
 /// Sends queued messages on a connection of their own. The link drops this future when it ends.
-pub(super) async fn send(shared: &Shared, peer: &Peer) -> Infallible {
+pub(super) async fn send(shared: &LinkContext, peer: &Peer) -> Infallible {
     loop {
         peer.bulk.filled().await;
         if let Err(error) = dial_and_send(shared, peer).await {
@@ -36,7 +36,7 @@ pub(super) async fn send(shared: &Shared, peer: &Peer) -> Infallible {
     }
 }
 
-async fn dial_and_send(shared: &Shared, peer: &Peer) -> Result<(), PeerError> {
+async fn dial_and_send(shared: &LinkContext, peer: &Peer) -> Result<(), PeerError> {
     let opened = hello::open_connection(shared, peer).await?;
     let mut dialed = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk).await?;
     tracing::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
@@ -45,7 +45,7 @@ async fn dial_and_send(shared: &Shared, peer: &Peer) -> Result<(), PeerError> {
 
 /// Receives on a connection that the peer has dialed for snapshots. Ends it with the link, and when
 /// the certificate must be checked again. The peer then dials again.
-pub(super) async fn receive(shared: &Shared, peer: &Peer, accepted: Accepted) {
+pub(super) async fn receive(shared: &LinkContext, peer: &Peer, accepted: Accepted) {
     let Accepted { mut connection, mut verified } = accepted;
     let link_ended = peer.link_ended.notified();
     if !peer.is_linked() {

@@ -12,12 +12,12 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 use tokio_rustls::TlsStream;
 
+use super::framer::Framer;
+use super::links::{LinkContext, lock};
+use super::outbox::Outbox;
+use super::{Inbound, PeerError, PeerFault};
 use crate::base::NodeId;
 use crate::engine::wire::{LinkDecoder, LinkFrame};
-use crate::server::peer::framer::Framer;
-use crate::server::peer::links::{Shared, lock};
-use crate::server::peer::outbox::Outbox;
-use crate::server::peer::{Inbound, PeerError, PeerFault};
 
 /// A write buffer that has grown beyond this size is freed after use.
 const WRITE_BUFFER_BYTES_KEPT: usize = 512 * 1024;
@@ -80,7 +80,7 @@ impl Connection {
     pub(super) async fn carry(
         &mut self,
         outbox: &Outbox,
-        shared: &Shared,
+        shared: &LinkContext,
     ) -> Result<(), PeerError> {
         let Self { receiving, writer, unsent, flow } = self;
         tokio::select! {
@@ -116,7 +116,7 @@ async fn write(
     unsent: &mut BytesMut,
     flow: &Flow,
     outbox: &Outbox,
-    shared: &Shared,
+    shared: &LinkContext,
 ) -> io::Result<()> {
     loop {
         // The capacity shrinks with each written byte.

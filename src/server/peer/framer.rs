@@ -5,12 +5,12 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 
+use super::outbox::Outbox;
+use super::window::Window;
 use crate::engine::wire::{
     FRAGMENTS_FORMAT, PeerMessage, WireError, encode_fragment_into, encode_frame_into,
     encode_receipt_into, encode_receipt_request_into,
 };
-use crate::server::peer::outbox::Outbox;
-use crate::server::peer::window::Window;
 
 /// Frames are gathered up to this many bytes before they are written.
 const WRITE_BYTES: usize = 256 * 1024;

@@ -12,13 +12,13 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::base::{Boot, ClusterId, Index, NodeId, ReadContext, Term};
+use super::{Inbound, Links, Options, PeerAuth, PeerError, Target};
+use crate::base::{Boot, Index, NodeId, ReadContext, Term};
 use crate::engine::raft::{Body, Entry, Message, Payload};
 use crate::engine::wire::{
-    Claim, ClaimedState, FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass, PeerMessage,
-    SnapshotChunk, SnapshotMessage, StoredRow,
+    Claim, FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass, PeerMessage, SnapshotChunk,
+    SnapshotMessage, StoredRow,
 };
-use crate::server::peer::{Inbound, Links, Options, PeerAuth, PeerError, Target};
 use crate::server::pki::{Authority, Credentials, LiveTls, TlsConfigs, Validity};
 
 /// Longest time that a test waits for an expected event.
@@ -69,13 +69,7 @@ impl PeerAuth for TestPeerAuth {
 }
 
 pub(super) fn claim(node: NodeId) -> Claim {
-    let state = ClaimedState::Member {
-        cluster: ClusterId(1),
-        term: Term(1),
-        last_term: Term(1),
-        last_index: Index(1),
-        membership: Index(0),
-    };
+    let state = crate::engine::fixtures::member_state();
     Claim { node, boot: Boot(1), format: FORMAT, state }
 }
 

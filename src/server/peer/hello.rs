@@ -16,14 +16,14 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
+use super::connection::Connection;
+use super::links::{LinkContext, Peer};
+use super::{Options, PeerAuth, PeerError, PeerFault, join, socket};
 use crate::base::{NodeId, limits};
 use crate::engine::wire::{
     Hello, HelloAnswer, HelloRefusal, LinkClass, WireError, encode_hello, encode_hello_answer,
     read_hello, read_hello_answer,
 };
-use crate::server::peer::connection::Connection;
-use crate::server::peer::links::{Peer, Shared};
-use crate::server::peer::{Options, PeerAuth, PeerError, PeerFault, join, socket};
 use crate::server::pki::{ALPN, ALPN_JOIN, Identity, TlsConfigs, TlsFollower, peer_identity};
 
 /// Timeout of the handshake with hello and answer, on both sides.
@@ -102,7 +102,7 @@ pub async fn introduce(
 /// The first half of dialing: opens a TLS connection to a node that proves the peer's name. Sends
 /// no hello yet.
 pub(super) async fn open_connection(
-    shared: &Shared,
+    shared: &LinkContext,
     peer: &Peer,
 ) -> Result<OpenedConnection, PeerError> {
     let address = peer.address().ok_or(PeerError::Unreachable(io::ErrorKind::AddrNotAvailable))?;
@@ -116,7 +116,7 @@ pub(super) async fn open_connection(
 
 /// The second half of dialing: exchanges hello and answer. Fails if one side refuses the other.
 pub(super) async fn exchange_hello(
-    shared: &Shared,
+    shared: &LinkContext,
     peer: &Peer,
     opened: OpenedConnection,
     class: LinkClass,
@@ -130,15 +130,15 @@ pub(super) async fn exchange_hello(
         to_node: Some(peer.node),
         claim: shared.peer_auth.claim(),
     };
-    let answer = timeout(HANDSHAKE_TIMEOUT, ask(&mut stream, &hello));
-    let (answer, received) = answer.await.map_err(|_| PeerError::TimedOut)??;
-    let node = match &answer {
+    let response = timeout(HANDSHAKE_TIMEOUT, ask(&mut stream, &hello));
+    let (response, received) = response.await.map_err(|_| PeerError::TimedOut)??;
+    let node = match &response {
         // The link has proved that the peer is a member. Its acknowledgements there may overtake
         // this answer, so the claim in the answer says nothing.
         HelloAnswer::Accepted { claim, .. } if class == LinkClass::Bulk => claim.node,
-        answer => {
-            let verdict = shared.peer_auth.accept_answer(&peer.name, answer);
-            if let HelloAnswer::Refused(refusal) = answer {
+        response => {
+            let verdict = shared.peer_auth.accept_answer(&peer.name, response);
+            if let HelloAnswer::Refused(refusal) = response {
                 return Err(PeerError::Refused(*refusal));
             }
             verdict.map_err(PeerFault::HelloRefused)?
@@ -150,7 +150,7 @@ pub(super) async fn exchange_hello(
         return Err(PeerFault::HelloRefused(HelloRefusal::Incarnation).into());
     }
     let connection =
-        Connection::new(node, format(&hello, &answer), stream, received, BytesMut::new());
+        Connection::new(node, format(&hello, &response), stream, received, BytesMut::new());
     Ok(Accepted { connection, verified })
 }
 
@@ -201,7 +201,7 @@ async fn ask(
 /// The answer to an accepted link is the first frame in its write buffer. Returns `None` if the
 /// connection ended with the answer: the dialer asked for nothing more, or is not a member yet.
 pub(super) async fn receive(
-    shared: &Shared,
+    shared: &LinkContext,
     socket: TcpStream,
 ) -> Result<Option<Received>, Rejected> {
     socket::prepare(&socket)?;
@@ -227,20 +227,20 @@ pub(super) async fn receive(
 }
 
 async fn receive_hello(
-    shared: &Shared,
+    shared: &LinkContext,
     identity: &Identity,
     verified: VerifiedChain,
     mut stream: TlsStream<TcpStream>,
 ) -> Result<Option<Received>, PeerError> {
     let mut buffer = BytesMut::new();
     let hello = first_frame(&mut stream, &mut buffer, read_hello).await?;
-    let answer = match check_names(&shared.options, identity, &hello) {
-        Ok(()) => ask_peer_auth(&*shared.peer_auth, &hello),
+    let response = match check_names(&shared.options, identity, &hello) {
+        Ok(()) => authorize(&*shared.peer_auth, &hello),
         Err(refusal) => HelloAnswer::Refused(refusal),
     };
-    let encoded = encode_hello_answer(&answer);
-    if matches!(answer, HelloAnswer::Accepted { .. }) && hello.class != LinkClass::Bootstrap {
-        let format = format(&hello, &answer);
+    let encoded = encode_hello_answer(&response);
+    if matches!(response, HelloAnswer::Accepted { .. }) && hello.class != LinkClass::Bootstrap {
+        let format = format(&hello, &response);
         let (node, name) = (hello.claim.node, hello.name);
         let connection = Connection::new(node, format, stream, buffer, encoded.into());
         let accepted = Accepted { connection, verified };
@@ -251,7 +251,7 @@ async fn receive_hello(
     }
     stream.write_all(&encoded).await?;
     stream.shutdown().await?;
-    match answer {
+    match response {
         HelloAnswer::Refused(refusal) => Err(PeerFault::HelloRefused(refusal).into()),
         _ => Ok(None),
     }
@@ -274,13 +274,13 @@ fn check_names(options: &Options, identity: &Identity, hello: &Hello) -> Result<
     Ok(())
 }
 
-fn ask_peer_auth(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
-    let answer = match hello.class {
+fn authorize(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
+    let response = match hello.class {
         // Used only while there is a link, which has proved that the dialer is a member.
         LinkClass::Bulk => HelloAnswer::Accepted { claim: peer_auth.claim() },
         LinkClass::Bootstrap | LinkClass::Consensus => peer_auth.answer_hello(hello),
     };
-    match answer {
+    match response {
         // The hello is for another incarnation of this node. If this link were accepted, it would
         // replace the dialer's link to this incarnation.
         HelloAnswer::Accepted { claim, .. }
@@ -288,7 +288,7 @@ fn ask_peer_auth(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
         {
             HelloAnswer::Refused(HelloRefusal::WrongNode)
         }
-        answer => answer,
+        response => response,
     }
 }
 

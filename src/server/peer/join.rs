@@ -14,14 +14,14 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, TlsStream};
 
+use super::hello::{HANDSHAKE_TIMEOUT, first_frame};
+use super::links::LinkContext;
+use super::{JoinRequester, PeerError, PeerFault, socket};
 use crate::base::limits;
 use crate::engine::wire::{
     HelloRefusal, JoinAnswer, JoinRefusal, JoinRequest, encode_join_answer, encode_join_request,
     read_join_answer, read_join_request,
 };
-use crate::server::peer::hello::{HANDSHAKE_TIMEOUT, first_frame};
-use crate::server::peer::links::Shared;
-use crate::server::peer::{JoinRequester, PeerError, PeerFault, socket};
 use crate::server::pki::{ALPN_JOIN, Identity, not_after, peer_identity};
 
 /// How long a member may take to answer. It may have to ask the leader first.
@@ -72,10 +72,10 @@ impl JoinCall {
             first_frame(&mut self.stream, &mut BytesMut::new(), read_join_answer).await
         };
         let limit = HANDSHAKE_TIMEOUT + ANSWER_TIMEOUT;
-        let answer = timeout(limit, conversation).await.map_err(|_| PeerError::TimedOut)??;
+        let response = timeout(limit, conversation).await.map_err(|_| PeerError::TimedOut)??;
         // The answer has been received, so an error while closing does not matter.
         let _ = timeout(CLOSE_TIMEOUT, self.stream.shutdown()).await;
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -89,7 +89,7 @@ pub(super) struct ReceivedJoinRequest {
 /// The listener's side up to the request. This is part of the handshake, so the limits of a
 /// handshake apply.
 pub(super) async fn receive(
-    shared: &Shared,
+    shared: &LinkContext,
     mut stream: TlsStream<TcpStream>,
 ) -> Result<ReceivedJoinRequest, PeerError> {
     let identity = identity(&stream)?;
@@ -106,24 +106,24 @@ pub(super) async fn receive(
 /// Passes the request to the daemon and sends the answer. The handshake has ended, so its
 /// place is free for other connections. At most [`AT_ONCE_MAX`] requests are answered at once.
 pub(super) async fn answer(
-    shared: &Shared,
+    shared: &LinkContext,
     received_request: ReceivedJoinRequest,
 ) -> Result<(), PeerError> {
     let ReceivedJoinRequest { mut stream, requester, request } = received_request;
     let place = shared.joins.try_acquire();
-    let answer = if place.is_ok() {
-        let answer = timeout(ANSWER_TIMEOUT, shared.join_queue.ask(requester, request)).await;
-        answer.ok().flatten().unwrap_or(JoinAnswer::Refused(JoinRefusal::NotReady))
+    let response = if place.is_ok() {
+        let response = timeout(ANSWER_TIMEOUT, shared.join_queue.ask(requester, request)).await;
+        response.ok().flatten().unwrap_or(JoinAnswer::Refused(JoinRefusal::NotReady))
     } else {
         JoinAnswer::Refused(JoinRefusal::Busy)
     };
     let sending = async {
-        stream.write_all(&encode_join_answer(&answer)).await?;
+        stream.write_all(&encode_join_answer(&response)).await?;
         stream.flush().await?;
         stream.shutdown().await
     };
     timeout(HANDSHAKE_TIMEOUT, sending).await.map_err(|_| PeerError::TimedOut)??;
-    match answer {
+    match response {
         JoinAnswer::Refused(refusal) => Err(PeerFault::JoinRefused(refusal).into()),
         JoinAnswer::Ask { .. } | JoinAnswer::Issued(_) | JoinAnswer::Status { .. } => Ok(()),
     }

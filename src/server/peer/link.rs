@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use super::connection::Connection;
+use super::hello::{self, Accepted, OpenedConnection};
+use super::jitter::upper_half;
+use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
+use super::renewal::Renewal;
+use super::{Inbound, PeerError, bulk};
 use crate::base::Rng;
 use crate::engine::wire::{HelloRefusal, LinkClass};
-use crate::server::peer::connection::Connection;
-use crate::server::peer::hello::{self, Accepted, OpenedConnection};
-use crate::server::peer::jitter::upper_half;
-use crate::server::peer::links::{FLUSH_TIMEOUT, Peer, Shared};
-use crate::server::peer::renewal::Renewal;
-use crate::server::peer::{Inbound, PeerError, bulk};
 use crate::support::os::Backoff;
 
 /// A link that lasted this long counts as healthy. After it ends, the peer is dialed again without
@@ -35,7 +35,7 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_s
 /// Keeps a link with `peer` until its outbox is closed. `accepted` receives the connections that
 /// the peer has dialed.
 pub(super) async fn run(
-    shared: Arc<Shared>,
+    shared: Arc<LinkContext>,
     peer: Arc<Peer>,
     mut accepted: mpsc::Receiver<Accepted>,
 ) {
@@ -88,7 +88,7 @@ pub(super) async fn run(
 
 async fn open_after(
     delay: Duration,
-    shared: &Shared,
+    shared: &LinkContext,
     peer: &Peer,
 ) -> Result<OpenedConnection, PeerError> {
     sleep(delay).await;
@@ -104,19 +104,19 @@ async fn open_after(
 /// The caller sends and receives nothing else meanwhile. So no acknowledgement overtakes the hello
 /// or its answer, which would make a node look rolled back.
 async fn exchange_hello(
-    shared: &Shared,
+    shared: &LinkContext,
     peer: &Peer,
     opened: OpenedConnection,
     accepted: &mut mpsc::Receiver<Accepted>,
 ) -> Result<Accepted, PeerError> {
     let is_smaller = shared.peer_auth.claim().node < peer.node;
-    let answer = hello::exchange_hello(shared, peer, opened, LinkClass::Consensus);
-    tokio::pin!(answer);
+    let response = hello::exchange_hello(shared, peer, opened, LinkClass::Consensus);
+    tokio::pin!(response);
     loop {
         tokio::select! {
-            answer = &mut answer => match answer {
+            response = &mut response => match response {
                 Err(PeerError::Closed) if !is_smaller => break,
-                answer => return answer,
+                response => return response,
             },
             Some(crossing) = accepted.recv(), if is_smaller => drop(crossing),
         }
@@ -127,7 +127,7 @@ async fn exchange_hello(
 /// Sends and receives on `newest`, and on each connection that replaces it. Returns `Ok` after the
 /// outbox was closed, and an error if the link was lost.
 async fn carry_frames(
-    shared: &Arc<Shared>,
+    shared: &Arc<LinkContext>,
     peer: &Arc<Peer>,
     mut newest: Accepted,
     accepted: &mut mpsc::Receiver<Accepted>,
@@ -179,21 +179,21 @@ async fn carry_frames(
 
 /// Writes and reads the rest of a connection that was replaced. If messages may have been lost,
 /// reports the link again, so that their senders repeat them.
-async fn finish_replaced(shared: Arc<Shared>, peer: Arc<Peer>, connection: Connection) {
+async fn finish_replaced(shared: Arc<LinkContext>, peer: Arc<Peer>, connection: Connection) {
     let finished = timeout(FINISH_TIMEOUT, connection.finish(&shared.inbound)).await;
     if !matches!(finished, Ok(Ok(()))) {
         report_up(&shared, &peer).await;
     }
 }
 
-async fn report_up(shared: &Shared, peer: &Peer) {
+async fn report_up(shared: &LinkContext, peer: &Peer) {
     let up = Inbound::Up { peer: peer.node, name: peer.name.clone() };
     // A closed channel means that the node has stopped, and shutdown follows.
     let _ = shared.inbound.send(up).await;
 }
 
 /// Records a failed attempt or a lost link for the status, and logs the reason if it is new.
-pub(super) fn record_failure(shared: &Shared, peer: &Peer, error: PeerError) {
+pub(super) fn record_failure(shared: &LinkContext, peer: &Peer, error: PeerError) {
     peer.failed(error);
     if !shared.refusals.record(error, &peer.name, Instant::now()) {
         return;

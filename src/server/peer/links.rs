@@ -12,14 +12,12 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
+use super::hello::Accepted;
+use super::outbox::Outbox;
+use super::refusals::RefusalLog;
+use super::{JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener, window};
 use crate::base::{NodeId, limits};
 use crate::engine::wire::PeerMessage;
-use crate::server::peer::hello::Accepted;
-use crate::server::peer::outbox::Outbox;
-use crate::server::peer::refusals::RefusalLog;
-use crate::server::peer::{
-    JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener, window,
-};
 use crate::server::pki::LiveTls;
 
 /// Timeout for writing the queued messages of a link after its outbox was closed.
@@ -130,13 +128,13 @@ pub struct PeerStatus {
 /// All links of one node. Dropping it aborts all tasks at once; [`Links::shutdown`] writes the
 /// queued messages first.
 pub struct Links {
-    shared: Arc<Shared>,
+    shared: Arc<LinkContext>,
     local_addr: SocketAddr,
     listener: AbortHandle,
 }
 
 /// The state that the tasks of all links share.
-pub(super) struct Shared {
+pub(super) struct LinkContext {
     pub(super) options: Options,
     pub(super) tls: LiveTls,
     pub(super) peer_auth: Arc<dyn PeerAuth>,
@@ -201,7 +199,7 @@ impl Links {
         socket.set_nonblocking(true)?;
         let socket = tokio::net::TcpListener::from_std(socket)?;
         let local_addr = socket.local_addr()?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LinkContext {
             options,
             tls,
             peer_auth,
@@ -295,7 +293,7 @@ impl Drop for Links {
     }
 }
 
-impl Shared {
+impl LinkContext {
     /// Starts a task that ends with the links.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         let mut tasks = lock(&self.tasks);

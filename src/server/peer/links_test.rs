@@ -11,14 +11,12 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::harness::{Cluster, DEADLINE, append, chunk, claim, exchange, hello, message, node};
+use super::{Inbound, PeerError, Target, introduce};
 use crate::base::limits::PEER_QUEUE_FRAMES_MAX;
 use crate::engine::wire::{
     Claim, FrameDecoder, HelloAnswer, HelloRefusal, LinkClass, encode_hello_answer, read_hello,
 };
-use crate::server::peer::harness::{
-    Cluster, DEADLINE, append, chunk, claim, exchange, hello, message, node,
-};
-use crate::server::peer::{Inbound, PeerError, Target, introduce};
 
 #[tokio::test]
 async fn frames_go_both_ways_in_order() {

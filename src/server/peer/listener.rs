@@ -12,14 +12,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::hello::{self, HANDSHAKE_TIMEOUT, Received, Rejected};
+use super::links::{LinkContext, lock};
+use super::{PeerError, PeerFault, bulk, join};
 use crate::base::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX};
-use crate::server::peer::hello::{self, HANDSHAKE_TIMEOUT, Received, Rejected};
-use crate::server::peer::links::{Shared, lock};
-use crate::server::peer::{PeerError, PeerFault, bulk, join};
 use crate::support::accept::next_connection;
 
 /// Accepts connections until it is aborted. Owns the tasks of all connections, which end with it.
-pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
+pub(super) async fn run(shared: Arc<LinkContext>, listener: TcpListener) {
     let mut connections = JoinSet::new();
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     loop {
@@ -52,7 +52,12 @@ fn canonical(from: SocketAddr) -> SocketAddr {
 }
 
 /// Serves one connection from its first byte to its end.
-async fn serve(shared: Arc<Shared>, socket: TcpStream, from: SocketAddr, place: ConnectionSlot) {
+async fn serve(
+    shared: Arc<LinkContext>,
+    socket: TcpStream,
+    from: SocketAddr,
+    place: ConnectionSlot,
+) {
     let received = timeout(HANDSHAKE_TIMEOUT, hello::receive(&shared, socket)).await;
     drop(place);
     match received {
@@ -76,7 +81,7 @@ async fn serve(shared: Arc<Shared>, socket: TcpStream, from: SocketAddr, place: 
 }
 
 /// Reports why a connection did not become a link.
-fn reject(shared: &Shared, from: SocketAddr, rejected: &Rejected) {
+fn reject(shared: &LinkContext, from: SocketAddr, rejected: &Rejected) {
     let error = rejected.error;
     // Port scans and health checks close without sending anything. They are not worth a warning.
     if matches!(error, PeerError::Closed | PeerError::Unreachable(_)) {
@@ -94,20 +99,24 @@ fn reject(shared: &Shared, from: SocketAddr, rejected: &Rejected) {
     }
 }
 
-fn refuse(shared: &Shared, from: SocketAddr, fault: PeerFault) {
+fn refuse(shared: &LinkContext, from: SocketAddr, fault: PeerFault) {
     reject(shared, from, &Rejected::from(PeerError::from(fault)));
 }
 
 /// The place of one unfinished handshake. Dropping it frees the place.
 struct ConnectionSlot {
-    shared: Arc<Shared>,
+    shared: Arc<LinkContext>,
     address: IpAddr,
     _permit: OwnedSemaphorePermit,
 }
 
 impl ConnectionSlot {
     /// Returns `None` if the address has too many unfinished handshakes.
-    fn take(shared: &Arc<Shared>, address: IpAddr, permit: OwnedSemaphorePermit) -> Option<Self> {
+    fn take(
+        shared: &Arc<LinkContext>,
+        address: IpAddr,
+        permit: OwnedSemaphorePermit,
+    ) -> Option<Self> {
         let mut handshakes = lock(&shared.handshakes);
         let count = handshakes.iter().filter(|other| **other == address).count();
         if count >= HANDSHAKES_PER_ADDRESS_MAX {

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::PeerError;
 use crate::base::limits::PEER_REFUSALS_MAX;
-use crate::server::peer::PeerError;
 
 /// Time after which the same refusal is logged again, so that a lasting problem is not forgotten.
 const REPEAT_AFTER: Duration = Duration::from_secs(60 * 60);

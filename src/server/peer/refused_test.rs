@@ -18,16 +18,16 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::harness::{
+    Cluster, DAY, DEADLINE, Node, TestPeerAuth, exchange, hello, message, node, tls,
+};
+use super::{Links, Options, PeerError, PeerFault, introduce};
 use crate::base::limits::{
     FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX, HELLO_BYTES_MAX,
 };
 use crate::engine::wire::{
     Hello, HelloAnswer, HelloRefusal, WireError, encode_frame, encode_hello, read_hello_answer,
 };
-use crate::server::peer::harness::{
-    Cluster, DAY, DEADLINE, Node, TestPeerAuth, exchange, hello, message, node, tls,
-};
-use crate::server::peer::{Links, Options, PeerError, PeerFault, introduce};
 use crate::server::pki::{Authority, TlsConfigs};
 
 /// Opens a TLS connection to `to` without sending a hello.

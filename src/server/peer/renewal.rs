@@ -7,11 +7,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tokio::time::sleep_until;
 
+use super::PeerError;
+use super::hello::{self, OpenedConnection, VerifiedChain};
+use super::jitter::{between, upper_half};
+use super::links::{LinkContext, Peer};
 use crate::base::Rng;
-use crate::server::peer::PeerError;
-use crate::server::peer::hello::{self, OpenedConnection, VerifiedChain};
-use crate::server::peer::jitter::{between, upper_half};
-use crate::server::peer::links::{Peer, Shared};
 use crate::support::os::Backoff;
 
 /// Longest random wait after the TLS settings changed, so that members do not all dial each other
@@ -22,7 +22,7 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_
 
 /// The renewal of one connection.
 pub(super) struct Renewal<'a> {
-    shared: &'a Shared,
+    shared: &'a LinkContext,
     peer: &'a Peer,
     verified: VerifiedChain,
     rng: &'a mut Rng,
@@ -35,7 +35,7 @@ pub(super) struct Renewal<'a> {
 
 impl<'a> Renewal<'a> {
     pub(super) fn new(
-        shared: &'a Shared,
+        shared: &'a LinkContext,
         peer: &'a Peer,
         verified: VerifiedChain,
         rng: &'a mut Rng,

@@ -4,12 +4,10 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use super::harness::{Cluster, DEADLINE, Node, append, credentials, exchange, message, node};
+use super::{Inbound, Options, PeerError, PeerFault};
 use crate::engine::raft::Body;
 use crate::engine::wire::PeerMessage;
-use crate::server::peer::harness::{
-    Cluster, DEADLINE, Node, append, credentials, exchange, message, node,
-};
-use crate::server::peer::{Inbound, Options, PeerError, PeerFault};
 use crate::server::pki::{Authority, Credentials};
 
 /// Long enough to renew every link under load, and short enough for a test to wait for.

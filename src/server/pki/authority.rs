@@ -19,8 +19,8 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use crate::server::pki::identity::single_uri;
-use crate::server::pki::{CheckedRequest, Identity, Pin, PkiError, files};
+use super::identity::single_uri;
+use super::{CheckedRequest, Identity, Pin, PkiError, files};
 use crate::support::os::since_1970;
 
 /// File name of the authority's certificate, which is public and copied to every node.

@@ -16,9 +16,9 @@ use rustls::{CertificateError, Error, RootCertStore};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use crate::server::pki::identity::peer_identity;
-use crate::server::pki::tls::ChainVerifier;
-use crate::server::pki::{Expiry, Identity, Pin, PkiError, files};
+use super::identity::peer_identity;
+use super::tls::ChainVerifier;
+use super::{Expiry, Identity, Pin, PkiError, files};
 use crate::support::os::since_1970;
 
 /// A node's own certificate chain and key, and the roots that the node trusts.

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::server::pki::Identity;
+use super::Identity;
 
 /// The reason why this node's own certificates cannot be used or created.
 #[derive(Debug, thiserror::Error)]

@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use crate::server::pki::Credentials;
+use super::Credentials;
 use crate::support::os::{rfc3339, since_1970};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);

@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use crate::server::pki::{PkiError, pem};
+use super::{PkiError, pem};
 use crate::support::os;
 
 /// Largest file that is read, in bytes. A bundle of some dozens of roots is smaller.

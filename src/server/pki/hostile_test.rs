@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+use super::{Authority, Credentials, Validity, peer_identity};
 use crate::base::fuzz_test::{mutate, mutate_text, run_cases};
-use crate::server::pki::{Authority, Credentials, Validity, peer_identity};
 
 #[test]
 fn damaged_files_are_accepted_or_refused_without_a_panic() {

@@ -10,7 +10,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
-use crate::server::pki::{IdentityFault, PkiError};
+use super::{IdentityFault, PkiError};
 
 /// A node as its certificate names it. Two identities are equal only if all bytes are equal: there
 /// is no case folding, escaping or wildcard.

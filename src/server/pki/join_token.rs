@@ -22,8 +22,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
+use super::{Pin, TokenFault};
 use crate::base::limits;
-use crate::server::pki::{Pin, TokenFault};
 use crate::support::os::{is_invisible, random_bytes, random_u64};
 
 /// Prefix of every token in this format.

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::server::pki::{
+use super::{
     Authority, Credentials, IdentityFault, Issued, PkiError, TlsConfigs, Validity, peer_identity,
 };
 

@@ -7,9 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
 
-use crate::server::pki::{
-    Credentials, Expiry, ExpiryKind, Identity, PkiError, Renewal, TlsConfigs,
-};
+use super::{Credentials, Expiry, ExpiryKind, Identity, PkiError, Renewal, TlsConfigs};
 
 /// The TLS settings of a running node. Clones are cheap and share the same settings.
 ///

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::server::pki::{
+use super::{
     Authority, Credentials, Expiry, ExpiryKind, Issued, LiveTls, PkiError, Renewal, Validity,
 };
 

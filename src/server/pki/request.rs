@@ -7,7 +7,7 @@ use rustls::pki_types::CertificateSigningRequestDer;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
-use crate::server::pki::{Pin, PkiError};
+use super::{Pin, PkiError};
 
 /// A private key, and a request for a certificate for this key.
 pub struct KeyRequest {

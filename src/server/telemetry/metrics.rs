@@ -221,14 +221,13 @@ fn duration(registry: &mut Registry, name: &str, help: &str, value: Span) {
 mod tests {
     use std::time::{Duration, SystemTime};
 
+    use super::{ConstGauge, render};
     use crate::base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Span, Term};
     use crate::engine::raft::{Progress, ProgressState, Role};
     use crate::engine::replica::{MemberStatus, ReplicaStatus};
     use crate::server::node::{
         Expiry, ExpiryKind, NodeStatus, PeerStatus, StorageStatus, Timings, observe,
     };
-
-    use super::{ConstGauge, render};
 
     fn status() -> NodeStatus {
         let member = |node: u64, name: &str, voter: bool, matched: u64| MemberStatus {

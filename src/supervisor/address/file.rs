@@ -65,10 +65,10 @@ fn read(root: &Node, report: &mut Report) -> Option<AddressOptions> {
         _ => Err("true or false".to_owned()),
     });
     top.close(report);
-    if let (Setting::Given(at, true), 0, []) = (&preempts, priority, &report.mistakes[..]) {
-        report.mistakes.push((*at, "`preempt` needs a `priority` above 0".to_owned()));
+    if let (Setting::Given(at, true), 0, []) = (&preempts, priority, &report.errors[..]) {
+        report.errors.push((*at, "`preempt` needs a `priority` above 0".to_owned()));
     }
-    let mut missing = |line| report.mistakes.push((root.at, format!("add a line like `{line}`")));
+    let mut missing = |line| report.errors.push((root.at, format!("add a line like `{line}`")));
     if address == Setting::Absent {
         missing("address: 10.0.0.100");
     }
@@ -91,7 +91,7 @@ fn given<T: Clone>(setting: Setting<T>) -> Option<T> {
 
 /// An empty section is a mistake, because the address would go to a host without the service.
 fn followed(node: &Node, report: &mut Report) -> Option<Followed> {
-    let before = report.mistakes.len();
+    let before = report.errors.len();
     let mut section = Section::open("follows", Some(node), report);
     let name = |text: &str| match text {
         "" => Err("text that is not empty".to_owned()),
@@ -101,14 +101,14 @@ fn followed(node: &Node, report: &mut Report) -> Option<Followed> {
         ["election", "lock", "key", "value"].map(|it| given(section.text(it, report, name)));
     section.close(report);
     match found {
-        _ if report.mistakes.len() > before => None,
+        _ if report.errors.len() > before => None,
         [Some(name), None, None, None] => Some(Followed::Election(name)),
         [None, Some(name), None, None] => Some(Followed::Lock(name)),
         [None, None, Some(key), value] => Some(Followed::Key { key, value }),
         _ => {
             let text =
                 "`follows` needs one of `election`, `lock` and `key`; `value` goes with `key`";
-            report.mistakes.push((node.at, text.to_owned()));
+            report.errors.push((node.at, text.to_owned()));
             None
         }
     }

@@ -86,9 +86,9 @@ impl Assignment {
         message[4..6].copy_from_slice(&kind.to_ne_bytes());
         message[6..8].copy_from_slice(&(NLM_F_REQUEST | NLM_F_ACK | flags).to_ne_bytes());
         rustix::net::send(&self.socket, &message, SendFlags::empty())?;
-        let mut answer = [0; HEAD_BYTES + 4];
-        let (length, _) = rustix::net::recv(&self.socket, &mut answer[..], RecvFlags::empty())?;
-        let code = answer[..length].get(HEAD_BYTES..).and_then(|code| code.try_into().ok());
+        let mut response = [0; HEAD_BYTES + 4];
+        let (length, _) = rustix::net::recv(&self.socket, &mut response[..], RecvFlags::empty())?;
+        let code = response[..length].get(HEAD_BYTES..).and_then(|code| code.try_into().ok());
         match code.map(i32::from_ne_bytes) {
             Some(0) => Ok(()),
             Some(code @ -4_095..0) => Err(Errno::from_raw_os_error(-code)),

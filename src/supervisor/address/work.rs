@@ -8,21 +8,18 @@ use std::future::pending;
 use std::io;
 use std::time::Duration;
 
-use rustix::process::Signal;
-
 use super::{AddressOptions, Announcer, Assignment, Followed, Interface, Renewal, SUCCESSOR_WAITS};
 use crate::client::{BootInstant, CampaignOptions, Client, Hold, Place};
 use crate::supervisor::candidate::Candidate;
-use crate::supervisor::candidate::need::Need;
 use crate::supervisor::candidate::preference::Preference;
 use crate::supervisor::candidate::queue::{Queue, RETRY_PAUSE};
 use crate::supervisor::candidate::request::HoldRequest;
+use crate::supervisor::candidate::requirement::Requirement;
 use crate::supervisor::exit::{FAILED, Failure, SUCCESS, UNAVAILABLE};
 use crate::supervisor::machine::{Cause, Outcome};
-use crate::supervisor::notices::Notices;
+use crate::supervisor::reporter::Reporter;
 use crate::supervisor::rounds::{Next, Task};
 use crate::supervisor::runner::{Runner, Work};
-use crate::supervisor::signals::ends_waiting;
 use crate::supervisor::timing::WorkKind;
 use crate::supervisor::watchdog::{Watchdog, report};
 use crate::support::systemd::{NotifyState, notify};
@@ -43,11 +40,11 @@ pub(crate) async fn serve_address(
         let remedy = "run this as root, or with CAP_NET_ADMIN and CAP_NET_RAW";
         Failure::new(FAILED, format!("cannot announce addresses: {error}; {remedy}"))
     })?;
-    let notices = &Notices::start();
-    let mut runner = Runner::new(client, notices)?;
+    let reporter = &Reporter::start();
+    let mut runner = Runner::new(client, reporter)?;
     let _watchdog = Watchdog::start(None);
     notify(&[NotifyState::Ready]);
-    let mut task = AddressTask { options, notices, announcer, held: None, status: String::new() };
+    let mut task = AddressTask { options, reporter, announcer, held: None, status: String::new() };
     runner.run_rounds(candidate(election, options), &mut task).await
 }
 
@@ -60,19 +57,19 @@ fn candidate(election: &str, options: &AddressOptions) -> Candidate {
     let mut candidate = Candidate::new(request, election.as_bytes());
     *candidate.make_service() =
         Preference { priority: options.priority, preempts: options.preempts };
-    candidate.needs.push(Need::Carrier(options.interface.clone()));
-    candidate.needs.push(Need::AddressAbsent(options.address.ip));
-    candidate.needs.extend(options.follows.clone().map(|followed| match followed {
-        Followed::Election(name) => Need::HeldHere(Queue::Election(name.into())),
-        Followed::Key { key, value } => Need::KeyIs { key: key.into(), value },
-        Followed::Lock(name) => Need::HeldHere(Queue::Lock(name.into())),
+    candidate.requirements.push(Requirement::Carrier(options.interface.clone()));
+    candidate.requirements.push(Requirement::AddressAbsent(options.address.ip));
+    candidate.requirements.extend(options.follows.clone().map(|followed| match followed {
+        Followed::Election(name) => Requirement::HeldHere(Queue::Election(name.into())),
+        Followed::Key { key, value } => Requirement::KeyIs { key: key.into(), value },
+        Followed::Lock(name) => Requirement::HeldHere(Queue::Lock(name.into())),
     }));
     candidate
 }
 
 struct AddressTask<'a> {
     options: &'a AddressOptions,
-    notices: &'a Notices,
+    reporter: &'a Reporter,
     announcer: Announcer,
     held: Option<Held>,
     /// The last line that was reported.
@@ -92,7 +89,7 @@ struct Held {
 impl AddressTask<'_> {
     fn set_status(&mut self, status: String) {
         if self.status != status {
-            report(self.notices, &status);
+            report(self.reporter, &status);
             self.status = status;
         }
     }
@@ -115,7 +112,7 @@ impl AddressTask<'_> {
         {
             held.announce_at = now + now.since(held.since).min(ANNOUNCE_EVERY_MAX);
             if let Err(error) = self.announcer.announce(address.ip, &interface) {
-                self.notices.print_note(&format!("cannot announce {address}: {error}"));
+                self.reporter.print_note(&format!("cannot announce {address}: {error}"));
             }
         }
         self.set_status(format!("{address} is on this host, on {interface}"));
@@ -170,16 +167,12 @@ impl Task for AddressTask<'_> {
         pending().await
     }
 
-    fn exit_status_for(&self, signal: Signal) -> Option<u8> {
-        ends_waiting(signal).then_some(SUCCESS)
-    }
-
     fn report_waiting(&mut self, _: u64, holders: &[Place]) {
         let host = holders.first().and_then(|it| it.node.as_deref()).unwrap_or("another host");
         self.set_status(format!("waiting; {} is on {host}", self.options.address));
     }
 
-    fn report_obstacle(&mut self, reason: &str) {
+    fn report_unmet(&mut self, reason: &str) {
         self.set_status(format!("waiting; {reason}"));
     }
 
@@ -203,7 +196,7 @@ impl Task for AddressTask<'_> {
             Ok(Outcome { status: SUCCESS, .. }) => Ok(Next::Again(Duration::ZERO)),
             Ok(_) => Ok(Next::Again(REFUSED_PAUSE)),
             Err(failure) if failure.is_transient() => {
-                self.report_obstacle(&failure.message);
+                self.report_unmet(&failure.message);
                 Ok(Next::Again(RETRY_PAUSE))
             }
             Err(failure) => Err(failure),

@@ -3,22 +3,22 @@
 //! Only a *service* gives way: work under an election, a unit, a command with `--restart` or one of
 //! the options here, and an address. Any other command under a lock is a job that runs once.
 
-pub(crate) mod need;
 pub(crate) mod pause;
 pub(crate) mod preference;
 pub(crate) mod queue;
 pub(crate) mod request;
+pub(crate) mod requirement;
 
 use std::future::{pending, poll_fn};
 use std::task::Poll;
 
 use bytes::Bytes;
 
-use self::need::Need;
 use self::preference::{Preference, better_behind, preempting};
-use self::queue::{Places, Queue};
+use self::queue::{Queue, QueueEntries};
 use self::request::HoldRequest;
-use super::notices::Notices;
+use self::requirement::Requirement;
+use super::reporter::Reporter;
 use crate::client::{Acquiring, Client, Error, HexId, Place, Turn};
 
 /// A request for a hold, with the conditions under which this host wants it.
@@ -27,7 +27,7 @@ pub(crate) struct Candidate {
     pub(crate) queue: Queue,
     /// `None` unless this is a service.
     pub(crate) preference: Option<Preference>,
-    pub(crate) needs: Vec<Need>,
+    pub(crate) requirements: Vec<Requirement>,
 }
 
 impl Candidate {
@@ -38,22 +38,25 @@ impl Candidate {
             HoldRequest::Election(_) => Queue::Election(name),
             HoldRequest::Lock(_) => Queue::Lock(name),
         };
-        Self { request, queue, preference: None, needs: Vec::new() }
+        Self { request, queue, preference: None, requirements: Vec::new() }
     }
 
     /// Lets this candidate obey pauses and priorities.
     pub(crate) fn make_service(&mut self) -> &mut Preference {
         if self.preference.is_none() {
-            self.needs.push(Need::NotPaused(self.queue.name().clone()));
+            self.requirements.push(Requirement::NotPaused(self.queue.name().clone()));
         }
         self.preference.get_or_insert_default()
     }
 
     /// Returns the first need that is not met, and why.
-    pub(crate) async fn obstacle(&self, client: &Client) -> Result<Option<(&Need, String)>, Error> {
-        for need in &self.needs {
-            if let Some(reason) = need.obstacle(client).await? {
-                return Ok(Some((need, reason)));
+    pub(crate) async fn unmet(
+        &self,
+        client: &Client,
+    ) -> Result<Option<(&Requirement, String)>, Error> {
+        for requirement in &self.requirements {
+            if let Some(reason) = requirement.unmet(client).await? {
+                return Ok(Some((requirement, reason)));
             }
         }
         Ok(None)
@@ -65,9 +68,8 @@ impl Candidate {
         if self.preference.is_none() {
             return Ok(true);
         }
-        let (obstacle, places) =
-            tokio::try_join!(self.obstacle(client), self.queue.places(client))?;
-        Ok(obstacle.is_none() && better_behind(&places, lease).is_none())
+        let (unmet, places) = tokio::try_join!(self.unmet(client), self.queue.places(client))?;
+        Ok(unmet.is_none() && better_behind(&places, lease).is_none())
     }
 
     /// Waits until the place of `lease`, under which nothing runs, should be left.
@@ -83,19 +85,22 @@ impl Candidate {
     async fn must_give_way(
         &self,
         client: &Client,
-        rival: impl Fn(&Places) -> Option<&Place>,
+        rival: impl Fn(&QueueEntries) -> Option<&Place>,
     ) -> String {
         if self.preference.is_none() {
             return pending().await;
         }
-        let mut changes: Vec<_> =
-            self.needs.iter().map(|need| Box::pin(need.changed(client, None))).collect();
-        let obstacle = poll_fn(|context| {
+        let mut changes: Vec<_> = self
+            .requirements
+            .iter()
+            .map(|requirement| Box::pin(requirement.changed(client, None)))
+            .collect();
+        let unmet = poll_fn(|context| {
             let mut polled = changes.iter_mut().map(|change| change.as_mut().poll(context));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
         });
         tokio::select! {
-            obstacle = obstacle => obstacle.expect("it differs from no obstacle"),
+            unmet = unmet => unmet.expect("it differs from no obstacle"),
             node = self.queue.until(client, |places| Some(rival(places)?.node.clone())) => {
                 format!("{} has a higher priority", node.as_deref().unwrap_or("another host"))
             }
@@ -104,7 +109,10 @@ impl Candidate {
 }
 
 /// Returns the next turn. Waits for a daemon that is away, as long as `--wait` allows.
-pub(crate) async fn next_turn(acquiring: &mut Acquiring, notices: &Notices) -> Result<Turn, Error> {
+pub(crate) async fn next_turn(
+    acquiring: &mut Acquiring,
+    reporter: &Reporter,
+) -> Result<Turn, Error> {
     loop {
         match acquiring.next().await {
             Err(error @ Error::TimedOut { .. }) => {
@@ -112,7 +120,7 @@ pub(crate) async fn next_turn(acquiring: &mut Acquiring, notices: &Notices) -> R
                 if acquiring.is_overdue() {
                     return Err(error);
                 }
-                notices.print_note(&format!("still waiting: {error}"));
+                reporter.print_note(&format!("still waiting: {error}"));
             }
             turn => return turn,
         }
@@ -135,7 +143,7 @@ mod tests {
         });
         let options = AcquireOptions { wait: Some(Duration::from_secs(2)), ..Default::default() };
         let mut acquiring = Client::new(&daemon.socket).acquire("l", &options).await.unwrap();
-        let error = next_turn(&mut acquiring, &Notices::start()).await.unwrap_err();
+        let error = next_turn(&mut acquiring, &Reporter::start()).await.unwrap_err();
         assert_eq!(error.to_string(), "unavailable: said so");
     }
 }

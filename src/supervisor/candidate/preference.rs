@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 
-use super::queue::Places;
+use super::queue::QueueEntries;
 use crate::client::{HexId, Place};
 
 /// How much a candidate is wanted.
@@ -45,14 +45,14 @@ fn priority(place: &Place) -> u16 {
 }
 
 /// Returns a better candidate that waits behind the place of `lease`.
-pub(crate) fn better_behind(places: &Places, lease: HexId) -> Option<&Place> {
+pub(crate) fn better_behind(places: &QueueEntries, lease: HexId) -> Option<&Place> {
     let own = places.holders.iter().chain(&places.waiters).find(|place| place.lease == lease)?;
     places.waiters.iter().find(|place| place.token > own.token && priority(place) > priority(own))
 }
 
 /// Returns the candidate for which the work under `lease` stops. Of several holders only the worst
 /// one stops, and only when no worse candidate would get its slot.
-pub(crate) fn preempting(places: &Places, lease: HexId) -> Option<&Place> {
+pub(crate) fn preempting(places: &QueueEntries, lease: HexId) -> Option<&Place> {
     let worst = places.holders.iter().min_by_key(|place| (priority(place), Reverse(place.token)));
     let own = worst.filter(|place| place.lease == lease)?;
     let mut better = places.waiters.iter().take_while(|place| priority(place) > priority(own));
@@ -64,14 +64,14 @@ mod tests {
     use super::*;
 
     /// `queue`: priorities, with `!` for one that preempts. Leases count from 1.
-    fn places(slots: usize, queue: &str) -> Places {
+    fn places(slots: usize, queue: &str) -> QueueEntries {
         let place = |(text, token): (&str, u64)| {
             let info = format!("[priority {}]", text.replace('!', ", preempts"));
             let place = serde_json::json!({"token": token, "lease": HexId(token), "info": info});
             serde_json::from_str(&place.to_string()).unwrap()
         };
         let mut holders: Vec<Place> = queue.split(' ').zip(1..).map(place).collect();
-        Places { waiters: holders.split_off(slots), holders }
+        QueueEntries { waiters: holders.split_off(slots), holders }
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub(crate) enum Queue {
 }
 
 /// The places of a queue, in their order.
-pub(crate) struct Places {
+pub(crate) struct QueueEntries {
     pub(crate) holders: Vec<Place>,
     pub(crate) waiters: Vec<Place>,
 }
@@ -37,15 +37,18 @@ impl Queue {
         name
     }
 
-    pub(crate) async fn places(&self, client: &Client) -> Result<Places, Error> {
+    pub(crate) async fn places(&self, client: &Client) -> Result<QueueEntries, Error> {
         Ok(match self {
             Self::Election(name) => {
                 let view = client.election(name).await?;
-                Places { holders: view.leader.into_iter().collect(), waiters: view.candidates }
+                QueueEntries {
+                    holders: view.leader.into_iter().collect(),
+                    waiters: view.candidates,
+                }
             }
             Self::Lock(name) => {
                 let view = client.lock_view(name).await?;
-                Places { holders: view.holders, waiters: view.waiters }
+                QueueEntries { holders: view.holders, waiters: view.waiters }
             }
         })
     }
@@ -57,23 +60,28 @@ impl Queue {
     }
 
     /// Waits until `find` finds something among the places.
-    pub(crate) async fn until<T>(&self, client: &Client, find: impl Fn(&Places) -> Option<T>) -> T {
+    pub(crate) async fn until<T>(
+        &self,
+        client: &Client,
+        find: impl Fn(&QueueEntries) -> Option<T>,
+    ) -> T {
         watch_until(client, self.keys(), async || Ok(find(&self.places(client).await?))).await
     }
 }
 
-/// Calls `look` now and after each change of `keys`, until it finds something. Outlasts all errors.
+/// Calls `check` now and after each change of `keys`, until it finds something. Outlasts all
+/// errors.
 pub(crate) async fn watch_until<T>(
     client: &Client,
     keys: Target,
-    look: impl AsyncFn() -> Result<Option<T>, Error>,
+    check: impl AsyncFn() -> Result<Option<T>, Error>,
 ) -> T {
     loop {
         let mut watch = client.watch(keys.clone(), WatchOptions::default());
         let error = loop {
             match watch.step().await {
                 Ok(WatchStep::Message(WatchMessage::Progress { .. })) => {}
-                Ok(WatchStep::Message(_)) => match look().await {
+                Ok(WatchStep::Message(_)) => match check().await {
                     Ok(Some(found)) => return found,
                     Ok(None) => {}
                     Err(error) => break error,
@@ -82,7 +90,7 @@ pub(crate) async fn watch_until<T>(
             }
         };
         let is_refused = error.code() == Some(Code::Forbidden);
-        if is_refused && let Ok(Some(found)) = look().await {
+        if is_refused && let Ok(Some(found)) = check().await {
             return found;
         }
         sleep(if is_refused { REFUSED_PAUSE } else { RETRY_PAUSE }).await;
@@ -91,13 +99,13 @@ pub(crate) async fn watch_until<T>(
 
 /// Formats the position of a waiter on one line.
 pub(crate) fn waiting_line(position: u64, holders: &[Place]) -> String {
-    let holders: Vec<String> = holders.iter().map(place_line).collect();
+    let holders: Vec<String> = holders.iter().map(entry_line).collect();
     let behind = if holders.is_empty() { "" } else { ", behind " };
     format!("waiting, position {position}{behind}{}", holders.join("; "))
 }
 
 /// Formats a place in a queue on one line.
-pub(crate) fn place_line(place: &Place) -> String {
+pub(crate) fn entry_line(place: &Place) -> String {
     let node = place.node.as_deref().unwrap_or("?");
     let holder = holder(node, place.pid, place.uid);
     let mut line = format!("token {} on {holder} lease {}", place.token, place.lease);

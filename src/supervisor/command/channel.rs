@@ -1,4 +1,4 @@
-//! The orders that `quorumctl` sends to a guard: when to start a command, and when to take over.
+//! The messages from `quorumctl` to a guard: when to start a command, and when to take over.
 //!
 //! Each guard has one end of a socket pair as its standard input:
 //!
@@ -10,7 +10,7 @@
 //! - `terminating` says that `quorumctl` sends SIGTERM, so that the guard sends no second one.
 //! - The end of the stream means that `quorumctl` has ended.
 //!
-//! A `quorumctl` that has waited during an upgrade starts the guard of the new version, so orders
+//! A `quorumctl` that has waited during an upgrade starts the guard of the new version, so messages
 //! keep their form, and unknown ones are ignored.
 
 use std::ffi::{OsStr, OsString};
@@ -32,17 +32,17 @@ use crate::client::{BootInstant, HexId, Hold, HoldNote};
 use crate::supervisor::machine::{Event, Supervisor};
 use crate::supervisor::timing::Validity;
 
-/// Longest order in bytes. It has room for a name of 4 KiB and two paths, in hexadecimal.
-const ORDER_BYTES_MAX: usize = 64 * 1024;
+/// Longest message in bytes. It has room for a name of 4 KiB and two paths, in hexadecimal.
+const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
 /// The end of the socket pair that `quorumctl` has.
-pub(crate) struct OrderSender(UnixStream);
+pub(crate) struct GuardSender(UnixStream);
 
 /// The end of the socket pair that a guard has.
-pub(crate) struct OrderReceiver {
+pub(crate) struct GuardReceiver {
     stream: tokio::net::UnixStream,
     buffer: Vec<u8>,
-    /// The two parts of the order to begin, until the guard takes them.
+    /// The two parts of the message to begin, until the guard takes them.
     environment: Option<Vec<(OsString, OsString)>>,
     input: Option<OwnedFd>,
     /// The lease of `quorumctl`, and the socket of its daemon.
@@ -57,15 +57,15 @@ pub(crate) struct OrderReceiver {
     is_closed: bool,
 }
 
-/// The order to start the command.
-pub(crate) struct StartOrder {
+/// The message to start the command.
+pub(crate) struct StartMessage {
     /// Variables to add to the environment of the command.
     pub(crate) environment: Vec<(OsString, OsString)>,
     /// The standard input of the command.
     pub(crate) input: OwnedFd,
 }
 
-impl OrderSender {
+impl GuardSender {
     /// Creates a socket pair. The returned descriptor becomes the standard input of a guard.
     pub(crate) fn pair() -> io::Result<(Self, OwnedFd)> {
         let (ours, theirs) = UnixStream::pair()?;
@@ -75,26 +75,26 @@ impl OrderSender {
         Ok((Self(ours), theirs.into()))
     }
 
-    /// Sends the order to start the command.
+    /// Sends the message to start the command.
     pub(crate) fn begin(
         &self,
         environment: &[(&str, &OsStr)],
         input: BorrowedFd<'_>,
         hold: Option<&Hold>,
     ) -> io::Result<()> {
-        let mut order = "begin".to_owned();
+        let mut message = "begin".to_owned();
         for (name, value) in environment {
-            order.push_str(&format!(" {name}={}", hex(value.as_bytes())));
+            message.push_str(&format!(" {name}={}", hex(value.as_bytes())));
         }
-        order.push('\n');
-        order.extend(hold.map(hold_orders));
+        message.push('\n');
+        message.extend(hold.map(hold_messages));
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         let input = [input];
         ancillary.push(SendAncillaryMessage::ScmRights(&input));
-        let data = [IoSlice::new(order.as_bytes())];
+        let data = [IoSlice::new(message.as_bytes())];
         let sent = sendmsg(&self.0, &data, &mut ancillary, SendFlags::NOSIGNAL)?;
-        if sent < order.len() {
+        if sent < message.len() {
             return Err(io::Error::other("the guard's socket is full: the order was cut"));
         }
         Ok(())
@@ -105,33 +105,33 @@ impl OrderSender {
     }
 
     pub(crate) fn confirm(&self, hold: &Hold) {
-        self.send(&hold_orders(hold));
+        self.send(&hold_messages(hold));
     }
 
     pub(crate) fn terminating(&self) {
         self.send("terminating\n");
     }
 
-    fn send(&self, orders: &str) {
+    fn send(&self, channel: &str) {
         // This fails if the guard has ended or is stopped. Such a guard kills nothing, and the next
         // confirmation of the lease sends a new deadline.
-        let _ = (&self.0).write(orders.as_bytes());
+        let _ = (&self.0).write(channel.as_bytes());
     }
 }
 
-fn hold_orders(hold: &Hold) -> String {
+fn hold_messages(hold: &Hold) -> String {
     let note = serde_json::to_string(&hold.note()).expect("a note has only text and numbers");
     let until = Validity::of(hold).take_over_at();
     format!("hold {note}\nuntil {}\n", until.since_boot().as_nanos())
 }
 
-impl OrderReceiver {
-    /// Waits for the order to begin. Returns `None` if `quorumctl` ends first.
-    pub(crate) async fn begin(&mut self) -> Option<StartOrder> {
+impl GuardReceiver {
+    /// Waits for the message to begin. Returns `None` if `quorumctl` ends first.
+    pub(crate) async fn begin(&mut self) -> Option<StartMessage> {
         while self.environment.is_none() && !self.is_closed {
             self.next().await;
         }
-        Some(StartOrder { environment: self.environment.take()?, input: self.input.take()? })
+        Some(StartMessage { environment: self.environment.take()?, input: self.input.take()? })
     }
 
     pub(crate) fn new(socket: UnixStream) -> io::Result<Self> {
@@ -150,13 +150,13 @@ impl OrderReceiver {
         })
     }
 
-    /// Waits for the next orders, or for the end of `quorumctl`. This future may be dropped at any
-    /// time.
+    /// Waits for the next messages, or for the end of `quorumctl`. This future may be dropped at
+    /// any time.
     pub(crate) async fn next(&mut self) {
         let (stream, buffer, input) = (&self.stream, &mut self.buffer, &mut self.input);
         let got = stream.async_io(Interest::READABLE, || receive(stream, buffer, input)).await;
         self.is_closed |= !matches!(got, Ok(1..));
-        self.apply_orders();
+        self.apply_messages();
     }
 
     /// Waits until `quorumctl` has ended.
@@ -169,10 +169,10 @@ impl OrderReceiver {
 
     /// Tells the guard's state machine when `quorumctl` counts as failed.
     pub(crate) fn report_to(&mut self, supervisor: &mut Supervisor) {
-        // If this process was stopped for a while, there may be orders that it has not read yet.
+        // If this process was stopped for a while, there may be messages that it has not read yet.
         while !self.is_closed {
             match receive(&self.stream, &mut self.buffer, &mut self.input) {
-                Ok(1..) => self.apply_orders(),
+                Ok(1..) => self.apply_messages(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Ok(0) | Err(_) => self.is_closed = true,
             }
@@ -184,7 +184,7 @@ impl OrderReceiver {
         }
     }
 
-    fn apply_orders(&mut self) {
+    fn apply_messages(&mut self) {
         while let Some(line) = self.pop_line() {
             match line.split_once(' ').unwrap_or((&line, "")) {
                 ("begin", _) => self.environment = parse_begin(&line),
@@ -233,7 +233,7 @@ fn receive(
 }
 
 fn append(buffer: &mut Vec<u8>, chunk: &[u8]) -> io::Result<()> {
-    if buffer.len() + chunk.len() > ORDER_BYTES_MAX {
+    if buffer.len() + chunk.len() > MESSAGE_BYTES_MAX {
         return Err(io::Error::other("an order is too long"));
     }
     buffer.extend_from_slice(chunk);
@@ -283,7 +283,7 @@ mod tests {
         }
     }
 
-    fn is_abandoned(receiver: &mut OrderReceiver) -> bool {
+    fn is_abandoned(receiver: &mut GuardReceiver) -> bool {
         let mut guard = Supervisor::guard();
         receiver.report_to(&mut guard);
         guard.must_take_over(BootInstant::now())
@@ -291,19 +291,19 @@ mod tests {
 
     #[tokio::test]
     async fn only_later_deadlines_count() {
-        let (orders, theirs) = OrderSender::pair().unwrap();
-        let mut receiver = OrderReceiver::new(theirs.into()).unwrap();
+        let (channel, theirs) = GuardSender::pair().unwrap();
+        let mut receiver = GuardReceiver::new(theirs.into()).unwrap();
         let until = |at: BootInstant| format!("until {}\n", at.since_boot().as_nanos());
         let now = BootInstant::now();
-        orders.send(&until(now));
+        channel.send(&until(now));
         receiver.next().await;
         assert!(is_abandoned(&mut receiver));
-        // The guard reads these orders only after the earlier deadline.
-        orders.send(&until(now + Duration::from_secs(3_600)));
-        orders.send("of a later version\n");
-        orders.send(&until(now));
+        // The guard reads these messages only after the earlier deadline.
+        channel.send(&until(now + Duration::from_secs(3_600)));
+        channel.send("of a later version\n");
+        channel.send(&until(now));
         assert!(!is_abandoned(&mut receiver));
-        drop(orders);
+        drop(channel);
         receiver.next().await;
         assert!(receiver.is_closed && is_abandoned(&mut receiver));
     }

@@ -17,16 +17,15 @@ use rustix::process::{
 use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::channel::{OrderReceiver, StartOrder};
+use super::channel::{GuardReceiver, StartMessage};
 use super::guarded::OwnProgram;
 use super::processes::{Descendants, group_of, is_stopped, reap};
 use crate::client::{BootInstant, Client};
-use crate::supervisor::exit::{CANNOT_RUN, COMMAND_NOT_FOUND, Failure, HOLD_LOST};
+use crate::supervisor::exit::{CANNOT_RUN, Failure, HOLD_LOST};
 use crate::supervisor::machine::{Action, Cause, Event, Supervisor};
-use crate::supervisor::notices::Notices;
+use crate::supervisor::reporter::Reporter;
 use crate::supervisor::runner::{Runner, Work, reached, revoke};
 use crate::supervisor::timing::{KILL_AGAIN_AFTER, WorkKind};
-use crate::support::os::script_fault;
 use crate::support::terminal::print_note;
 
 /// Runs `__guard`: waits for the order to begin, and runs the command. Returns the exit status of
@@ -34,9 +33,9 @@ use crate::support::terminal::print_note;
 pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure> {
     set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
     leave_terminal();
-    let mut orders = OrderReceiver::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
-    let begin = orders.begin().await;
-    let (lease, socket) = orders.lease.take().unzip();
+    let mut channel = GuardReceiver::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
+    let begin = channel.begin().await;
+    let (lease, socket) = channel.lease.take().unzip();
     let client = &socket.map_or_else(Client::from_env, Client::new);
     let Some(begin) = begin else {
         if let Some(lease) = lease {
@@ -44,11 +43,11 @@ pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, 
         }
         return Ok(CANNOT_RUN);
     };
-    let notices = &Notices::start();
-    let runner = Runner::new(client, notices)?;
+    let reporter = &Reporter::start();
+    let runner = Runner::new(client, reporter)?;
     let children = signal(SignalKind::child())?;
     let mut supervisor = Supervisor::guard();
-    orders.report_to(&mut supervisor);
+    channel.report_to(&mut supervisor);
     let command = if supervisor.must_take_over(BootInstant::now()) {
         CommandState::Ended(HOLD_LOST)
     } else {
@@ -57,13 +56,13 @@ pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, 
     let mut guarded = Guarded {
         command,
         children,
-        notices,
+        reporter,
         has_got_sigterm: false,
         sweep_at: None,
         search: None,
         found: Descendants::default(),
     };
-    guarded.watch(runner, supervisor, orders).await.or_else(|error| {
+    guarded.watch(runner, supervisor, channel).await.or_else(|error| {
         // An exit status would tell `quorumctl` that no descendant is left.
         print_note(&format!("cannot guard the command: {error}"));
         kill_process(getpid(), Signal::KILL).map_err(io::Error::from)?;
@@ -71,7 +70,7 @@ pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, 
     })
 }
 
-fn start(own: &OwnProgram, command: &[OsString], begin: StartOrder) -> Result<Child, Failure> {
+fn start(own: &OwnProgram, command: &[OsString], begin: StartMessage) -> Result<Child, Failure> {
     let mut exec = own.command("__exec");
     exec.arg("--parent").arg(getpid().as_raw_pid().to_string()).arg("--").args(command);
     exec.stdin(Stdio::from(begin.input)).envs(begin.environment);
@@ -91,7 +90,7 @@ enum CommandState {
 struct Guarded<'a> {
     command: CommandState,
     children: Arrivals,
-    notices: &'a Notices,
+    reporter: &'a Reporter,
     /// True if `quorumctl` has sent SIGTERM before this guard took over.
     has_got_sigterm: bool,
     /// When to search for descendants and kill them. `None` until killing has begun.
@@ -108,11 +107,11 @@ impl Guarded<'_> {
         &mut self,
         mut runner: Runner<'_>,
         mut supervisor: Supervisor,
-        mut orders: OrderReceiver,
+        mut channel: GuardReceiver,
     ) -> io::Result<u8> {
         'guarding: loop {
             let (status, now) = (self.reap()?, BootInstant::now());
-            orders.report_to(&mut supervisor);
+            channel.report_to(&mut supervisor);
             if let Some(status) = status {
                 supervisor.handle(now, Event::WorkEnded(status));
                 if getppid().is_some_and(is_stopped) {
@@ -130,16 +129,16 @@ impl Guarded<'_> {
             tokio::select! {
                 _ = self.children.recv() => {}
                 signal = runner.signals.next() => supervisor.handle(now, Event::Signal(signal)),
-                () = orders.next() => {}
+                () = channel.next() => {}
                 () = reached(supervisor.next_deadline(now)) => {}
             }
         }
-        let Some(note) = orders.hold.take() else {
+        let Some(note) = channel.hold.take() else {
             self.kill()?;
             return self.ended().await;
         };
-        self.has_got_sigterm = orders.is_terminating;
-        let outcome = runner.adopt(supervisor, note, self, orders.closed()).await?;
+        self.has_got_sigterm = channel.is_terminating;
+        let outcome = runner.adopt(supervisor, note, self, channel.closed()).await?;
         Ok(if outcome.is_lost { HOLD_LOST } else { outcome.status })
     }
 
@@ -149,7 +148,7 @@ impl Guarded<'_> {
             found.signal(&[Signal::KILL]);
             self.sweep_at = Some(BootInstant::now() + KILL_AGAIN_AFTER);
         } else if !self.has_got_sigterm {
-            self.notices.print_note("the lease is not renewed: stopping the command with SIGTERM");
+            self.reporter.print_note("the lease is not renewed: stopping the command with SIGTERM");
             found.terminate();
         }
         (self.search, self.found) = (None, found);
@@ -164,7 +163,7 @@ impl Guarded<'_> {
             self.command = CommandState::Ended(ended.status);
             if !reaped.no_child_left && self.sweep_at.is_none() {
                 let line = "the command has ended; waiting until its descendants have ended";
-                self.notices.print_note(line);
+                self.reporter.print_note(line);
             }
         }
         Ok(match self.command {
@@ -247,13 +246,7 @@ pub(crate) fn exec(parent: i32, command: &[OsString]) -> Failure {
         return Failure::new(CANNOT_RUN, format!("cannot create a session: {error}"));
     }
     let (program, arguments) = command.split_first().expect("clap requires a command");
-    let error = Command::new(program).args(arguments).exec();
-    let status = match error.kind() {
-        io::ErrorKind::NotFound => COMMAND_NOT_FOUND,
-        _ => CANNOT_RUN,
-    };
-    let reason = script_fault(program).unwrap_or_else(|| error.to_string());
-    Failure::new(status, format!("cannot run {}: {reason}", program.to_string_lossy()))
+    Failure::cannot_run(program, &Command::new(program).args(arguments).exec())
 }
 
 fn forward_signal(signal: Signal, command: Pid) {

@@ -13,7 +13,7 @@ use rustix::process::{
 };
 use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
 
-use super::channel::OrderSender;
+use super::channel::GuardSender;
 use super::processes::{Descendants, is_stopped, reap};
 use crate::client::{HexId, Hold};
 use crate::supervisor::exit::FAILED;
@@ -47,7 +47,7 @@ impl OwnProgram {
 
 struct Guard {
     pid: Pid,
-    orders: OrderSender,
+    channel: GuardSender,
     /// False while the guard waits for the order to begin.
     has_begun: bool,
     /// The exit status of the command, once the guard has ended.
@@ -70,13 +70,13 @@ impl Drop for Guard {
 ///
 /// - Each of them is a descendant of this process until it has ended.
 /// - A guard that ends by itself leaves no descendant of its command.
-pub(crate) struct Supervised {
+pub(crate) struct GuardedCommand {
     own: OwnProgram,
     children: Arrivals,
     guard: Option<Guard>,
 }
 
-impl Supervised {
+impl GuardedCommand {
     /// Makes this process a subreaper. If a guard is killed, all other children are killed too.
     pub(crate) fn new(own: OwnProgram) -> io::Result<Self> {
         set_child_subreaper(Some(getpid()))?;
@@ -90,12 +90,12 @@ impl Supervised {
         socket: &Path,
         lease: HexId,
     ) -> io::Result<()> {
-        self.waiting_guard(command)?.orders.lease(socket, lease);
+        self.waiting_guard(command)?.channel.lease(socket, lease);
         Ok(())
     }
 
     /// Starts `command` under a guard. `environment` is added to the environment of this process.
-    /// The guard becomes the heir of `hold`.
+    /// The guard takes `hold` over if this process fails.
     pub(crate) fn start(
         &mut self,
         command: &[OsString],
@@ -104,7 +104,7 @@ impl Supervised {
         hold: Option<&Hold>,
     ) -> io::Result<()> {
         let guard = self.waiting_guard(command)?;
-        guard.orders.begin(environment, input, hold)?;
+        guard.channel.begin(environment, input, hold)?;
         guard.has_begun = true;
         Ok(())
     }
@@ -115,20 +115,20 @@ impl Supervised {
             assert!(!guard.has_begun, "one command at a time");
             return Ok(self.guard.insert(guard));
         }
-        let (orders, theirs) = OrderSender::pair()?;
+        let (channel, theirs) = GuardSender::pair()?;
         let mut guard = self.own.command("__guard");
         guard.arg("--").args(command).stdin(Stdio::from(theirs));
         // A process group of its own: the terminal's interrupt reaches the command once, through
         // this process.
         let pid = Pid::from_child(&guard.process_group(0).spawn()?);
-        let guard = Guard { pid, orders, has_begun: false, status: None, was_killed: false };
+        let guard = Guard { pid, channel, has_begun: false, status: None, was_killed: false };
         Ok(self.guard.insert(guard))
     }
 
     /// Tells the guard until when the hold is valid now.
     pub(crate) fn inform_guard(&self, hold: &Hold) {
         if let Some(guard) = &self.guard {
-            guard.orders.confirm(hold);
+            guard.channel.confirm(hold);
         }
     }
 
@@ -143,7 +143,7 @@ impl Supervised {
     /// Sends SIGTERM to the command and every descendant.
     pub(crate) fn terminate(&self) -> io::Result<()> {
         if let Some(guard) = &self.guard {
-            guard.orders.terminating();
+            guard.channel.terminating();
         }
         self.processes()?.terminate();
         Ok(())

@@ -104,7 +104,7 @@ impl Setup<'_> {
         stream.line(r#"{"state":"waiting","position":1,"holders":[]}"#);
         stream.line(self.held);
         let next = Arc::new(Mutex::new(Some(reply)));
-        let answer = next.clone();
+        let response = next.clone();
         let promise = Arc::new(Mutex::new(self.promise));
         let promised_until = Arc::new(Mutex::new(BootInstant::default()));
         let (given, until) = (promise.clone(), promised_until.clone());
@@ -129,7 +129,7 @@ impl Setup<'_> {
             "GET" => Reply::json(200, r#"{"name":"e","slots":1}"#),
             "DELETE" => lease_revoked(),
             _ if seen.target == "/v1/leases" => lease_granted(),
-            _ => answer.lock().unwrap().take().unwrap_or(Reply::Drop),
+            _ => response.lock().unwrap().take().unwrap_or(Reply::Drop),
         });
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);

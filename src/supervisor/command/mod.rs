@@ -38,15 +38,15 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use self::guarded::{OwnProgram, Supervised};
+use self::guarded::{GuardedCommand, OwnProgram};
 use super::candidate::Candidate;
 use super::candidate::queue::waiting_line;
 use super::exit::{CANNOT_RUN, Failure, HOLD_LOST};
 use super::machine::{Cause, Outcome};
-use super::notices::Notices;
+use super::reporter::Reporter;
 use super::rounds::{Next, Task};
 use super::runner::{Runner, Work};
-use super::signals::{asks_to_end, ends_waiting, status_of};
+use super::signals::{asks_to_end, status_of};
 use super::timing::{COMMAND_TTL, WorkKind};
 use crate::client::{BootInstant, Client, HexId, Hold, Place};
 use crate::support::os::Backoff;
@@ -77,22 +77,22 @@ pub(crate) async fn run_command(
     if restart == Restart::OnFailure {
         candidate.make_service();
     }
-    let (name, notices) = (&candidate.queue.name().clone(), &Notices::start());
-    let mut runner = Runner::new(client, notices)?;
+    let (name, reporter) = (&candidate.queue.name().clone(), &Reporter::start());
+    let mut runner = Runner::new(client, reporter)?;
     let mut task = CommandTask { restart, ..CommandTask::new(&runner, own, name, command)? };
     runner.run_rounds(candidate, &mut task).await
 }
 
 pub(super) struct CommandTask<'a> {
     client: &'a Client,
-    notices: &'a Notices,
+    reporter: &'a Reporter,
     /// The name of the lock or election.
     name: &'a [u8],
     command: &'a [OsString],
     /// Environment variables besides those that describe the lock.
     pub(super) variables: Vec<(&'static str, OsString)>,
     restart: Restart,
-    supervised: Supervised,
+    guarded: GuardedCommand,
     started_at: Option<BootInstant>,
     pauses: Backoff,
 }
@@ -106,12 +106,12 @@ impl<'a> CommandTask<'a> {
     ) -> io::Result<Self> {
         Ok(Self {
             client: runner.client,
-            notices: runner.notices,
+            reporter: runner.reporter,
             name,
             command,
             variables: Vec::new(),
             restart: Restart::Never,
-            supervised: Supervised::new(own.clone())?,
+            guarded: GuardedCommand::new(own.clone())?,
             started_at: None,
             pauses: PAUSES,
         })
@@ -124,38 +124,34 @@ impl Work for CommandTask<'_> {
     }
 
     fn inform_guard(&mut self, hold: &Hold) {
-        self.supervised.inform_guard(hold);
+        self.guarded.inform_guard(hold);
     }
 
     fn forward(&mut self, signal: Signal) -> io::Result<()> {
-        self.supervised.forward(signal);
+        self.guarded.forward(signal);
         Ok(())
     }
 
     fn terminate(&mut self, cause: Cause) -> io::Result<()> {
-        self.notices.print_note(&match cause {
+        self.reporter.print_note(&match cause {
             Cause::Yield(reason) => format!("stopping the command with SIGTERM: {reason}"),
             _ => "stopping the command with SIGTERM, before anybody else can hold".to_owned(),
         });
-        self.supervised.terminate()
+        self.guarded.terminate()
     }
 
     fn kill(&mut self) -> io::Result<bool> {
-        self.supervised.kill()
+        self.guarded.kill()
     }
 
     async fn ended(&mut self) -> io::Result<u8> {
-        self.supervised.ended().await
+        self.guarded.ended().await
     }
 }
 
 impl Task for CommandTask<'_> {
     async fn idle(&mut self) -> io::Result<Infallible> {
-        self.supervised.reap_orphans().await
-    }
-
-    fn exit_status_for(&self, signal: Signal) -> Option<u8> {
-        ends_waiting(signal).then(|| status_of(signal))
+        self.guarded.reap_orphans().await
     }
 
     async fn service_ttl(&self) -> Option<Duration> {
@@ -164,16 +160,16 @@ impl Task for CommandTask<'_> {
 
     fn prepare(&mut self, lease: HexId) -> Result<(), Failure> {
         let socket = self.client.socket();
-        self.supervised.prepare(self.command, socket, lease).map_err(cannot_start)
+        self.guarded.prepare(self.command, socket, lease).map_err(cannot_start)
     }
 
     fn report_waiting(&mut self, position: u64, holders: &[Place]) {
         let line = waiting_line(position, holders);
-        self.notices.print_note(&format!("\"{}\": {line}", escaped(self.name)));
+        self.reporter.print_note(&format!("\"{}\": {line}", escaped(self.name)));
     }
 
-    fn report_obstacle(&mut self, reason: &str) {
-        self.notices.print_note(&format!("waiting; {reason}"));
+    fn report_unmet(&mut self, reason: &str) {
+        self.reporter.print_note(&format!("waiting; {reason}"));
     }
 
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
@@ -189,7 +185,7 @@ impl Task for CommandTask<'_> {
             ("QUORUMD_TOKEN", token.as_ref()),
         ];
         environment.extend(self.variables.iter().map(|(name, value)| (*name, &**value)));
-        self.supervised
+        self.guarded
             .start(self.command, &environment, io::stdin().as_fd(), Some(hold))
             .map_err(cannot_start)
     }
@@ -205,7 +201,7 @@ impl Task for CommandTask<'_> {
                 if is_lost {
                     let name = escaped(self.name);
                     let line = format!("\"{name}\" was lost and the command has been stopped");
-                    self.notices.print_note(&line);
+                    self.reporter.print_note(&line);
                     status = HOLD_LOST;
                 }
                 if !restarts || was_asked || status == 0 {
@@ -221,7 +217,7 @@ impl Task for CommandTask<'_> {
             self.pauses = PAUSES;
         }
         let pause = self.pauses.pause();
-        self.notices.print_note(&format!("restarting in {} ms: {reason}", pause.as_millis()));
+        self.reporter.print_note(&format!("restarting in {} ms: {reason}", pause.as_millis()));
         Ok(Next::Again(pause))
     }
 }

@@ -1,7 +1,7 @@
 //! Finds, signals and reaps all descendants of a process, even those that left its process group or
 //! session.
 //!
-//! The callers, `guard.rs` and `supervise.rs`, are subreapers (PR_SET_CHILD_SUBREAPER). So a
+//! The callers, `guard.rs` and `guarded.rs`, are subreapers (PR_SET_CHILD_SUBREAPER). So a
 //! process whose parent has ended is still their descendant.
 
 use std::collections::BTreeMap;

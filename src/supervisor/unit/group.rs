@@ -54,9 +54,9 @@ impl UnitGroup {
     }
 
     /// Returns the present [`UnitGroup::stop_time`], or `None` if systemd does not answer.
-    pub(crate) async fn ask_stop_time(&self) -> Option<Duration> {
+    pub(crate) async fn read_stop_time(&self) -> Option<Duration> {
         self.learn_default_stop_timeout().await;
-        self.look().await.map(|_| self.stop_time())
+        self.read_states().await.map(|_| self.stop_time())
     }
 
     async fn learn_default_stop_timeout(&self) {
@@ -89,7 +89,7 @@ impl UnitGroup {
         };
         let mut reported = String::new();
         loop {
-            let units = self.look().await.unwrap_or_default();
+            let units = self.read_states().await.unwrap_or_default();
             if let Some(first) = units.first().filter(|first| first.is_at_rest()) {
                 return first.end(has_started);
             }
@@ -122,7 +122,7 @@ impl UnitGroup {
     /// Stops the units if somebody else has started one of them, and returns a report about it.
     pub(crate) async fn stop_strays(&self) -> Option<String> {
         self.learn_default_stop_timeout().await;
-        let units = self.look().await?;
+        let units = self.read_states().await?;
         if let Job::Is(_) = self.job {
             // A stop would also cancel the starts that wait for this process to be ready.
             return None;
@@ -137,7 +137,7 @@ impl UnitGroup {
     /// the unit of this process, if that is a part of the first one.
     pub(crate) async fn stop(&self) {
         loop {
-            if let Some(units) = self.look().await {
+            if let Some(units) = self.read_states().await {
                 let next = next_to_stop(&units);
                 if next.is_empty() {
                     return;
@@ -152,7 +152,7 @@ impl UnitGroup {
 
     /// Returns the present states, with that of [`Job::Runs`] first. Returns `None` if systemd does
     /// not answer.
-    async fn look(&self) -> Option<Vec<UnitState>> {
+    async fn read_states(&self) -> Option<Vec<UnitState>> {
         let mut asked = vec![self.name().to_owned()];
         let mut found: Vec<UnitState> = Vec::new();
         while found.len() < asked.len() {

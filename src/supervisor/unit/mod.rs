@@ -21,15 +21,14 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use self::group::{Job, UnitGroup};
-use self::notes::Notes;
+use self::notes::RuntimeDir;
 use self::systemctl::Killer;
 use super::candidate::Candidate;
 use super::exit::{Failure, HOLD_LOST, SUCCESS};
 use super::machine::{Cause, Event, Outcome, Supervisor};
-use super::notices::Notices;
+use super::reporter::Reporter;
 use super::rounds::{Next, Task};
 use super::runner::{Runner, Work};
-use super::signals::asks_to_end;
 use super::timing::{UNITS_TTL_MIN, WorkKind, units_ttl};
 use super::watchdog::{Watchdog, report};
 use crate::client::{BootInstant, Client, DurationText, Hold, Place};
@@ -49,14 +48,14 @@ pub(crate) async fn run_unit(
     notes: Option<PathBuf>,
     pause: Option<Duration>,
 ) -> Result<u8, Failure> {
-    let notices = &Notices::start();
-    let mut runner = Runner::new(client, notices)?;
+    let reporter = &Reporter::start();
+    let mut runner = Runner::new(client, reporter)?;
     notify(&[NotifyState::Status("starting")]);
     let _watchdog = Watchdog::start(candidate.request.ttl().or(Some(UNITS_TTL_MIN)));
     if notes.is_none() {
-        notices.print_note("no --notes: if this process is killed, nothing stops its unit");
+        reporter.print_note("no --notes: if this process is killed, nothing stops its unit");
     }
-    let notes = Notes::new(notes);
+    let notes = RuntimeDir::new(notes);
     if stop_leftovers(&mut runner, &notes).await?.is_some() {
         return Ok(SUCCESS);
     }
@@ -65,24 +64,24 @@ pub(crate) async fn run_unit(
     }
     let units = UnitGroup::new(job);
     let pause = pause.unwrap_or(PAUSE_DEFAULT);
-    let mut task = UnitTask { pause, ..UnitTask::new(&units, &notes, notices) };
+    let mut task = UnitTask { pause, ..UnitTask::new(&units, &notes, reporter) };
     candidate.make_service();
     runner.run_rounds(candidate, &mut task).await
 }
 
 /// Runs `unit-stop`, the guard of a unit.
 pub(crate) async fn guard_unit(client: &Client, notes: Option<PathBuf>) -> Result<u8, Failure> {
-    stop_leftovers(&mut Runner::new(client, &Notices::start())?, &Notes::new(notes)).await?;
+    stop_leftovers(&mut Runner::new(client, &Reporter::start())?, &RuntimeDir::new(notes)).await?;
     Ok(SUCCESS)
 }
 
 /// Stops what an earlier process has left running, and releases its lock. Returns a signal that has
 /// asked for the end meanwhile.
-async fn stop_leftovers(runner: &mut Runner<'_>, notes: &Notes) -> io::Result<Option<Signal>> {
+async fn stop_leftovers(runner: &mut Runner<'_>, notes: &RuntimeDir) -> io::Result<Option<Signal>> {
     let Some(note) = notes.read()? else { return Ok(None) };
     let units = UnitGroup::new(note.job);
     let phase = Phase::Running(Box::pin(pending()));
-    let mut task = UnitTask { phase, ..UnitTask::new(&units, notes, runner.notices) };
+    let mut task = UnitTask { phase, ..UnitTask::new(&units, notes, runner.reporter) };
     let mut supervisor = Supervisor::new(task.kind());
     supervisor.handle(BootInstant::now(), Event::SupervisorEnded);
     let outcome = runner.adopt(supervisor, note.hold, &mut task, pending()).await?;
@@ -103,8 +102,8 @@ enum Phase<'a> {
 
 struct UnitTask<'a> {
     units: &'a UnitGroup,
-    notes: &'a Notes,
-    notices: &'a Notices,
+    notes: &'a RuntimeDir,
+    reporter: &'a Reporter,
     /// How long the other hosts go first.
     pause: Duration,
     phase: Phase<'a>,
@@ -115,11 +114,11 @@ struct UnitTask<'a> {
 }
 
 impl<'a> UnitTask<'a> {
-    fn new(units: &'a UnitGroup, notes: &'a Notes, notices: &'a Notices) -> Self {
+    fn new(units: &'a UnitGroup, notes: &'a RuntimeDir, reporter: &'a Reporter) -> Self {
         Self {
             units,
             notes,
-            notices,
+            reporter,
             pause: PAUSE_DEFAULT,
             phase: Phase::Idle(Box::pin(units.keep_stopped())),
             killer: Killer::default(),
@@ -133,10 +132,10 @@ impl<'a> UnitTask<'a> {
             return;
         }
         if let Err(error) = self.notes.forbid_starts() {
-            self.notices.print_note(&format!("cannot forbid further starts: {error}"));
+            self.reporter.print_note(&format!("cannot forbid further starts: {error}"));
         }
         self.phase = Phase::Stopping(Box::pin(self.units.stop()));
-        report(self.notices, &format!("stopping {}: {reason}", self.units.name()));
+        report(self.reporter, &format!("stopping {}: {reason}", self.units.name()));
         self.last_stop = Some(reason);
     }
 
@@ -149,7 +148,7 @@ impl<'a> UnitTask<'a> {
 
     fn report_status(&self) {
         let last = self.last_stop.as_ref().map(|reason| format!(" (last on this host: {reason})"));
-        report(self.notices, &format!("{}{}", self.status, last.unwrap_or_default()));
+        report(self.reporter, &format!("{}{}", self.status, last.unwrap_or_default()));
     }
 }
 
@@ -212,15 +211,11 @@ impl Task for UnitTask<'_> {
         }
     }
 
-    fn exit_status_for(&self, signal: Signal) -> Option<u8> {
-        asks_to_end(signal).then_some(SUCCESS)
-    }
-
     async fn service_ttl(&self) -> Option<Duration> {
-        Some(units_ttl(self.units.ask_stop_time().await.unwrap_or(Duration::MAX)))
+        Some(units_ttl(self.units.read_stop_time().await.unwrap_or(Duration::MAX)))
     }
 
-    fn report_obstacle(&mut self, reason: &str) {
+    fn report_unmet(&mut self, reason: &str) {
         self.last_stop.take_if(|last| last == reason);
         self.set_status(format!("waiting; {reason}"));
     }
@@ -234,19 +229,19 @@ impl Task for UnitTask<'_> {
     }
 
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
-        let Self { units, notes, notices, .. } = *self;
+        let Self { units, notes, reporter, .. } = *self;
         let (token, lease, ttl) = (hold.token(), hold.lease(), hold.ttl());
         notes.write(&units.job, hold)?;
         self.status = format!("held, token {token}, lease {lease}");
         self.killer = Killer::default();
         let held = self.status.clone();
-        report(notices, &format!("{held}; starting {}", units.name()));
+        report(reporter, &format!("{held}; starting {}", units.name()));
         self.phase = Phase::Running(Box::pin(async move {
             if let Some(line) = units.stop_strays().await {
-                notices.print_note(&line);
+                reporter.print_note(&line);
             }
             if let Some(advice) = stop_time_advice(units.name(), units.stop_time(), ttl) {
-                notices.print_note(&advice);
+                reporter.print_note(&advice);
             }
             if let Err(error) = notes.allow_starts(token, lease) {
                 return format!("cannot write the token: {error}");
@@ -255,7 +250,7 @@ impl Task for UnitTask<'_> {
                 notify(&[NotifyState::Ready, NotifyState::Status(&held)]);
                 return pending().await;
             }
-            units.run(|state| report(notices, &format!("{held}; {state}"))).await
+            units.run(|state| report(reporter, &format!("{held}; {state}"))).await
         }));
         Ok(())
     }
@@ -264,7 +259,7 @@ impl Task for UnitTask<'_> {
         self.notes.remove();
         match round {
             Ok(Outcome { signal: Some(_), .. }) => {
-                report(self.notices, &format!("{} has stopped on this host", self.units.name()));
+                report(self.reporter, &format!("{} has stopped on this host", self.units.name()));
                 Ok(Next::Exit(SUCCESS))
             }
             // systemd restarts this unit.

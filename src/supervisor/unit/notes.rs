@@ -13,7 +13,7 @@ use super::group::Job;
 use crate::client::{HexId, Hold, HoldNote};
 use crate::support::os::replace_file;
 
-/// The [`Note`]. After an upgrade, the next version reads it.
+/// The [`UnitNote`]. After an upgrade, the next version reads it.
 const NOTE: &str = "held.json";
 /// The fencing token, for `EnvironmentFile=`. It stays until the units have stopped, because
 /// systemd reads it again for `ExecStop=`.
@@ -22,21 +22,21 @@ const STOPPING: &str = "stopping";
 
 /// What `unit-stop` must know.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Note {
+pub(crate) struct UnitNote {
     pub(crate) job: Job,
     pub(crate) hold: HoldNote,
 }
 
 /// The directory with the note. `None`: no note is written.
 #[derive(Debug)]
-pub(crate) struct Notes(Option<PathBuf>);
+pub(crate) struct RuntimeDir(Option<PathBuf>);
 
-impl Notes {
+impl RuntimeDir {
     pub(crate) fn new(directory: Option<PathBuf>) -> Self {
         Self(directory)
     }
 
-    pub(crate) fn read(&self) -> io::Result<Option<Note>> {
+    pub(crate) fn read(&self) -> io::Result<Option<UnitNote>> {
         let Some(directory) = &self.0 else { return Ok(None) };
         match fs::read(directory.join(NOTE)) {
             Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
@@ -46,7 +46,7 @@ impl Notes {
     }
 
     pub(crate) fn write(&self, job: &Job, hold: &Hold) -> io::Result<()> {
-        let note = Note { job: job.clone(), hold: hold.note() };
+        let note = UnitNote { job: job.clone(), hold: hold.note() };
         self.replace(NOTE, &serde_json::to_vec(&note)?)
     }
 
@@ -68,7 +68,7 @@ impl Notes {
 
     pub(crate) fn remove(&self) {
         if let Some(directory) = &self.0 {
-            // In this order no start is allowed in between, and an heir finishes the removal.
+            // In this order no start is allowed in between, and a guard finishes the removal.
             for name in [ENVIRONMENT, STOPPING, NOTE] {
                 // A file may be missing.
                 let _ = fs::remove_file(directory.join(name));
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn a_damaged_note_is_an_error_and_a_missing_one_is_not() {
         let directory = tempfile::tempdir().unwrap();
-        let notes = Notes(Some(directory.path().to_owned()));
+        let notes = RuntimeDir(Some(directory.path().to_owned()));
         assert!(notes.read().unwrap().is_none());
         let note = r#"{"job":{"runs":"backup.service"},"hold":{"name":{"key":"l"},"token":7,
             "lease":"1f","ttl_ms":15000,"valid_until_us":7250000}}"#;

@@ -8,12 +8,12 @@ use rustix::process::Signal;
 use super::Activity;
 use super::changes::UnitChanges;
 use super::group::UnitGroup;
-use super::notes::{ENVIRONMENT, Notes};
+use super::notes::{ENVIRONMENT, RuntimeDir};
 use super::systemctl::{self, Killer};
 use crate::client::Hold;
 use crate::supervisor::exit::{FAILED, SUCCESS};
 use crate::supervisor::machine::Cause;
-use crate::supervisor::notices::Notices;
+use crate::supervisor::reporter::Reporter;
 use crate::supervisor::runner::Work;
 use crate::supervisor::signals::status_of;
 use crate::supervisor::timing::WorkKind;
@@ -21,7 +21,7 @@ use crate::support::os::replace_file;
 
 pub(crate) struct UnitRun<'a> {
     units: &'a UnitGroup,
-    pub(crate) notes: Notes,
+    pub(crate) notes: RuntimeDir,
     killer: Killer,
     /// Runs or stops the units. Ends with the exit status, when none of them runs.
     activity: Activity<'a, io::Result<u8>>,
@@ -34,14 +34,14 @@ impl<'a> UnitRun<'a> {
         directory: &Path,
         hold: &Hold,
         (name, value): (&str, String),
-        notices: &'a Notices,
+        reporter: &'a Reporter,
     ) -> io::Result<Self> {
-        let notes = Notes::new(Some(directory.to_owned()));
+        let notes = RuntimeDir::new(Some(directory.to_owned()));
         notes.write(&units.job, hold)?;
         let (lease, token) = (hold.lease(), hold.token());
         let lines = format!("{name}={value}\nQUORUMD_LEASE={lease}\nQUORUMD_TOKEN={token}\n");
         replace_file(&directory.join(ENVIRONMENT), 0o600, lines.as_bytes())?;
-        let activity = Box::pin(run_to_end(units, notices));
+        let activity = Box::pin(run_to_end(units, reporter));
         Ok(Self { units, notes, killer: Killer::default(), activity })
     }
 }
@@ -76,9 +76,9 @@ impl Work for UnitRun<'_> {
 }
 
 /// Starts a service of any type, and waits until it has done its work.
-async fn run_to_end(units: &UnitGroup, notices: &Notices) -> io::Result<u8> {
+async fn run_to_end(units: &UnitGroup, reporter: &Reporter) -> io::Result<u8> {
     if let Some(line) = units.stop_strays().await {
-        notices.print_note(&line);
+        reporter.print_note(&line);
     }
     let mut changes = UnitChanges::new();
     let has_started = systemctl::start(units.name()).await?;
@@ -90,7 +90,7 @@ async fn run_to_end(units: &UnitGroup, notices: &Notices) -> io::Result<u8> {
             _ => changes.next().await,
         }
     };
-    notices.print_note(&state.end(has_started));
+    reporter.print_note(&state.end(has_started));
     units.stop().await;
     if systemctl::is_shutting_down().await {
         return Ok(status_of(Signal::TERM));

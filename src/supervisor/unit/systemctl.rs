@@ -1,7 +1,7 @@
 //! Starts, stops and kills systemd units with systemctl(1).
 //!
 //! As root, systemctl connects to systemd directly and needs no message bus. Only `start --wait`
-//! needs one. `unit_group.rs` decides when to start and stop which unit.
+//! needs one. `group.rs` decides when to start and stop which unit.
 
 use std::io;
 use std::process::Stdio;

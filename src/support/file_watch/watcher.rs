@@ -38,7 +38,7 @@ const ARM_ATTEMPTS_MAX: usize = 5;
 ///   [`FileWatch::changed`] misses nothing.
 pub struct FileWatch {
     paths: Vec<PathBuf>,
-    shared: Arc<Shared>,
+    shared: Arc<WatchState>,
     /// `None` if the system gave no watcher. Then only the silence wakes the reader.
     watcher: Option<RecommendedWatcher>,
     armed: BTreeMap<PathBuf, FileId>,
@@ -50,7 +50,7 @@ pub struct FileWatch {
 
 /// State that the thread of the watcher and the waiting task share.
 #[derive(Default)]
-struct Shared {
+struct WatchState {
     /// Holds a permit if an event has arrived since the task last looked.
     signal: Notify,
     /// True if a watched directory was moved or removed, which ends its watch. A new directory may
@@ -190,7 +190,7 @@ impl FileWatch {
     }
 }
 
-impl Shared {
+impl WatchState {
     /// The thread of the watcher calls this for each event. An error means that events were lost.
     fn told(&self, event: notify::Result<Event>) {
         let event = event.unwrap_or_else(|_| Event::new(EventKind::Other));

@@ -4,17 +4,16 @@ use std::fs;
 use std::io::Read as _;
 use std::path::Path;
 
-use crate::support::os::decode_text;
-
 use super::report::{ConfigError, Finding};
 use super::section::Report;
-use super::source::{self, LineColumn, Node, Place};
+use super::source::{self, LineColumn, Node, NodeIndex};
 use super::typos;
+use crate::support::os::decode_text;
 
 /// Longest file in bytes: a thousand members take a tenth of it.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
 /// Most mistakes that are reported at once.
-const MISTAKES_MAX: usize = 100;
+const ERRORS_MAX: usize = 100;
 
 /// Reads the file at `path` with `read`. Returns the result and the warnings, in the order of the
 /// file.
@@ -46,7 +45,7 @@ pub fn parse<T>(
         found.sort_by_key(|(place, _)| *place);
         let finding =
             |((line, column), message)| Finding { file: file.to_owned(), line, column, message };
-        found.into_iter().take(MISTAKES_MAX).map(finding).collect()
+        found.into_iter().take(ERRORS_MAX).map(finding).collect()
     };
     let invalid = |found| ConfigError::Invalid(findings(found));
     if bytes.len() > FILE_BYTES_MAX {
@@ -62,26 +61,26 @@ pub fn parse<T>(
     })?;
     let mut report = Report::default();
     let result = read(&root, directory, &mut report);
-    let placed = |mut found: Vec<(Place, String)>| {
+    let placed = |mut found: Vec<(NodeIndex, String)>| {
         found.sort();
-        found.truncate(MISTAKES_MAX);
+        found.truncate(ERRORS_MAX);
         found.into_iter().map(|(at, message)| (source::locate(text, at), message))
     };
-    match result.filter(|_| report.mistakes.is_empty()) {
+    match result.filter(|_| report.errors.is_empty()) {
         Some(result) => {
             let warnings = placed(report.warnings).chain(typos::odd_characters(text));
             Ok((result, findings(warnings.collect())))
         }
-        None => Err(invalid(with_causes(text, placed(report.mistakes).collect()))),
+        None => Err(invalid(with_causes(text, placed(report.errors).collect()))),
     }
 }
 
 /// Adds the slips of typing in `text`, which replace the mistakes in their lines.
-fn with_causes(text: &str, mut mistakes: Vec<(LineColumn, String)>) -> Vec<(LineColumn, String)> {
-    for cause in typos::causes(text).take(MISTAKES_MAX) {
+fn with_causes(text: &str, mut errors: Vec<(LineColumn, String)>) -> Vec<(LineColumn, String)> {
+    for cause in typos::causes(text).take(ERRORS_MAX) {
         let ((line, _), _) = cause;
-        mistakes.retain(|((other, _), _)| *other != line);
-        mistakes.push(cause);
+        errors.retain(|((other, _), _)| *other != line);
+        errors.push(cause);
     }
-    mistakes
+    errors
 }

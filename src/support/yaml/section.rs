@@ -2,16 +2,15 @@
 //!
 //! The caller decides which keys a section has.
 
-use crate::base::Span;
-
-use super::source::{Node, Place, Value};
+use super::source::{Node, NodeIndex, Value};
 use super::{typos, values};
+use crate::base::Span;
 
 /// The mistakes and warnings found so far, each with its place.
 #[derive(Debug, Default)]
 pub struct Report {
-    pub mistakes: Vec<(Place, String)>,
-    pub warnings: Vec<(Place, String)>,
+    pub errors: Vec<(NodeIndex, String)>,
+    pub warnings: Vec<(NodeIndex, String)>,
 }
 
 /// The value of one key. `Bad` means that the value is invalid and was already reported.
@@ -19,7 +18,7 @@ pub struct Report {
 pub enum Setting<T> {
     Absent,
     Bad,
-    Given(Place, T),
+    Given(NodeIndex, T),
 }
 
 impl<T> Setting<T> {
@@ -31,7 +30,7 @@ impl<T> Setting<T> {
         }
     }
 
-    pub fn given(&self) -> Option<(Place, &T)> {
+    pub fn given(&self) -> Option<(NodeIndex, &T)> {
         match self {
             Self::Given(at, value) => Some((*at, value)),
             Self::Absent | Self::Bad => None,
@@ -56,7 +55,7 @@ impl<'a> Section<'a> {
             None | Some((_, Value::Null)) => &[],
             Some((at, value)) => {
                 let what = if path.is_empty() { "the file" } else { path };
-                report.mistakes.push((
+                report.errors.push((
                     at,
                     format!("`{what}` must be a section with keys; found {}", found(value)),
                 ));
@@ -167,14 +166,14 @@ impl<'a> Section<'a> {
         self.take(key).map_or(Setting::Absent, |node| match parse(&node.value) {
             Ok(value) => Setting::Given(node.at, value),
             Err(expected) if unquoted(&node.value).is_some_and(|value| parse(&value).is_ok()) => {
-                mistake(
+                invalid(
                     &path,
                     node,
                     &format!("{expected}, without quotes or leading zeros"),
                     report,
                 )
             }
-            Err(expected) => mistake(&path, node, &expected, report),
+            Err(expected) => invalid(&path, node, &expected, report),
         })
     }
 
@@ -182,7 +181,7 @@ impl<'a> Section<'a> {
     pub fn refuse(&mut self, key: &'static str, why: &str, report: &mut Report) {
         self.refused.push(key);
         let found = self.pairs.iter().find(|(node, _)| is_text(node, key));
-        report.mistakes.extend(found.map(|(node, _)| (node.at, format!("`{key}` {why}"))));
+        report.errors.extend(found.map(|(node, _)| (node.at, format!("`{key}` {why}"))));
     }
 
     /// Reports the keys that are unknown or appear twice.
@@ -199,7 +198,7 @@ impl<'a> Section<'a> {
                 if let Some((known, _)) = name.split_once([':', '='])
                     && self.known.contains(&known)
                 {
-                    report.mistakes.push((key.at, typos::needs_space(known)));
+                    report.errors.push((key.at, typos::needs_space(known)));
                     continue;
                 }
                 let place = if self.path.is_empty() {
@@ -209,7 +208,7 @@ impl<'a> Section<'a> {
                 };
                 let mut known = self.known.clone();
                 known.sort_unstable();
-                report.mistakes.push((
+                report.errors.push((
                     key.at,
                     format!("unknown key `{name}`; known {place}: {}", known.join(", ")),
                 ));
@@ -217,7 +216,7 @@ impl<'a> Section<'a> {
             };
             if self.pairs.iter().take(index).any(|(other, _)| is_text(other, known)) {
                 let path = self.path_of(known);
-                report.mistakes.push((key.at, format!("`{path}` appears twice")));
+                report.errors.push((key.at, format!("`{path}` appears twice")));
             }
         }
     }
@@ -232,17 +231,17 @@ pub fn read_text<T>(
     let Some(text) = node.text() else {
         // The error about an empty text describes what is expected.
         let expected = parse("").err().unwrap_or_else(|| "text, in quotes".to_owned());
-        return mistake(path, node, &expected, report);
+        return invalid(path, node, &expected, report);
     };
     match parse(text) {
         Ok(value) => Setting::Given(node.at, value),
-        Err(expected) => mistake(path, node, &expected, report),
+        Err(expected) => invalid(path, node, &expected, report),
     }
 }
 
-pub fn mistake<T>(path: &str, node: &Node, expected: &str, report: &mut Report) -> Setting<T> {
+pub fn invalid<T>(path: &str, node: &Node, expected: &str, report: &mut Report) -> Setting<T> {
     let found = found(&node.value);
-    report.mistakes.push((node.at, format!("`{path}` must be {expected}; found {found}")));
+    report.errors.push((node.at, format!("`{path}` must be {expected}; found {found}")));
     Setting::Bad
 }
 

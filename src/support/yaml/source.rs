@@ -27,12 +27,12 @@ const BRACKETS_MAX: usize = 1_000;
 
 /// Identifies one node of a tree: its number in the order in which the parser reads the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place(usize);
+pub struct NodeIndex(usize);
 
 /// One value of the file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    pub at: Place,
+    pub at: NodeIndex,
     pub value: Value,
     /// The spelling of a number or truth value, such as `1.10` or `0x10`.
     spelling: Option<String>,
@@ -48,7 +48,7 @@ impl Node {
     }
 
     /// Returns the numbers and truth values of this tree.
-    fn into_spelled(self) -> BTreeMap<Place, Value> {
+    fn into_spelled(self) -> BTreeMap<NodeIndex, Value> {
         let (mut spelled, mut ahead) = (BTreeMap::new(), vec![self]);
         while let Some(Self { at, value, .. }) = ahead.pop() {
             match value {
@@ -126,7 +126,7 @@ fn too_deep(text: &str) -> Option<usize> {
 }
 
 /// Returns the line and column of `place` in `text`.
-pub fn locate(text: &str, place: Place) -> LineColumn {
+pub fn locate(text: &str, place: NodeIndex) -> LineColumn {
     match read(text, Some(place), &BTreeMap::new()) {
         Ok(_) => (1, 1),
         Err(error) => error.location().map_or((1, 1), |l| (l.line(), l.column())),
@@ -135,8 +135,8 @@ pub fn locate(text: &str, place: Place) -> LineColumn {
 
 fn read(
     text: &str,
-    stop_at: Option<Place>,
-    spelled: &BTreeMap<Place, Value>,
+    stop_at: Option<NodeIndex>,
+    spelled: &BTreeMap<NodeIndex, Value>,
 ) -> Result<Node, serde_yaml::Error> {
     let (count, text_bytes) = (Cell::new(0), Cell::new(0));
     NodeSeed { count: &count, text_bytes: &text_bytes, stop_at, spelled }
@@ -148,16 +148,16 @@ fn read(
 struct NodeSeed<'a> {
     count: &'a Cell<usize>,
     text_bytes: &'a Cell<usize>,
-    stop_at: Option<Place>,
+    stop_at: Option<NodeIndex>,
     /// The values of the nodes whose spelling is wanted.
-    spelled: &'a BTreeMap<Place, Value>,
+    spelled: &'a BTreeMap<NodeIndex, Value>,
 }
 
 impl<'de> DeserializeSeed<'de> for NodeSeed<'_> {
     type Value = Node;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, from: D) -> Result<Node, D::Error> {
-        let at = Place(self.count.get());
+        let at = NodeIndex(self.count.get());
         self.count.set(at.0 + 1);
         let visitor = NodeVisitor { seed: self, at };
         let Some(value) = self.spelled.get(&at).cloned() else {
@@ -172,7 +172,7 @@ impl<'de> DeserializeSeed<'de> for NodeSeed<'_> {
 
 struct NodeVisitor<'a> {
     seed: NodeSeed<'a>,
-    at: Place,
+    at: NodeIndex,
 }
 
 impl NodeVisitor<'_> {

@@ -16,8 +16,7 @@ use super::doctor::{ConfigArgs, collect, output_of, page};
 use super::findings::findings;
 use crate::ctl::session::{Session, VERSION};
 use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::support::os::rfc3339;
-use crate::support::os::{replace_file, since_1970};
+use crate::support::os::{replace_file, rfc3339, since_1970};
 use crate::support::terminal::escaped;
 
 /// Prints the recent messages of the daemon. It writes those of the level `info` with the priority

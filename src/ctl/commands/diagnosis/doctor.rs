@@ -72,17 +72,17 @@ pub fn page(findings: &[Finding]) -> String {
 /// Fails if this user is not an administrator.
 pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Failure> {
     // This request has a short time limit, because a daemon that hangs answers none.
-    let answer = match client.status().await {
+    let response = match client.status().await {
         // It is not among the members, which would not answer it either.
         Ok(status) if status.state == NodeState::Removed => Ok(alone(status)),
         Ok(status) => match client.cluster().await {
             // While it starts, the daemon knows only itself.
             Err(error) if error.code() == Some(Code::NotReady) => Ok(alone(status)),
-            answer => answer,
+            response => response,
         },
         Err(error) => Err(error),
     };
-    let cluster = match answer {
+    let cluster = match response {
         Ok(cluster) => Ok(cluster),
         Err(Error::Connect { socket, source })
             if source.kind() != io::ErrorKind::PermissionDenied =>

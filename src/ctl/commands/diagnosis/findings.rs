@@ -87,7 +87,7 @@ pub(crate) fn findings(facts: &Facts) -> Vec<Finding> {
 
 /// Where to run the command of a health code.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum RunOn {
     /// On every host.
     Any,
     /// On the host that has the problem.
@@ -97,59 +97,59 @@ enum Place {
 /// Each code in the health of a node, except `peer_unreachable`, with the reason why it matters and
 /// the command that helps.
 #[rustfmt::skip]
-const HEALTH: &[(&str, &str, Place, &str)] = &[
+const HEALTH: &[(&str, &str, RunOn, &str)] = &[
     ("access_empty", "more users than you meant may read and write all keys",
-        Place::There, "quorumd check"),
+        RunOn::There, "quorumd check"),
     ("ca_expires", "without a valid authority, no member can connect to another",
-        Place::Any, "quorumctl ca rotate"),
+        RunOn::Any, "quorumctl ca rotate"),
     ("ca_missing", "no host can join, and the cluster stops when its certificates expire",
-        Place::Any, "quorumctl ca status"),
+        RunOn::Any, "quorumctl ca status"),
     ("ca_on_learner", "with this learner, an attacker could create certificates",
-        Place::Any, "quorumctl ca status"),
-    ("ca_outdated", "the host cannot sign certificates", Place::Any, "quorumctl ca status"),
+        RunOn::Any, "quorumctl ca status"),
+    ("ca_outdated", "the host cannot sign certificates", RunOn::Any, "quorumctl ca status"),
     ("ca_rotation_stuck", "the old authority stays trusted",
-        Place::There, "quorumd check"),
-    ("ca_unusable", "the host cannot sign certificates", Place::There, "quorumd check"),
+        RunOn::There, "quorumd check"),
+    ("ca_unusable", "the host cannot sign certificates", RunOn::There, "quorumd check"),
     ("certificate_expires", "with an expired certificate, the node cannot connect to any member",
-        Place::Any, "quorumctl ca status"),
-    ("change_waits", "no other change of the members can begin", Place::Any, "quorumctl members"),
+        RunOn::Any, "quorumctl ca status"),
+    ("change_waits", "no other change of the members can begin", RunOn::Any, "quorumctl members"),
     ("clock_behind", "the node refuses the certificates of other members",
-        Place::There, "timedatectl set-ntp true"),
+        RunOn::There, "timedatectl set-ntp true"),
     ("disk_full", "the host cannot lead, and may fall behind",
-        Place::There, "journalctl --vacuum-size=500M"),
+        RunOn::There, "journalctl --vacuum-size=500M"),
     ("disk_low", "writes will be refused when the disk is full",
-        Place::There, "journalctl --vacuum-size=500M"),
+        RunOn::There, "journalctl --vacuum-size=500M"),
     ("draining", "programs on that host lose their access to the cluster",
-        Place::There, "systemctl start quorumd"),
-    ("etcd_alarm", "programs for etcd cannot write", Place::Any, "etcdctl alarm disarm"),
+        RunOn::There, "systemctl start quorumd"),
+    ("etcd_alarm", "programs for etcd cannot write", RunOn::Any, "etcdctl alarm disarm"),
     ("key_exposed", "other users of that host could take control of the node or the cluster",
-        Place::There, "quorumd check"),
+        RunOn::There, "quorumd check"),
     ("leases_nearly_full", "at the limit, nobody can get a lock or a lease",
-        Place::Any, "quorumctl lease list"),
+        RunOn::Any, "quorumctl lease list"),
     ("member_file", "after the loss of its data, the host could found a second cluster",
-        Place::Any, "quorumctl members"),
-    ("no_leader", "nobody can write or get a lock", Place::Any, "quorumctl status --cluster"),
+        RunOn::Any, "quorumctl members"),
+    ("no_leader", "nobody can write or get a lock", RunOn::Any, "quorumctl status --cluster"),
     ("not_ready", "programs on that host may read old data",
-        Place::There, "journalctl -u quorumd -n 50"),
+        RunOn::There, "journalctl -u quorumd -n 50"),
     ("reboot_overdue", "the host keeps its slot, so that others cannot reboot",
-        Place::Any, "quorumctl reboot list"),
+        RunOn::Any, "quorumctl reboot list"),
     ("reload_failed", "the daemon could not start again with these files",
-        Place::There, "quorumd check"),
+        RunOn::There, "quorumd check"),
     ("removed", "programs on that host cannot use the cluster",
-        Place::There, "systemctl disable --now quorumd.socket quorumd.service"),
+        RunOn::There, "systemctl disable --now quorumd.socket quorumd.service"),
     ("snapshot_refused", "a member cannot catch up with the others",
-        Place::There, "journalctl -u quorumd -n 50"),
+        RunOn::There, "journalctl -u quorumd -n 50"),
     ("starting", "programs on that host cannot use the cluster yet",
-        Place::There, "journalctl -u quorumd -n 50"),
+        RunOn::There, "journalctl -u quorumd -n 50"),
     ("store_nearly_full", "at the limit, only reads and deletions work",
-        Place::Any, "quorumctl list --keys-only"),
+        RunOn::Any, "quorumctl list --keys-only"),
     ("waiting_to_be_added", "programs on that host cannot use the cluster yet",
-        Place::There, "quorumctl status"),
+        RunOn::There, "quorumctl status"),
 ];
 
 /// A code of a later version.
-const UNKNOWN: (&str, &str, Place, &str) =
-    ("", "a newer version of quorumd knows this problem", Place::There, "quorumctl status");
+const UNKNOWN: (&str, &str, RunOn, &str) =
+    ("", "a newer version of quorumd knows this problem", RunOn::There, "quorumctl status");
 
 /// Reports problems that the members know themselves. Members with the same problem share a
 /// finding.
@@ -167,7 +167,7 @@ fn health(facts: &Facts) -> Vec<Finding> {
             what: format!("{}: {}", names(&members), escaped(detail.as_bytes())),
             why: why.to_owned(),
             command: command.to_owned(),
-            hosts: if place == Place::There { members } else { Vec::new() },
+            hosts: if place == RunOn::There { members } else { Vec::new() },
         }
     };
     notes.into_iter().map(finding).collect()

@@ -126,13 +126,13 @@ fn interval(text: &str) -> Result<Duration, String> {
 async fn calendars_of(timer: &str) -> Result<Vec<Calendar>, Failure> {
     let failed = |why: &str| Failure::new(FAILED, format!("cannot ask systemd for {timer}: {why}"));
     let question = ["systemctl", "show", "--value", "--property=TimersCalendar", "--", timer];
-    let answer = output_of(&question).await.map_err(|error| failed(&error.to_string()))?;
-    if !answer.status.success() {
-        return Err(failed(String::from_utf8_lossy(&answer.stderr).trim()));
+    let response = output_of(&question).await.map_err(|error| failed(&error.to_string()))?;
+    if !response.status.success() {
+        return Err(failed(String::from_utf8_lossy(&response.stderr).trim()));
     }
     let wrong = |why| Failure::new(USAGE, format!("{why}: run `systemctl edit {timer}`"));
     // Each line is `{ OnCalendar=EXPRESSION ; next_elapse=TIME }`.
-    let calendars: Vec<Calendar> = String::from_utf8_lossy(&answer.stdout)
+    let calendars: Vec<Calendar> = String::from_utf8_lossy(&response.stdout)
         .lines()
         .filter_map(|line| line.strip_prefix("{ OnCalendar=")?.split(" ; ").next())
         .map(|text| text.parse().map_err(|why| wrong(format!("OnCalendar={text}: {why}"))))

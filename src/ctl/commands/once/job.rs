@@ -14,8 +14,8 @@ use crate::client::{Hold, LockView, StatusAnswer};
 use crate::ctl::json_key::JsonKey;
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{FAILED, Failure, OUTCOME_UNKNOWN, SUCCESS};
-use crate::supervisor::notices::Notices;
-use crate::supervisor::retry::patiently;
+use crate::supervisor::reporter::Reporter;
+use crate::supervisor::retry::retry_unavailable;
 use crate::supervisor::{Program, SingleRun};
 use crate::support::terminal::print_note;
 
@@ -41,17 +41,18 @@ impl Job<'_> {
     /// Runs the job if it is due. Returns the exit status.
     pub(super) async fn run(&self) -> Result<u8, Failure> {
         let called = Timestamp::now();
-        let notices = Notices::start();
+        let reporter = Reporter::start();
         let mut single =
-            SingleRun::new(&self.session.client, &self.session.own, &notices, self.ttl)?;
-        let look = patiently(self.retry_for, async || self.reason_to_leave(called).await);
-        if let Some(reason) = single.unless_signalled(look).await? {
-            tell(&reason);
+            SingleRun::new(&self.session.client, &self.session.own, &reporter, self.ttl)?;
+        let check = retry_unavailable(self.retry_for, async || self.reason_to_leave(called).await);
+        if let Some(reason) = single.unless_signalled(check).await? {
+            note_on_terminal(&reason);
             return Ok(SUCCESS);
         }
         let mut hold = single.lock(&self.key.name, self.retry_for).await?;
         let started = Timestamp::now();
-        let begin = patiently(self.retry_for, async || self.begin(&hold, called, started).await);
+        let begin =
+            retry_unavailable(self.retry_for, async || self.begin(&hold, called, started).await);
         let result = match (single.unless_signalled(begin).await, &self.program) {
             (Ok(Some(run)), Some(program)) if run.state == State::Running => {
                 let since = Instant::now();
@@ -74,7 +75,7 @@ impl Job<'_> {
             )),
             (Ok(run), _) => {
                 let skipped = run.map(|run| format!("skipped {}", run.due));
-                tell(skipped.as_deref().unwrap_or("the job has run meanwhile"));
+                note_on_terminal(skipped.as_deref().unwrap_or("the job has run meanwhile"));
                 Ok(SUCCESS)
             }
             (Err(failure), _) => Err(failure),
@@ -89,7 +90,7 @@ impl Job<'_> {
         let Some(due) = self.schedule.last_due(called, &self.zone(&runs)?) else {
             return Ok(Some("the job has not been due yet".to_owned()));
         };
-        if let Some(Run { due, node, .. }) = runs.settling(due, called, self.guarantee) {
+        if let Some(Run { due, node, .. }) = runs.final_run(due, called, self.guarantee) {
             return Ok(Some(format!("nothing is due: {node} has taken the run for {due}")));
         }
         let node = Some(self.session.client.status().await?.node);
@@ -99,7 +100,7 @@ impl Job<'_> {
             return Ok(Some("the job still runs, and this host already waits for it".to_owned()));
         }
         if let Some(holder) = lock.holders.first().and_then(|place| place.node.as_ref()) {
-            tell(&format!("waiting for the run on {holder}"));
+            note_on_terminal(&format!("waiting for the run on {holder}"));
         }
         Ok(None)
     }
@@ -164,7 +165,7 @@ impl Job<'_> {
         let is_needed = run.state != State::Interrupted;
         let limit = if is_needed { self.retry_for } else { Duration::ZERO };
         let record = async || self.key.update(|runs: &mut Runs| runs.record(run.clone())).await;
-        match patiently(limit, record).await {
+        match retry_unavailable(limit, record).await {
             Err(Failure { message, .. }) if is_needed => Err(Failure::new(
                 OUTCOME_UNKNOWN,
                 format!("the job has ended, but may count as interrupted: {message}"),
@@ -215,7 +216,7 @@ fn timestamp(since_1970_ms: u64) -> Option<Timestamp> {
 }
 
 /// Tells a person why nothing runs. cron would send each such line as a mail.
-fn tell(line: &str) {
+fn note_on_terminal(line: &str) {
     if std::io::stderr().is_terminal() {
         print_note(line);
     }

@@ -83,18 +83,20 @@ pub(super) enum Decision {
 
 impl Runs {
     /// Returns the run after which nothing is left to do for `due`.
-    pub(super) fn settling(
+    pub(super) fn final_run(
         &self,
         due: Timestamp,
         now: Timestamp,
         guarantee: Guarantee,
     ) -> Option<&Run> {
-        self.covering(due, now).filter(|run| !self.must_repeat(run, guarantee))
+        self.latest_run_for(due, now).filter(|run| !self.must_repeat(run, guarantee))
     }
 
     pub(super) fn decide(&self, moment: &Moment, guarantee: Guarantee) -> Decision {
         let Moment { now, started_for, due, forgotten_until } = *moment;
-        if let Some(run) = self.covering(started_for, now).or_else(|| self.covering(due, now)) {
+        if let Some(run) =
+            self.latest_run_for(started_for, now).or_else(|| self.latest_run_for(due, now))
+        {
             let repeats = self.must_repeat(run, guarantee);
             return if repeats { Decision::Run(run.due) } else { Decision::Done };
         }
@@ -110,7 +112,7 @@ impl Runs {
     /// Returns the last run if it was for `due` or later, or else an earlier one for just `due`.
     /// Runs in the future do not count as the last one, because a clock that was a year ahead once
     /// would then stop the job for a year.
-    fn covering(&self, due: Timestamp, now: Timestamp) -> Option<&Run> {
+    fn latest_run_for(&self, due: Timestamp, now: Timestamp) -> Option<&Run> {
         let last = self.runs.iter().find(|run| run.due.duration_since(now) <= CLOCK_DIFFERENCE_MAX);
         last.filter(|run| run.due >= due).or_else(|| self.runs.iter().find(|run| run.due == due))
     }

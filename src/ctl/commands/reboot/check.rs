@@ -5,11 +5,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::client::DurationText;
+use crate::ctl::files::command::Group;
 use crate::ctl::session::duration;
 
 #[derive(Args, Debug)]
@@ -34,18 +34,6 @@ impl HealthCheck {
             Ok(Ok(status)) => Err(format!("the check has failed ({status})")),
             Ok(Err(error)) => Err(format!("cannot run {}: {error}", program.display())),
             Err(_) => Err(format!("the check took more than {}", DurationText(self.check_timeout))),
-        }
-    }
-}
-
-/// Kills a check that is given up with its process group, so that hanging ones do not pile up.
-struct Group(Child);
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        if let Some(leader) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            // This fails if the check ends at this moment.
-            let _ = kill_process_group(leader, Signal::KILL);
         }
     }
 }

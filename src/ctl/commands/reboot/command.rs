@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::check::HealthCheck;
 use super::fleetlock::FleetLock;
-use super::rules::Answer;
+use super::rules::Decision;
 use super::slots::{self, boot_id, group_name, now_ms};
 use crate::client::messages::{Reboot, Reboots};
 use crate::ctl::output::table;
@@ -20,7 +20,7 @@ use crate::ctl::session::{Session, duration};
 use crate::supervisor::exit::{
     CANNOT_RUN, COMMAND_NOT_FOUND, CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS,
 };
-use crate::supervisor::retry::{patiently, unless_signalled};
+use crate::supervisor::retry::{retry_unavailable, unless_signalled};
 use crate::supervisor::signals::Signals;
 use crate::support::os::time_text;
 use crate::support::terminal::{escaped, print_note};
@@ -119,11 +119,12 @@ impl RebootCommand {
 impl Begin {
     async fn run(self, session: &Session) -> Result<(), Failure> {
         let (client, wait) = (&session.client, Wait::new(self.wait));
-        let had_slot =
-            patiently(wait.left(), async || slots::held(client, None).await).await?.is_some();
+        let had_slot = retry_unavailable(wait.left(), async || slots::held(client, None).await)
+            .await?
+            .is_some();
         let ask = async || match slots::ask(client, None, &self.group, self.alert_after).await? {
-            Answer::Wait(obstacle) => Ok(Err(obstacle.to_string())),
-            Answer::Granted => Ok(Ok(())),
+            Decision::Wait(obstacle) => Ok(Err(obstacle.to_string())),
+            Decision::Granted => Ok(Ok(())),
         };
         let taken = unless_signalled(&mut Signals::listen()?, wait.until(ask)).await;
         let result = taken.and_then(|()| self.reboot(session));
@@ -152,7 +153,8 @@ impl Begin {
 impl Finish {
     async fn run(self, session: &Session) -> Result<(), Failure> {
         let (client, wait) = (&session.client, Wait::new(self.wait));
-        let Some(slot) = patiently(wait.left(), async || slots::held(client, None).await).await?
+        let Some(slot) =
+            retry_unavailable(wait.left(), async || slots::held(client, None).await).await?
         else {
             return Ok(session
                 .output
@@ -166,7 +168,7 @@ impl Finish {
         wait.until(async || Ok(self.check.run().await)).await?;
         // If the host has begun another reboot meanwhile, its entry differs and stays.
         let release = async || slots::release(client, |host| *host == slot).await;
-        let released = patiently(wait.left(), release).await?;
+        let released = retry_unavailable(wait.left(), release).await?;
         let text = match released {
             true => "this host is healthy, and has given its slot back",
             false => "the slot was released or taken again meanwhile",
@@ -196,7 +198,7 @@ impl Wait {
         attempt: impl AsyncFn() -> Result<Result<(), String>, Failure>,
     ) -> Result<(), Failure> {
         let mut printed = String::new();
-        while let Err(reason) = patiently(self.left(), &attempt).await? {
+        while let Err(reason) = retry_unavailable(self.left(), &attempt).await? {
             if self.left().is_zero() {
                 return Err(Failure::new(CONDITION_FAILED, reason));
             }

@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::check::HealthCheck;
-use super::rules::{Answer, Obstacle};
+use super::rules::{Decision, Obstacle};
 use super::slots::{self, LABEL_BYTES_MAX, group_name};
 use crate::client::messages::Reboots;
 use crate::client::{AccessCheckRequest, AccessRight, Client};
@@ -133,8 +133,9 @@ impl Server {
     }
 
     async fn pre_reboot(&self, Updater { id, group }: Updater) -> Result<(), Refusal> {
-        let answer = slots::ask(&self.client, Some(&id), &group, self.options.alert_after).await?;
-        let Answer::Wait(obstacle) = answer else { return Ok(()) };
+        let response =
+            slots::ask(&self.client, Some(&id), &group, self.options.alert_after).await?;
+        let Decision::Wait(obstacle) = response else { return Ok(()) };
         let kind = match obstacle {
             Obstacle::NoSlots(_) | Obstacle::Taken(_) => "failed_lock_semaphore_full",
             Obstacle::VotersAway(_) => "failed_lock_voter_needed",

@@ -16,7 +16,7 @@ pub(super) struct Voter {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Answer {
+pub(super) enum Decision {
     Granted,
     Wait(Obstacle),
 }
@@ -33,25 +33,25 @@ pub(super) enum Obstacle {
 
 /// Gives `host` a slot, or lists it as waiting. Slots go to whoever asks next, because an updater
 /// at the head of a queue would keep a free slot unused until it asks again.
-pub(super) fn ask(reboots: &mut Reboots, host: &Reboot, voters: &[Voter]) -> Answer {
+pub(super) fn ask(reboots: &mut Reboots, host: &Reboot, voters: &[Voter]) -> Decision {
     let is_same = |other: &Reboot| (&other.id, &other.node) == (&host.id, &host.node);
     if let Some(own) = reboots.rebooting.iter_mut().find(|other| is_same(other)) {
         // The time stays, so that a host that reboots again and again becomes overdue.
         own.boot.clone_from(&host.boot);
-        return Answer::Granted;
+        return Decision::Granted;
     }
     reboots.forget_silent(host.since_ms);
     let Some(obstacle) = obstacle(reboots, host, voters) else {
         reboots.waiting.retain(|other| !is_same(other));
         reboots.rebooting.push(host.clone());
-        return Answer::Granted;
+        return Decision::Granted;
     };
     let waiting = &mut reboots.waiting;
     waiting.retain(|it| !is_same(it) || it.since_ms.abs_diff(host.since_ms) < RENEWED_AFTER_MS);
     if !waiting.iter().any(is_same) && waiting.len() < LISTED_MAX {
         waiting.push(Reboot { within_ms: LISTED_FOR_MS, ..host.clone() });
     }
-    Answer::Wait(obstacle)
+    Decision::Wait(obstacle)
 }
 
 fn obstacle(reboots: &Reboots, host: &Reboot, voters: &[Voter]) -> Option<Obstacle> {
@@ -94,7 +94,7 @@ mod tests {
                 ask(&mut reboots, &host(name, name, 0), &voters);
             }
             assert_eq!(reboots.rebooting.len(), granted, "{down} of {count} are down");
-            assert_eq!(ask(&mut reboots, &host("learner", "g", 0), &voters), Answer::Granted);
+            assert_eq!(ask(&mut reboots, &host("learner", "g", 0), &voters), Decision::Granted);
         }
     }
 
@@ -104,9 +104,9 @@ mod tests {
         let mut reboots = Reboots::default();
         ask(&mut reboots, &host("a", "g", YEAR), &[]);
         for (name, now) in [("b", 0), ("c", 2 * YEAR)] {
-            let taken = Answer::Wait(Obstacle::Taken(vec!["a".to_owned()]));
+            let taken = Decision::Wait(Obstacle::Taken(vec!["a".to_owned()]));
             assert_eq!(ask(&mut reboots, &host(name, "g", now), &[]), taken);
-            assert_eq!(ask(&mut reboots, &host("a", "g", now), &[]), Answer::Granted);
+            assert_eq!(ask(&mut reboots, &host("a", "g", now), &[]), Decision::Granted);
             assert!(reboots.rebooting[0].is_overdue(now));
             assert_eq!(Vec::from_iter(reboots.waiting.iter().map(|it| &it.id)), [name]);
         }

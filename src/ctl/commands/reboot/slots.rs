@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-use super::rules::{self, Answer, Voter};
+use super::rules::{self, Decision, Voter};
 use crate::client::messages::{Reboot, Reboots};
 use crate::client::{Client, Code, MemberRole, MemberView, StatusAnswer};
 use crate::ctl::json_key::JsonKey;
@@ -23,7 +23,7 @@ pub(super) async fn ask(
     id: Option<&str>,
     group: &str,
     within: Duration,
-) -> Result<Answer, Failure> {
+) -> Result<Decision, Failure> {
     let status = client.status().await?;
     if !status.ready {
         return Err(Failure::new(UNAVAILABLE, "this node is not ready: see `quorumctl status`"));

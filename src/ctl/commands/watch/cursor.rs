@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::supervisor::exit::{FAILED, Failure, USAGE};
-
 use crate::support::os::replace_file;
 use crate::support::terminal::for_terminal;
 

@@ -6,7 +6,7 @@
 //!   has to buffer too much, it ends the stream. The client then reconnects, and continues after
 //!   the last revision that it has received.
 //!
-//! `watch_event.rs` defines the events, `watch_cursor.rs` the state file.
+//! `event.rs` defines the events, `cursor.rs` the state file.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -23,9 +23,9 @@ use super::cursor::CursorFile;
 use super::event::{Event, Reason};
 use crate::client::{Code, Error, Record, Target, Watch, WatchMessage, WatchOptions, WatchStep};
 use crate::ctl::session::Session;
-use crate::supervisor::Supervised;
+use crate::supervisor::GuardedCommand;
 use crate::supervisor::exit::{CANNOT_RUN, Failure, SUCCESS};
-use crate::supervisor::notices::Notices;
+use crate::supervisor::reporter::Reporter;
 use crate::supervisor::signals::{Signals, ends_waiting};
 use crate::support::os::Backoff;
 use crate::support::terminal::escaped;
@@ -76,8 +76,8 @@ struct Handler<'a> {
     target: Target,
     exec_options: ExecOptions,
     cursor: Option<CursorFile>,
-    supervised: Supervised,
-    notices: Notices,
+    guarded: GuardedCommand,
+    reporter: Reporter,
     /// The event that the command handles now, or will handle again after a failure.
     current: Option<Event>,
     is_running: bool,
@@ -112,14 +112,14 @@ pub async fn watch_and_run(
         let reads = handler.wants_more();
         let (runs, retry_at) = (handler.is_running, handler.retry_at);
         tokio::select! {
-            status = handler.supervised.ended(), if runs => {
+            status = handler.guarded.ended(), if runs => {
                 if let Some(status) = handler.ended(status?)? {
                     return Ok(status);
                 }
             }
             signal = signals.next() => {
                 if handler.is_ending {
-                    handler.supervised.forward(signal);
+                    handler.guarded.forward(signal);
                 }
                 handler.is_ending |= ends_waiting(signal);
             }
@@ -127,7 +127,7 @@ pub async fn watch_and_run(
             step = step(&mut watch), if reads => match step {
                 Ok(WatchStep::Message(message)) => handler.take(message)?,
                 Ok(WatchStep::Interrupted(error)) => {
-                    handler.notices.print_note(&format!("interrupted, reconnecting: {error}"));
+                    handler.reporter.print_note(&format!("interrupted, reconnecting: {error}"));
                 }
                 // This watch began without a snapshot, and has missed changes. Now it needs one.
                 Err(error) if error.code() == Some(Code::Compacted) && !options.initial => {
@@ -193,8 +193,8 @@ impl<'a> Handler<'a> {
             target,
             exec_options,
             cursor,
-            supervised: Supervised::new(session.own.clone())?,
-            notices: Notices::start(),
+            guarded: GuardedCommand::new(session.own.clone())?,
+            reporter: Reporter::start(),
             current: None,
             is_running: false,
             retry_at: None,
@@ -247,7 +247,7 @@ impl<'a> Handler<'a> {
             }
             WatchMessage::Leader { present } => {
                 let state = if present { "a leader again" } else { "no leader" };
-                self.notices.print_note(&format!("this node has {state}"));
+                self.reporter.print_note(&format!("this node has {state}"));
             }
             WatchMessage::Error(_) | WatchMessage::Unknown => {}
         }
@@ -289,7 +289,7 @@ impl<'a> Handler<'a> {
             ("QUORUMD_SOCKET", socket.as_os_str()),
         ];
         let started =
-            self.supervised.start(&self.exec_options.command, &environment, input.as_fd(), None);
+            self.guarded.start(&self.exec_options.command, &environment, input.as_fd(), None);
         started.map_err(|error| Failure::new(CANNOT_RUN, format!("cannot start: {error}")))?;
         self.is_running = true;
         Ok(())
@@ -308,13 +308,13 @@ impl<'a> Handler<'a> {
             OnError::Retry => {
                 let pause = self.pauses.pause();
                 let line = failed(&format!("retrying in {} ms", pause.as_millis()));
-                self.notices.print_note(&line);
+                self.reporter.print_note(&line);
                 self.retry_at = Some(Instant::now() + pause);
                 return Ok(None);
             }
-            OnError::Skip => self.notices.print_note(&failed("skipped")),
+            OnError::Skip => self.reporter.print_note(&failed("skipped")),
             OnError::Stop => {
-                self.notices.print_note(&failed("stopping"));
+                self.reporter.print_note(&failed("stopping"));
                 return Ok(Some(status));
             }
         }

@@ -2,11 +2,11 @@
 //!
 //! `renewal_times.rs` explains why the result is never earlier than a confirmed renewal.
 
+use super::expiry::ExpiryTable;
+use super::renewal_times::ReportedTimes;
 use crate::base::{Index, Instant, Span, limits};
 use crate::engine::raft::{Body, Campaign, Message, Role};
 use crate::engine::replica::Replica;
-use crate::engine::replica::leases::expiry::ExpiryTable;
-use crate::engine::replica::leases::renewal_times::ReportedTimes;
 use crate::engine::wire::{KeepaliveRequest, PeerMessage};
 
 /// A voter's response to this node's campaign or first append.
@@ -77,10 +77,10 @@ impl Replica {
     /// Adds what this node knows about leases to a heartbeat or a vote.
     pub(crate) fn with_leases(&mut self, mut message: Message) -> PeerMessage {
         match &mut message.body {
-            Body::VoteResponse { leaderless, .. } if self.format.present < 2 => {
+            Body::VoteResponse { leaderless, .. } if self.format.current < 2 => {
                 *leaderless = Span::ZERO;
             }
-            _ if self.format.present < 3 => {}
+            _ if self.format.current < 3 => {}
             Body::Heartbeat { .. } if self.raft.membership().is_voter(message.to) => {
                 let waiting = self.admission.unconfirmed().filter(|it| !it.leases.is_empty());
                 let named = waiting.clone().map(|it| it.leases.len() + it.except.len());

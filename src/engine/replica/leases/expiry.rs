@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::renewal_times::{RenewalTimes, Timed};
 use crate::base::{Instant, LeaseId, Span};
-use crate::engine::replica::leases::renewal_times::{RenewalTimes, Timed};
 use crate::engine::state::{Bind, StateMachine};
 use crate::engine::wire::KeepaliveRequest;
 

@@ -4,7 +4,7 @@
 //! is a child of the host lease.
 //!
 //! The leader's response names the entries that affect a renewed lease or its locks, and that this
-//! node had not applied (`lease_entries.rs`). The renewal of that lease counts only after this node
+//! node had not applied (`entries.rs`). The renewal of that lease counts only after this node
 //! has applied them. Until then the node sends no keepalive for it, so that the lease expires if
 //! the node stays behind, whatever the reason. Other leases go on.
 

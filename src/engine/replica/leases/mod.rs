@@ -4,9 +4,9 @@
 //! |---|---|---|
 //! | the holder's node | `keepalives.rs` | what is renewed, and when a renewal counts |
 //! | the holder's node | `promises.rs` | for how long a holder may rely on its lease |
-//! | each node | `lease_entries.rs` | which entries a renewal must wait for |
+//! | each node | `entries.rs` | which entries a renewal must wait for |
 //! | each node | `renewal_times.rs` | when each lease was last renewed |
-//! | the voters | `lease_elections.rs` | how these times reach the next leader |
+//! | the voters | `elections.rs` | how these times reach the next leader |
 //! | the leader | `expiry.rs` | which leases are overdue |
 
 pub(super) mod elections;
@@ -151,7 +151,7 @@ impl Replica {
     /// Sends the keepalives that are due.
     pub(super) fn route_keepalives(&mut self, now: Instant) {
         let Some(leader) = self.leadership.leader else { return };
-        if self.format.present < 3 && self.falls_behind().is_some() {
+        if self.format.current < 3 && self.falls_behind().is_some() {
             // The leader would not say which leases the missing entries affect.
             return self.keepalives.hold_back(now);
         }
@@ -160,7 +160,7 @@ impl Replica {
         // A new leader first needs the ages of all other voters.
         let is_settled = now.since(self.leases.role_since) >= self.options.raft.heartbeat_interval;
         let may_lead = self.raft.role() == Role::Follower && self.caught_up && is_settled;
-        let state = match self.format.present {
+        let state = match self.format.current {
             ..3 => SenderState::Unreported,
             _ if may_lead && self.leases.times.is_estimate() => SenderState::WantsAges(applied),
             _ => SenderState::Applied(applied),
@@ -215,7 +215,7 @@ impl Replica {
                 ages: if request.wants_ages { times.ages(now) } else { Vec::new() },
             };
             if received.from == self.node {
-                self.receive_keepalive_answer(now, &answer);
+                self.receive_keepalive_response(now, &answer);
             } else {
                 self.send(received.from, PeerMessage::KeepaliveAnswer(answer));
             }
@@ -223,7 +223,7 @@ impl Replica {
     }
 
     /// Handles the leader's response to a keepalive.
-    pub(super) fn receive_keepalive_answer(&mut self, now: Instant, answer: &KeepaliveAnswer) {
+    pub(super) fn receive_keepalive_response(&mut self, now: Instant, answer: &KeepaliveAnswer) {
         let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
         let is_known = |lease| view.machine.lease(lease).is_some();
         let Some(answered) = self.keepalives.answered(answer, is_known) else { return };
@@ -281,7 +281,7 @@ impl Replica {
     /// Revokes those of `leases` that are lost, and on which nobody can rely any more. Before
     /// format 3, the host's keepalives cannot leave them out, and would renew them forever.
     pub(super) fn revoke_run_out(&mut self, view: &View, leases: impl Iterator<Item = LeaseId>) {
-        if self.format.present >= 3 {
+        if self.format.current >= 3 {
             return;
         }
         // An earlier boot may have told the holder that the lease outlasts an announced restart.
@@ -306,7 +306,7 @@ impl Replica {
 
     /// Removes the queue entry of a waiter that has disconnected.
     pub(super) fn withdraw(&mut self, queue: QueueName, token: Token, now: Instant) {
-        let operation = match self.format.present {
+        let operation = match self.format.current {
             // This keeps a lock that the waiter got meanwhile: it may know that from another node.
             ..3 => Operation::CancelWait { queue, token },
             _ => Operation::Withdraw { queue, token },

@@ -1,9 +1,9 @@
 //! Explores every order of events of the lease protocol, for one lease on three nodes.
 //!
 //! The tables that decide and the state machine are the real ones. [`Node`] connects them as
-//! `leases.rs` and `apply.rs` do. Raft is abstract: there is one committed log, any majority may
-//! confirm a keepalive or elect a leader, and a deposed leader goes on until it hears of the new
-//! term. A message that is never delivered is lost.
+//! `leases/mod.rs` and `apply.rs` do. Raft is abstract: there is one committed log, any majority
+//! may confirm a keepalive or elect a leader, and a deposed leader goes on until it hears of the
+//! new term. A message that is never delivered is lost.
 //!
 //! [`Observer`] knows the true time and what the holder was told. The properties use nothing else.
 //! Each [`Scenario`] bounds the events, so that its exploration ends.
@@ -18,15 +18,15 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use stateright::{Model, Property};
 
+use super::entries::{Effect, LeaseEntries};
+use super::expiry::ExpiryTable;
+use super::keepalives::{Keepalives, SenderState};
+use super::renewal_times::{RenewalTimes, ReportedTimes};
 use crate::base::mutation::Mutation;
 use crate::base::{
     Boot, Epoch, Index, Instant, LeaseId, NodeId, RequestId, Sequence, Span, Term, WallMillis,
     limits, mix,
 };
-use crate::engine::replica::leases::entries::{Effect, LeaseEntries};
-use crate::engine::replica::leases::expiry::ExpiryTable;
-use crate::engine::replica::leases::keepalives::{Keepalives, SenderState};
-use crate::engine::replica::leases::renewal_times::{RenewalTimes, ReportedTimes};
 use crate::engine::replica::{PromiseState, Promises, Ticket};
 use crate::engine::state::{
     Acquire, Bind, Command, Holder, LeaseChange, Mode, NewLease, Operation, QueueKind, QueueName,
@@ -407,7 +407,7 @@ impl Node {
         }
     }
 
-    /// Follows `Replica::answer_own_request`.
+    /// Follows `Replica::complete_own_request`.
     fn apply_own(&mut self, entry: &Entry, since: Instant, now: Instant) {
         let Some(lease) = entry.lease.and_then(|id| entry.machine.lease(id)) else { return };
         if entry.request != Some(Request::AnnounceRestart) {
@@ -914,7 +914,7 @@ impl LeaseModel {
         }
     }
 
-    /// Follows `Replica::receive_keepalive_answer`.
+    /// Follows `Replica::receive_keepalive_response`.
     fn receive_response(&self, world: &mut World, to: usize, answer: &KeepaliveAnswer, sent: Span) {
         let (now, lease) = (world.now(to), world.last().lease);
         let node = &mut *world.nodes[to];
@@ -923,10 +923,8 @@ impl LeaseModel {
         let Some(answered) = node.keepalives.answered(answer, is_known) else { return };
         if answered.has_ages {
             let before = node.renewed(lease);
-            let covered = match self.lacks(Removed::KeepingLaterRenewals) {
-                true => now + TICK,
-                false => answered.sent,
-            };
+            let covered =
+                if self.lacks(Removed::KeepingLaterRenewals) { now + TICK } else { answered.sent };
             if !self.lacks(Removed::Correction) {
                 node.times.correct(&ReportedTimes::of(&answer.ages, now), covered);
             }

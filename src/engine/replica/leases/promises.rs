@@ -20,9 +20,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::keepalives::Renewal;
 use crate::base::limits::promise_margin;
 use crate::base::{Instant, LeaseId, Span};
-use crate::engine::replica::leases::keepalives::Renewal;
 use crate::engine::state::{Bind, Lease};
 
 /// The promise that a holder gets for its lease.

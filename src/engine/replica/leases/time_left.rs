@@ -27,10 +27,10 @@ impl LeaseTimes {
 }
 
 impl Replica {
-    pub(crate) fn ask_lease_time(&mut self, ticket: Ticket, lease: LeaseId) {
+    pub(crate) fn request_lease_time(&mut self, ticket: Ticket, lease: LeaseId) {
         let context = self.next_context().get();
         self.lease_times.open.insert(context, (ticket, lease));
-        if self.format.present >= 2 {
+        if self.format.current >= 2 {
             self.lease_times.unsent.push(context);
         } else {
             // The leader may not understand the question.
@@ -44,14 +44,14 @@ impl Replica {
         for context in std::mem::take(&mut self.lease_times.unsent) {
             let Some(&(_, lease)) = self.lease_times.open.get(&context) else { continue };
             match leader == self.node {
-                true => self.tell_lease_time(now, leader, context, lease),
+                true => self.send_lease_time(now, leader, context, lease),
                 false => self.send(leader, PeerMessage::LeaseTime { context, lease }),
             }
         }
     }
 
     /// Answers a question, if this node counts the time of leases.
-    pub(crate) fn tell_lease_time(&mut self, now: Instant, to: NodeId, context: u64, id: LeaseId) {
+    pub(crate) fn send_lease_time(&mut self, now: Instant, to: NodeId, context: u64, id: LeaseId) {
         let Some(expiry) = &self.expiry else { return };
         let times = &self.leases.times;
         let end = times.get(id).map(|_| expiry.overdue_from(times, &self.view().machine, id));

@@ -229,7 +229,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::{Bootstrap, BootstrapStep, Seed};
-    use crate::base::{Boot, ClusterId, Index, NodeId, Rng, Term, WallMillis};
+    use crate::base::{Boot, NodeId, Rng, WallMillis};
     use crate::engine::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal};
 
     fn seeds() -> BTreeMap<String, Seed> {
@@ -296,13 +296,7 @@ mod tests {
 
     #[test]
     fn node_that_a_member_has_dialed_asks_it_and_founds_nothing() {
-        let state = ClaimedState::Member {
-            cluster: ClusterId(1),
-            term: Term(1),
-            last_term: Term(1),
-            last_index: Index(1),
-            membership: Index(0),
-        };
+        let state = crate::engine::fixtures::member_state();
         let mut first = start("b", 2);
         first.seen("a", &blank(1));
         first.seen("a", &Claim { state, ..blank(1) });

@@ -336,7 +336,7 @@ impl KnownPeers {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeSet;
 
     use super::{KnownPeers, REMOVED_MARKS_MAX};
     use crate::base::{Boot, ClusterId, Index, NodeId, Term};
@@ -357,20 +357,8 @@ mod tests {
     }
 
     fn known_peers() -> KnownPeers {
-        let voters = BTreeSet::from([NodeId(1), NodeId(2)]);
-        let member = |node: &NodeId| {
-            (*node, Member { name: format!("n{node}"), address: format!("n{node}:1") })
-        };
-        let members: BTreeMap<_, _> = voters.iter().map(member).collect();
-        let membership =
-            Membership::new(voters, BTreeSet::new(), BTreeSet::new(), members).expect("both vote");
-        let genesis = Genesis {
-            cluster: ClusterId(1),
-            membership: membership.clone(),
-            index: Index(0),
-            epoch: None,
-            format: None,
-        };
+        let membership = crate::engine::fixtures::voters(2);
+        let genesis = crate::engine::fixtures::genesis(membership.clone());
         let committed = (Index(10), membership);
         KnownPeers::member(claim(1, 1, 1, (1, 1)), genesis, committed, Vec::new())
     }

@@ -59,7 +59,7 @@ use crate::engine::wire::{
 #[derive(Debug, Default)]
 pub(super) struct Members {
     contexts_used: u64,
-    pending_orders: BTreeMap<u64, PendingOrder>,
+    pending_changes: BTreeMap<u64, PendingChange>,
     catching_up: BTreeMap<NodeId, CatchUp>,
     /// The goal that an operator forces: it is completed even if no quorum of its voters responds.
     forced: Option<Goal>,
@@ -69,7 +69,7 @@ pub(super) struct Members {
 }
 
 #[derive(Debug)]
-struct PendingOrder {
+struct PendingChange {
     ticket: Ticket,
     order: MembersAction,
     /// When the order was last sent to the leader. `None` if it has to be sent now.
@@ -94,15 +94,15 @@ impl Members {
     }
 
     /// Adds an order from a caller on this node.
-    pub(super) fn ask(&mut self, ticket: Ticket, order: MembersAction) {
+    pub(super) fn queue(&mut self, ticket: Ticket, order: MembersAction) {
         self.contexts_used += 1;
-        let ask = PendingOrder { ticket, order, sent: None, was_sent: false, leader: None };
-        self.pending_orders.insert(self.contexts_used, ask);
+        let ask = PendingChange { ticket, order, sent: None, was_sent: false, leader: None };
+        self.pending_changes.insert(self.contexts_used, ask);
     }
 
     /// Marks the orders that were sent before `sent_before` to be sent again.
     pub(super) fn resend(&mut self, sent_before: Instant) {
-        for ask in self.pending_orders.values_mut() {
+        for ask in self.pending_changes.values_mut() {
             ask.sent = ask.sent.filter(|&sent| sent >= sent_before);
         }
     }
@@ -115,7 +115,7 @@ impl Members {
         ticket: Ticket,
         error: Option<RequestError>,
     ) -> Option<RequestError> {
-        let mut removed = self.pending_orders.extract_if(.., |_, ask| ask.ticket == ticket);
+        let mut removed = self.pending_changes.extract_if(.., |_, ask| ask.ticket == ticket);
         let (_, ask) = removed.next()?;
         let changes = matches!(ask.order, MembersAction::Cancel { .. } | MembersAction::Change(_));
         Some(match ask.was_sent {
@@ -145,24 +145,24 @@ impl Replica {
     /// Sends the orders of this node's callers to the leader.
     pub(super) fn route_members(&mut self, now: Instant) {
         let Some(leader) = self.leadership.leader else { return };
-        let due = self.members.pending_orders.iter().filter(|(_, ask)| ask.sent.is_none());
+        let due = self.members.pending_changes.iter().filter(|(_, ask)| ask.sent.is_none());
         let due: Vec<(u64, MembersAction)> =
             due.map(|(&context, ask)| (context, ask.order.clone())).collect();
         for (context, order) in due {
-            let Some(ask) = self.members.pending_orders.get_mut(&context) else { continue };
+            let Some(ask) = self.members.pending_changes.get_mut(&context) else { continue };
             let before = *ask.leader.get_or_insert(leader);
             if let MembersAction::Transfer { to } = order
                 && to.map_or(before != leader, |to| to == leader)
             {
                 // The transfer is complete: this order caused it, or `to` was the leader already.
                 let reply = MembersReply::Report(self.change_report(now));
-                self.answer_order(context, reply);
+                self.reply_to_change(context, reply);
                 continue;
             }
             (ask.sent, ask.was_sent) = (Some(now), true);
             if leader == self.node {
-                let reply = self.execute_order(now, self.node, &order);
-                self.receive_order_reply(context, reply);
+                let reply = self.execute_change(now, self.node, &order);
+                self.receive_change_reply(context, reply);
             } else {
                 let request = MembersRequest { context, order };
                 self.send(leader, PeerMessage::Members(request));
@@ -171,15 +171,15 @@ impl Replica {
     }
 
     /// Handles an order that a peer forwarded for one of its callers.
-    pub(super) fn receive_order(&mut self, now: Instant, from: NodeId, request: &MembersRequest) {
-        let reply = self.execute_order(now, from, &request.order);
+    pub(super) fn receive_change(&mut self, now: Instant, from: NodeId, request: &MembersRequest) {
+        let reply = self.execute_change(now, from, &request.order);
         let answer = MembersAnswer { context: request.context, reply };
         self.send(from, PeerMessage::MembersAnswer(answer));
     }
 
     /// Handles the leader's reply to an order of this node.
-    pub(super) fn receive_order_reply(&mut self, context: u64, reply: MembersReply) {
-        let Some(ask) = self.members.pending_orders.get(&context) else { return };
+    pub(super) fn receive_change_reply(&mut self, context: u64, reply: MembersReply) {
+        let Some(ask) = self.members.pending_changes.get(&context) else { return };
         let again = matches!(
             (&ask.order, &reply),
             // The transfer has only begun. The caller gets its answer when the leader changes.
@@ -187,12 +187,12 @@ impl Replica {
                 | (_, MembersReply::Refused(MembersRefusal::Busy | MembersRefusal::NotLeader))
         );
         if !again {
-            self.answer_order(context, reply);
+            self.reply_to_change(context, reply);
         }
     }
 
-    fn answer_order(&mut self, context: u64, reply: MembersReply) {
-        if let Some(ask) = self.members.pending_orders.remove(&context) {
+    fn reply_to_change(&mut self, context: u64, reply: MembersReply) {
+        if let Some(ask) = self.members.pending_changes.remove(&context) {
             self.members_answer(ask.ticket, Ok(reply));
         }
     }
@@ -207,7 +207,12 @@ impl Replica {
         }
     }
 
-    fn execute_order(&mut self, now: Instant, from: NodeId, order: &MembersAction) -> MembersReply {
+    fn execute_change(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        order: &MembersAction,
+    ) -> MembersReply {
         if self.raft.role() != Role::Leader {
             return MembersReply::Refused(MembersRefusal::NotLeader);
         }

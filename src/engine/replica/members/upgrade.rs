@@ -2,9 +2,9 @@
 //! other.
 //!
 //! A *format* is the number of all formats in `docs/formats.md` together. Each program can read the
-//! formats up to [`Options::format`](crate::engine::replica::Options::format). The members write in the
-//! format that the replicated state names. Each member says in its hello what it can read, and the
-//! leader raises the format when all members can read the next one. So nothing new is written
+//! formats up to [`Options::format`](crate::engine::replica::Options::format). The members write in
+//! the format that the replicated state names. Each member says in its hello what it can read, and
+//! the leader raises the format when all members can read the next one. So nothing new is written
 //! before, and until then every upgrade can be undone.
 
 use crate::base::{Index, Instant, is_reserved, limits};
@@ -16,7 +16,7 @@ use crate::engine::state::{Compare, CompareField, Operation, Txn, TxnOperation};
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Format {
     /// The format in the state; zero before the first poll.
-    pub(crate) present: u32,
+    pub(crate) current: u32,
     /// The format that this leader has proposed last; zero if it has proposed none.
     pub(crate) proposed: u32,
 }
@@ -56,30 +56,30 @@ fn txn_exceeds(txn: &Txn) -> bool {
 impl Replica {
     /// Notices a change of the format. Returns false if the process must stop, because it cannot
     /// read what the others write.
-    pub(crate) fn follow_format(&mut self, present: u32) -> bool {
-        if present == self.format.present {
+    pub(crate) fn follow_format(&mut self, current: u32) -> bool {
+        if current == self.format.current {
             return true;
         }
-        if self.format.present != 0 {
-            tracing::info!(format = present, "all members write a newer format from now on");
+        if self.format.current != 0 {
+            tracing::info!(format = current, "all members write a newer format from now on");
         }
-        self.format.present = present;
-        self.known_peers().set_format(present);
+        self.format.current = current;
+        self.known_peers().set_format(current);
         self.published.status = true;
         let known = self.options.format;
-        if present > known {
+        if current > known {
             self.stopped = true;
             self.actions.push(Action::Fatal(format!(
-                "the cluster writes format {present}, and this version can read only formats up to \
+                "the cluster writes format {current}, and this version can read only formats up to \
                  {known}: install the version of the other members"
             )));
         }
-        present <= known
+        current <= known
     }
 
     /// Raises the format if this node leads and all members can read a newer one.
     pub(crate) fn raise_format(&mut self, now: Instant) {
-        let last = self.format.present.max(self.format.proposed);
+        let last = self.format.current.max(self.format.proposed);
         if last == 0 || last >= self.options.format {
             return;
         }

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
+use super::callers::Callers;
 use crate::base::{Index, Instant, ReadContext, Revision};
 use crate::engine::replica::Ticket;
-use crate::engine::replica::requests::callers::Callers;
 
 /// Reads that are not answered yet. Some of their callers may have left.
 ///
@@ -25,7 +25,7 @@ pub(crate) struct Reads {
 
 impl Reads {
     /// Adds a linearizable read: it must see everything that was committed before now.
-    pub(crate) fn ask(&mut self, ticket: Ticket) {
+    pub(crate) fn queue(&mut self, ticket: Ticket) {
         self.unsent.push(ticket);
     }
 
@@ -112,9 +112,9 @@ mod tests {
     #[test]
     fn a_read_waits_for_its_index_and_not_for_another() {
         let mut reads = Reads::default();
-        reads.ask(Ticket(1));
+        reads.queue(Ticket(1));
         reads.requested(ReadContext(1), at(0));
-        reads.ask(Ticket(2));
+        reads.queue(Ticket(2));
         reads.requested(ReadContext(2), at(1));
         reads.confirmed(ReadContext(2), Index(9));
         reads.confirmed(ReadContext(1), Index(5));
@@ -127,8 +127,8 @@ mod tests {
     fn a_lost_request_is_sent_again_for_the_callers_that_still_wait() {
         let (mut reads, mut callers) = (Reads::default(), Callers::default());
         callers.add(Ticket(2), at(100));
-        reads.ask(Ticket(1));
-        reads.ask(Ticket(2));
+        reads.queue(Ticket(1));
+        reads.queue(Ticket(2));
         reads.wait_for(Ticket(3), Revision(7));
         reads.requested(ReadContext(1), at(0));
         reads.resend(at(0), &callers);

@@ -1,7 +1,7 @@
 //! Tests that the state forgets the requests of a removed node, and still applies each one once.
 
+use super::first_number;
 use crate::base::{Index, NodeId, RequestId, Sequence, Span};
-use crate::engine::replica::requests::first_number;
 use crate::engine::replica::tests::cluster::{Cluster, put};
 use crate::engine::replica::{Event, Options, RequestError, Ticket};
 use crate::engine::state::{Command, Outcome};

@@ -3,12 +3,12 @@
 
 use std::sync::PoisonError;
 
+use super::admission::Pressure;
+use super::reservations::Origin;
 use crate::base::{Index, Instant, NodeId, Sequence, Span, WallMillis, limits};
 use crate::engine::raft::{Payload, ProposeError, Raft, Role};
 use crate::engine::replica::core::{CAUGHT_UP, Leadership, NEVER};
 use crate::engine::replica::log_clock::stamp;
-use crate::engine::replica::requests::admission::Pressure;
-use crate::engine::replica::requests::reservations::Origin;
 use crate::engine::replica::{Action, Now, Replica, RequestError, Ticket};
 use crate::engine::state::{Operation, Outcome, StateMachine};
 use crate::engine::wire::{
@@ -49,7 +49,7 @@ impl Replica {
         let is_asked = self.caught_up || self.callers.contains(CAUGHT_UP);
         if !is_asked && self.leadership.leader.is_some() {
             self.callers.add(CAUGHT_UP, NEVER);
-            self.reads.ask(CAUGHT_UP);
+            self.reads.queue(CAUGHT_UP);
         }
     }
 
@@ -191,7 +191,7 @@ impl Replica {
             let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
             self.admission.log_time(newest_stamp(&self.raft, &view.machine), now)
         };
-        let stamp = stamp(log, now.wall, self.format.present);
+        let stamp = stamp(log, now.wall, self.format.current);
         let stamped =
             self.admission.accepted().iter().map(|command| stamp_command(stamp, command)).collect();
         match self.raft.propose(now.instant, stamped) {

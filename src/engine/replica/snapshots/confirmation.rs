@@ -43,7 +43,7 @@ impl Replica {
         let timeout = self.options.raft.election_timeout;
         let (index, (since, commit)) = (held.offer.start.index, held.since);
         self.compare_new_digests(now);
-        let offer = if self.format.present < 3 || self.digests.agreed() >= index {
+        let offer = if self.format.current < 3 || self.digests.agreed() >= index {
             Some(held.offer)
         } else if now.since(since) < timeout.times(WAIT_TIMEOUTS) {
             self.start_comparison(now, timeout.divided_by(2));

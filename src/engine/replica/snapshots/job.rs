@@ -1,7 +1,7 @@
 //! Performs the snapshot jobs on `state.redb`: opens, reads, receives and installs snapshots.
 //!
 //! The thread that owns `state.redb` runs the jobs, one after the other, in order with the saves.
-//! `snapshots.rs` requests them and handles their results.
+//! `snapshots/mod.rs` requests them and handles their results.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};

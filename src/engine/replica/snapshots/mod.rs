@@ -1,8 +1,8 @@
 //! Sends the whole state as a snapshot to members that lag behind the start of the leader's log,
 //! and installs received snapshots.
 //!
-//! The leader's side is in `snapshot_confirmation.rs` and `snapshot_sender.rs`, the receiver's side
-//! in `snapshot_receiver.rs`, and the work on `state.redb` in `snapshot_job.rs`. This file connects
+//! The leader's side is in `confirmation.rs` and `sender.rs`, the receiver's side
+//! in `receiver.rs`, and the work on `state.redb` in `job.rs`. This file connects
 //! them with the core, the view and waiting callers.
 //!
 //! While a snapshot arrives, the own state is not saved, because all rows of the snapshot are in
@@ -245,7 +245,7 @@ impl Replica {
             std::mem::replace(&mut view.machine, machine)
         };
         self.leases_replaced(now, &former);
-        self.answer_skipped_requests(former.applied_index());
+        self.complete_skipped_requests(former.applied_index());
         self.members_applied(now, index, &membership);
         let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         let queues = former.queue_names().chain(view.machine.queue_names());
@@ -301,7 +301,7 @@ impl Replica {
     /// Answers this node's requests that were applied by entries which it never received. Their
     /// effects are in the state. Their outcomes are known only for requests with an idempotency
     /// key. This node had applied the log up to `applied` before the snapshot.
-    fn answer_skipped_requests(&mut self, applied: Index) {
+    fn complete_skipped_requests(&mut self, applied: Index) {
         let (node, boot) = (self.node, self.boot);
         let answers: Vec<_> = {
             let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);

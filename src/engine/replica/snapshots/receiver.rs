@@ -1,15 +1,15 @@
 //! The receiver's side of snapshots: checks the chunks, passes them on to the disk, and answers the
 //! leader.
 //!
-//! This file does no I/O. `snapshots.rs` passes in the core's term and commit index. The owner of
-//! `state.redb` writes the rows and restores the state from them. A chunk is acknowledged only
+//! This file does no I/O. `snapshots/mod.rs` passes in the core's term and commit index. The owner
+//! of `state.redb` writes the rows and restores the state from them. A chunk is acknowledged only
 //! after it was written, so the leader never sends faster than the disk, and few chunks are in
 //! memory.
 
 use bytes::Bytes;
 
+use super::sender::Step;
 use crate::base::{Index, Instant, NodeId, Span, Term, limits};
-use crate::engine::replica::snapshots::sender::Step;
 use crate::engine::replica::{SnapshotJob, SnapshotPhase, SnapshotStatus};
 use crate::engine::wire::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal};
 

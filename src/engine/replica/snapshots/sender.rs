@@ -1,17 +1,17 @@
 //! The leader's side of snapshots: decides which member gets a snapshot, and when to read, send and
 //! give up.
 //!
-//! This file does no I/O: it returns steps, which `snapshots.rs` performs. Chunks are kept until
-//! they are acknowledged. After a broken link, only unacknowledged chunks are sent again. After a
-//! restart of the member, all chunks are.
+//! This file does no I/O: it returns steps, which `snapshots/mod.rs` performs. Chunks are kept
+//! until they are acknowledged. After a broken link, only unacknowledged chunks are sent again.
+//! After a restart of the member, all chunks are.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+use super::confirmation::HeldOffer;
 use crate::base::{Boot, Index, Instant, NodeId, Span, limits};
 use crate::engine::replica::requests::first_number;
-use crate::engine::replica::snapshots::confirmation::HeldOffer;
 use crate::engine::replica::{SnapshotJob, SnapshotPhase, SnapshotStatus};
 use crate::engine::wire::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal};
 

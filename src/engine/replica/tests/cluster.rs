@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::base::{
     Boot, ClusterId, Index, Instant, LeaseId, NodeId, Revision, Rng, Span, WallMillis,
 };
-use crate::engine::raft::{Member, Membership, Role};
+use crate::engine::raft::{Member, Role};
 use crate::engine::replica::{
     Action, Divergence, Event, Now, OpenSnapshots, Options, Recovery, Replica, RequestError,
     SnapshotJob, Ticket,
@@ -451,14 +451,7 @@ fn perform(
 
 /// Returns the log of `node` in a new cluster of `size` nodes.
 pub(crate) fn blank_log(node: NodeId, size: u64) -> RecoveredLog {
-    let nodes: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
-    let member = |node: &NodeId| {
-        let member = Member { name: format!("n{node}"), address: format!("n{node}:1") };
-        (*node, member)
-    };
-    let members = nodes.iter().map(member).collect();
-    let membership =
-        Membership::new(nodes, BTreeSet::new(), BTreeSet::new(), members).expect("all are voters");
+    let membership = crate::engine::fixtures::voters(size);
     RecoveredLog {
         identity: Identity { node, name: format!("n{node}"), cluster_name: "test".to_owned() },
         boot: Boot(1),

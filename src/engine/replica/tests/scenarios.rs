@@ -1,11 +1,11 @@
 //! Tests whole nodes: which answers callers get when leaders change, messages are lost and hosts
 //! crash.
 
+use super::cluster::{Cluster, blank_log, lease, lock, put};
 use crate::base::{
     Boot, Index, Instant, LeaseId, NodeId, RequestId, Rng, Sequence, Span, Term, WallMillis,
 };
 use crate::engine::raft::{Body, Entry, HardState, Payload};
-use crate::engine::replica::tests::cluster::{Cluster, blank_log, lease, lock, put};
 use crate::engine::replica::{
     Action, Event, Now, Options, PromiseState, Recovery, Replica, RequestError, Ticket,
 };

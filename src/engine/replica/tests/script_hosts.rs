@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
+use super::cluster::blank_log;
 use crate::base::{Boot, Instant, LeaseId, NodeId, RequestId, Revision, Rng, Span, WallMillis};
 use crate::engine::raft::{Body, Entry, Payload, Role};
-use crate::engine::replica::tests::cluster::blank_log;
 use crate::engine::replica::{Action, Event, Now, Options, Promise, Recovery, Replica, Ticket};
 use crate::engine::state::{Command, EventKind, Operation, Row, RowKey, Selection, StateMachine};
 use crate::engine::storage::{LogBatch, RecoveredLog};

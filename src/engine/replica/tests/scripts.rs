@@ -2,17 +2,17 @@
 //! caller gets.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test --lib replica::script_test` rewrites the expected output. Read
-//! the difference line by line before you commit it. `script_hosts_test.rs` prints the output.
+//! the difference line by line before you commit it. `script_hosts.rs` prints the output.
 
 use std::collections::BTreeMap;
 use std::error::Error;
 
 use bytes::Bytes;
 
+use super::cluster::{lease, put};
+use super::script_hosts::{Hosts, Shown, text};
 use crate::base::scripts_test::run_all;
 use crate::base::{LeaseId, NodeId, Revision, Span, Token};
-use crate::engine::replica::tests::cluster::{lease, put};
-use crate::engine::replica::tests::script_hosts::{Hosts, Shown, text};
 use crate::engine::replica::{Event, Options, Ticket, View};
 use crate::engine::state::{
     Acquire, Bind, Condition, Holder, IdempotencyKey, Mode, Operation, QueueEntry, QueueKind,

@@ -13,11 +13,10 @@
 
 use std::sync::Arc;
 
-use crate::base::{Revision, limits};
-use crate::engine::state::{EventKind, Operation, Outcome, Refusal, RevisionEvents, StateMachine};
-
 use super::trail::leaves_trail;
+use crate::base::{Revision, limits};
 use crate::engine::state::machine::Effects;
+use crate::engine::state::{EventKind, Operation, Outcome, Refusal, RevisionEvents, StateMachine};
 
 impl StateMachine {
     /// Applies `Operation::Compact`.
@@ -45,10 +44,8 @@ impl StateMachine {
         };
         let count = self.changed.iter().take(wanted).take_while(fits).count();
         let asked = revision;
-        let revision = match count == wanted {
-            true => asked,
-            false => Revision(first.get() + count as u64 - 1),
-        };
+        let revision =
+            if count == wanted { asked } else { Revision(first.get() + count as u64 - 1) };
         effects.rest = (revision < asked).then_some(Operation::Compact { revision: asked });
         for reached in self.changed.drain(..count) {
             for event in &reached.events {

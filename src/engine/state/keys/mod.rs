@@ -23,15 +23,14 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::base::{LeaseId, RESERVED_END, RESERVED_START, Revision, limits};
-use crate::engine::state::StateMachine;
-use crate::engine::state::{
-    Author, Condition, Event, EventKind, Operation, Outcome, Record, Refusal, Selection,
-};
-
 use super::digest::{Digest, version_hash};
 use super::lease::Leases;
 use super::machine::Effects;
+use crate::base::{LeaseId, RESERVED_END, RESERVED_START, Revision, limits};
+use crate::engine::state::{
+    Author, Condition, Event, EventKind, Operation, Outcome, Record, Refusal, Selection,
+    StateMachine,
+};
 
 /// The content of a key at one version.
 #[derive(Clone, Debug, PartialEq, Eq)]

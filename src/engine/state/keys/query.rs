@@ -292,9 +292,8 @@ impl RevisionTimes {
 
 #[cfg(test)]
 mod tests {
-    use crate::base::{Revision, WallMillis};
-
     use super::{RevisionTimes, SAMPLES_MAX};
+    use crate::base::{Revision, WallMillis};
 
     /// However coarse the index becomes, it never returns a revision that is too new: compaction
     /// would forget history that must still be kept. Its size stays bounded, and its results

@@ -14,14 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::{Trimmed, Version};
 use crate::base::{Revision, is_reserved, limits};
+use crate::engine::state::digest::Digest;
+use crate::engine::state::machine::Effects;
 use crate::engine::state::{
     Author, Operation, Outcome, Record, Selection, StateMachine, UnsavedRows,
 };
-
-use super::{Trimmed, Version};
-use crate::engine::state::digest::Digest;
-use crate::engine::state::machine::Effects;
 
 /// One change in the log of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,7 +140,7 @@ impl Trails {
 }
 
 /// Returns true if the compacted versions of a key are kept. Most reserved keys are places, whose
-/// past is in `holds.rs`.
+/// past is in `queue/history.rs`.
 pub(crate) fn leaves_trail(format: u32, key: &[u8]) -> bool {
     format >= 2 && !is_reserved(key)
 }

@@ -8,12 +8,11 @@ use crate::base::{
     Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, WallMillis,
     limits,
 };
+use crate::engine::state::invariants::check_same;
 use crate::engine::state::{
     Author, BackupRecord, Bind, Cause, Command, Condition, EpochStart, NewLease, Operation,
     Outcome, Row, RowKey, Selection, Stamp, StateMachine, Txn, TxnOperation, check,
 };
-
-use crate::engine::state::invariants::check_same;
 
 type Change = (Revision, Option<Bytes>, Option<Author>);
 

@@ -7,14 +7,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::Content;
 use crate::base::{LeaseId, Revision, limits};
+use crate::engine::state::machine::Effects;
 use crate::engine::state::{
     Compare, CompareField, CompareOp, Limit, Outcome, Refusal, Selection, StateMachine, Txn,
     TxnOperation, TxnResult,
 };
-
-use super::Content;
-use crate::engine::state::machine::Effects;
 
 /// The list that the comparisons of a transaction have chosen.
 struct Chosen<'a> {

@@ -11,9 +11,8 @@
 use bytes::Bytes;
 
 use crate::base::Revision;
-use crate::engine::state::{QueueKind, QueueName, Record, StateMachine};
-
 use crate::engine::state::machine::Effects;
+use crate::engine::state::{QueueKind, QueueName, Record, StateMachine};
 
 const READY: &[u8] = b"ready";
 const WAITING: &[u8] = b"waiting";

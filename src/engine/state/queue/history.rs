@@ -7,10 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::{LeaseId, NodeId, Token, WallMillis, limits};
-use crate::engine::state::{Bind, Command, Lease, Operation, QueueName, Row, RowKey, StateMachine};
-
 use crate::engine::state::digest::hold_hash;
 use crate::engine::state::machine::Effects;
+use crate::engine::state::{Bind, Command, Lease, Operation, QueueName, Row, RowKey, StateMachine};
 
 /// The time in which one place held a lock or led an election.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@
 //! A place ends with its lease, so that a waiter whose lease has ended never gets the lock
 //! (etcd#11456).
 //!
-//! `barrier.rs` decides when the places of a barrier are released, `place_key.rs` how the keys of
+//! `barrier.rs` decides when the places of a barrier are released, `entry_key.rs` how the keys of
 //! places are named, and `replica/leases/promises.rs` until when a holder may rely on its lease.
 
 pub(super) mod barrier;
@@ -20,16 +20,15 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use super::digest::queue_hash;
+use super::lease::check_bind;
+use super::machine::Effects;
+use super::queue::barrier::release_revision;
 use crate::base::{LeaseId, RequestId, Revision, Token, is_reserved};
 use crate::engine::state::{
     Acquire, EventKind, Holder, Mode, Outcome, QueueEntry, QueueKind, QueueName, QueueView, Record,
     Refusal, Row, RowKey, StateMachine, WaitPolicy, parse_queue_key, queue_key,
 };
-
-use super::digest::queue_hash;
-use super::lease::check_bind;
-use super::machine::Effects;
-use super::queue::barrier::release_revision;
 
 /// A lock, election or barrier that has places.
 ///
@@ -42,7 +41,7 @@ pub(super) struct Queue {
     kind: QueueKind,
     /// How many places may hold, or how many complete a barrier; at least 1.
     pub(super) slots: u32,
-    places: VecDeque<PlaceRecord>,
+    places: VecDeque<EntryRecord>,
     shared_at_head: usize,
     released: usize,
 }
@@ -52,7 +51,7 @@ pub(super) struct Queue {
 /// Places are ordered by token. Lease and key only order places with the same token. `Acquire`
 /// never makes such places; a transaction on reserved keys would, but the API refuses it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct PlaceRecord {
+pub(super) struct EntryRecord {
     token: Token,
     pub(super) lease: LeaseId,
     pub(super) key: Bytes,
@@ -75,7 +74,7 @@ impl Queue {
     }
 
     /// Adds a place in order of its token.
-    pub(super) fn enter(&mut self, place: PlaceRecord) {
+    pub(super) fn enter(&mut self, place: EntryRecord) {
         self.released += usize::from(place.released.is_some());
         match self.places.binary_search(&place) {
             Ok(_) => panic!("{place:?} is already in the queue"),
@@ -86,7 +85,7 @@ impl Queue {
     }
 
     /// Replaces a place by its next version, which has the same rank.
-    fn update(&mut self, before: &PlaceRecord, after: PlaceRecord) {
+    fn update(&mut self, before: &EntryRecord, after: EntryRecord) {
         let rank = self.rank_of(before);
         self.released -= usize::from(before.released.is_some());
         self.released += usize::from(after.released.is_some());
@@ -94,12 +93,12 @@ impl Queue {
         self.places[rank] = after;
     }
 
-    fn rank_of(&self, place: &PlaceRecord) -> usize {
+    fn rank_of(&self, place: &EntryRecord) -> usize {
         self.places.binary_search(place).expect("callers pass a place of this queue")
     }
 
     /// Removes a place. Returns the leases of the places that hold because of that.
-    fn leave(&mut self, place: &PlaceRecord) -> impl Iterator<Item = LeaseId> {
+    fn leave(&mut self, place: &EntryRecord) -> impl Iterator<Item = LeaseId> {
         let (rank, holders) = (self.rank_of(place), self.holder_count());
         self.places.remove(rank);
         self.released -= usize::from(place.released.is_some());
@@ -169,20 +168,20 @@ impl Queue {
     }
 
     /// Returns the places that the barrier has not released.
-    pub(super) fn unreleased(&self) -> impl Iterator<Item = &PlaceRecord> {
+    pub(super) fn unreleased(&self) -> impl Iterator<Item = &EntryRecord> {
         self.places.iter().filter(|place| place.released.is_none())
     }
 
     /// Returns the exclusive place that has begun to hold last. After a place has entered or left,
     /// only this one can be a new holder.
-    fn last_holder(&self) -> Option<&PlaceRecord> {
+    fn last_holder(&self) -> Option<&EntryRecord> {
         let rank = self.len().min(self.slots as usize).checked_sub(1)?;
         let is_holder =
             self.kind != QueueKind::Barrier && self.places[rank].mode == Mode::Exclusive;
         is_holder.then(|| &self.places[rank])
     }
 
-    fn holders(&self) -> Vec<&PlaceRecord> {
+    fn holders(&self) -> Vec<&EntryRecord> {
         match self.kind {
             QueueKind::Barrier => {
                 self.places.iter().filter(|place| place.released.is_some()).collect()
@@ -193,7 +192,7 @@ impl Queue {
         }
     }
 
-    fn waiters(&self) -> Vec<&PlaceRecord> {
+    fn waiters(&self) -> Vec<&EntryRecord> {
         match self.kind {
             QueueKind::Barrier => self.unreleased().collect(),
             QueueKind::Election | QueueKind::Lock => {
@@ -205,7 +204,7 @@ impl Queue {
 
 /// The position of a place in its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct QueuePosition {
     /// How many places must leave before this one holds, or must enter before the barrier releases
     /// it. Zero if the place holds or was released.
     pub ahead: u64,
@@ -455,7 +454,7 @@ impl StateMachine {
         self.unsaved.remove(RowKey::Queue(name.clone()));
     }
 
-    fn place_record(&self, name: &QueueName, token: Token) -> Option<&PlaceRecord> {
+    fn place_record(&self, name: &QueueName, token: Token) -> Option<&EntryRecord> {
         let queue = self.queues.get(name)?;
         queue.rank(token).map(|rank| &queue.places[rank])
     }
@@ -471,11 +470,11 @@ impl StateMachine {
     }
 
     /// Returns the position of the place with this token, if there is one.
-    pub fn place(&self, name: &QueueName, token: Token) -> Option<Place> {
+    pub fn place(&self, name: &QueueName, token: Token) -> Option<QueuePosition> {
         let queue = self.queues.get(name)?;
         let rank = queue.rank(token)?;
-        let PlaceRecord { lease, released, .. } = queue.places[rank];
-        Some(Place { ahead: queue.ahead(rank), lease, released })
+        let EntryRecord { lease, released, .. } = queue.places[rank];
+        Some(QueuePosition { ahead: queue.ahead(rank), lease, released })
     }
 
     /// Returns the number of places in a lock, election or barrier: holders and waiters together.
@@ -504,8 +503,8 @@ impl StateMachine {
         names.take_while(move |name| name.kind == kind)
     }
 
-    fn entries(&self, places: &[&PlaceRecord]) -> Vec<QueueEntry> {
-        let entry = |place: &&PlaceRecord| {
+    fn entries(&self, places: &[&EntryRecord]) -> Vec<QueueEntry> {
+        let entry = |place: &&EntryRecord| {
             let (_, content) = self.keys.content(&place.key).expect("a place is a key that exists");
             QueueEntry {
                 token: place.token,
@@ -519,12 +518,12 @@ impl StateMachine {
 }
 
 /// Returns the place that a record represents, and its queue. `None` if the record is no place.
-pub(super) fn place_of(record: &Record) -> Option<(QueueName, PlaceRecord)> {
+pub(super) fn place_of(record: &Record) -> Option<(QueueName, EntryRecord)> {
     if !is_reserved(&record.key) {
         return None;
     }
     let (name, lease, mode) = parse_queue_key(&record.key)?;
-    let place = PlaceRecord {
+    let place = EntryRecord {
         token: Token(record.create_revision.get()),
         lease,
         key: record.key.clone(),

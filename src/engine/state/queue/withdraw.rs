@@ -5,12 +5,11 @@
 //! state remembers the last request that found each entry.
 
 use crate::base::{RequestId, Token};
+use crate::engine::state::digest::repeated_acquire_hash;
+use crate::engine::state::machine::Effects;
 use crate::engine::state::{
     Command, Holder, Operation, Outcome, QueueName, Row, RowKey, StateMachine,
 };
-
-use crate::engine::state::digest::repeated_acquire_hash;
-use crate::engine::state::machine::Effects;
 
 impl StateMachine {
     /// Notes the request if its outcome names a queue entry that existed before. That includes a

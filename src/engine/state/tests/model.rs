@@ -9,11 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::model_commands::Generator;
+use super::model_lease::ModelLease;
 use crate::base::{
     Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Term, Token,
     WallMillis, limits,
 };
-use crate::engine::state::tests::model_lease::ModelLease;
+use crate::engine::state::invariants::check_same;
+use crate::engine::state::lease::numbered_lease;
 use crate::engine::state::{
     Acquire, Applied, Bind, Command, Compare, CompareField, CompareOp, Condition, Event, EventKind,
     Holder, IdempotencyKey, LeaseChange, Mode, NewLease, Operation, Outcome, QueryError,
@@ -21,10 +24,6 @@ use crate::engine::state::{
     Row, RowKey, Selection, StateMachine, Txn, TxnOperation, TxnResult, WaitPolicy, check,
     parse_queue_key, queue_key,
 };
-
-use super::model_commands::Generator;
-use crate::engine::state::invariants::check_same;
-use crate::engine::state::lease::numbered_lease;
 
 const SEEDS: u64 = 120;
 const COMMANDS: usize = 250;
@@ -182,7 +181,7 @@ impl Model {
                 Outcome::Done { revision: self.revision() }
             }
             Operation::StartEpoch { .. } => Outcome::Done { revision: self.revision() },
-            // `backup_test.rs`, `format_test.rs` and `trail_test.rs` test these.
+            // `backup_test.rs`, `format.rs` and `trail_test.rs` test these.
             Operation::AbortRestore { .. }
             | Operation::BeginRestore { .. }
             | Operation::BeginRestoreAt { .. }

@@ -6,15 +6,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::model::Model;
 use crate::base::{Boot, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Token};
+use crate::engine::state::lease::numbered_lease;
 use crate::engine::state::{
     Acquire, Bind, Command, Compare, CompareField, CompareOp, Condition, Holder, IdempotencyKey,
     Mode, NewLease, Operation, QueueKind, QueueName, Selection, Txn, TxnOperation, WaitPolicy,
     queue_key,
 };
-
-use super::model::Model;
-use crate::engine::state::lease::numbered_lease;
 
 /// Generates commands that are likely to have an effect in the present state of the model.
 pub(crate) struct Generator {

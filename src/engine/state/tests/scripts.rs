@@ -17,6 +17,7 @@ use crate::base::{
     Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
     limits,
 };
+use crate::engine::state::lease::numbered_lease;
 use crate::engine::state::{
     Acquire, Applied, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition,
     EventKind, Hold, HoldEnd, Holder, IdempotencyKey, LeaseChange, Mode, NewLease, Operation,
@@ -24,8 +25,6 @@ use crate::engine::state::{
     RevisionEvents, Row, RowKey, Selection, StateMachine, Txn, TxnOperation, TxnResult, WaitPolicy,
     check,
 };
-
-use crate::engine::state::lease::numbered_lease;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 

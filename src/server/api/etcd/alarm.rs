@@ -3,14 +3,13 @@
 
 use bytes::Bytes;
 
+use super::call::Call;
+use super::fault::{CORRUPT, Fault, STORE_FULL};
+use super::messages::{ALARM_TYPES, AlarmMember, AlarmRequest, AlarmResponse};
 use crate::client::messages::HealthNote;
 use crate::engine::state::{Condition, Operation, Outcome, Selection};
 use crate::server::host::RequiredRight;
 use crate::server::node::Node;
-
-use super::call::Call;
-use super::fault::{CORRUPT, Fault, STORE_FULL};
-use super::messages::{ALARM_TYPES, AlarmMember, AlarmRequest, AlarmResponse};
 
 /// The key of an alarm continues with its type, a slash, and the member in hexadecimal.
 const PREFIX: &str = "_alarms/";
@@ -26,11 +25,11 @@ const CORRUPTION: i32 = 2;
 pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResponse, Fault> {
     let named = AlarmMember { memberID: request.memberID, alarm: request.alarm };
     let key = Bytes::from(format!("{PREFIX}{}/{:x}", named.alarm, named.memberID));
-    let answer = |alarms| Ok(AlarmResponse { header: Some(call.present()), alarms });
+    let response = |alarms| Ok(AlarmResponse { header: Some(call.current()), alarms });
     let condition = Condition::None;
     let operation = match (request.action, named.alarm) {
         (GET, wanted) => {
-            return answer(all(&call).filter(|it| [ANY, it.alarm].contains(&wanted)).collect());
+            return response(all(&call).filter(|it| [ANY, it.alarm].contains(&wanted)).collect());
         }
         (ACTIVATE, _) if !call.is_upgraded() => {
             return Err(Fault::unsupported("alarms can be raised once all members are upgraded"));
@@ -41,12 +40,12 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
         (DEACTIVATE, _) if raised(&call).contains(&named) => {
             Operation::Delete { selection: Selection::Key(key), condition }
         }
-        _ => return answer(Vec::new()),
+        _ => return response(Vec::new()),
     };
     call.permit(vec![RequiredRight::Admin])?;
     match call.submit(operation).await? {
-        Outcome::Deleted { deleted: 0, .. } => answer(Vec::new()),
-        _ => answer(vec![named]),
+        Outcome::Deleted { deleted: 0, .. } => response(Vec::new()),
+        _ => response(vec![named]),
     }
 }
 

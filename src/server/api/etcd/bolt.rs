@@ -12,12 +12,11 @@
 use bytes::{BufMut, Bytes};
 use prost::Message;
 
+use super::keys::key_value;
+use super::messages::StoredLease;
 use crate::base::Revision;
 use crate::engine::state::Record;
 use crate::engine::wire::{BOLT_MAGIC, BOLT_PAGE_BYTES};
-
-use super::keys::key_value;
-use super::messages::StoredLease;
 
 const HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;

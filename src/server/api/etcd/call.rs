@@ -9,6 +9,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Duration, timeout};
 use tonic::Streaming;
 
+use super::fault::{Fault, NO_LEADER, accepted};
+use super::messages::ResponseHeader;
 use crate::base::{LeaseId, Revision, Span, limits};
 use crate::engine::state::{Operation, Outcome};
 use crate::server::api::http::body::{self, RequestBody};
@@ -17,9 +19,6 @@ use crate::server::api::shared::context::Context;
 use crate::server::api::shared::permit::{AccessPermit, Requester};
 use crate::server::host::{Caller, RequiredRight, Subject};
 use crate::server::node::{Consistency, Topic};
-
-use super::fault::{Fault, NO_LEADER, accepted};
-use super::messages::ResponseHeader;
 
 /// The version that clients see. Some decide by it what they may use.
 pub(super) const VERSION: &str = "3.5.13";
@@ -162,7 +161,7 @@ impl Call {
     }
 
     /// Returns the header of an answer that reflects the present state.
-    pub(super) fn present(&self) -> ResponseHeader {
+    pub(super) fn current(&self) -> ResponseHeader {
         let revision = self.context.node.view().machine.revision();
         self.header(revision)
     }
@@ -204,4 +203,4 @@ impl<Q> Requests<Q> {
 }
 
 /// Sends the answers of a stream. Waits while the client does not read.
-pub(super) type Answers<A> = mpsc::Sender<A>;
+pub(super) type ResponseSender<A> = mpsc::Sender<A>;

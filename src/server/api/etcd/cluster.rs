@@ -4,13 +4,6 @@ use std::collections::BTreeSet;
 
 use http::Uri;
 
-use crate::base::{NodeId, Revision};
-use crate::client::messages::MemberAddress;
-use crate::engine::replica::MemberStatus;
-use crate::server::api::members::{edit_members, identify_node, lead};
-use crate::server::host::RequiredRight;
-use crate::server::node::{Consistency, NodeStatus};
-
 use super::alarm;
 use super::call::{Call, Protocol, VERSION, signed, unsigned};
 use super::fault::{
@@ -22,6 +15,12 @@ use super::messages::{
     Member, MemberAddRequest, MemberListRequest, MemberRequest, MemberUpdateRequest,
     MembersResponse, MoveLeaderRequest, StatusResponse,
 };
+use crate::base::{NodeId, Revision};
+use crate::client::messages::MemberAddress;
+use crate::engine::replica::MemberStatus;
+use crate::server::api::members::{edit_members, identify_node, lead};
+use crate::server::host::RequiredRight;
+use crate::server::node::{Consistency, NodeStatus};
 
 /// Returns the address for the clients of a member. It is that of this daemon, so that a client
 /// stays on its host. A member that hangs or has no connection has its own address instead, which
@@ -54,7 +53,7 @@ fn list_with_hung(call: &Call, hung: &BTreeSet<NodeId>) -> MembersResponse {
         clientURLs: vec![client_url(call, &status, hung, member)],
         isLearner: !member.voter,
     });
-    MembersResponse { header: Some(call.present()), members: members.collect() }
+    MembersResponse { header: Some(call.current()), members: members.collect() }
 }
 
 pub(super) async fn members(
@@ -161,7 +160,7 @@ pub(super) async fn status(call: Call, _: EmptyRequest) -> Result<StatusResponse
     let no_leader = replica.leader.is_none().then(|| NO_LEADER.text.into_owned());
     let alarms = alarm::all(&call).map(|it| alarm::name(&it).to_owned());
     Ok(StatusResponse {
-        header: Some(call.present()),
+        header: Some(call.current()),
         version: VERSION.to_owned(),
         dbSize: signed(status.storage.state_bytes + status.storage.raft_bytes),
         leader: replica.leader.map_or(0, NodeId::get),
@@ -217,9 +216,9 @@ pub(super) async fn move_leader(
 ) -> Result<EmptyResponse, Fault> {
     call.permit(vec![RequiredRight::Admin])?;
     lead(&call.context, Some(NodeId(request.targetID)), call.timeout).await?;
-    Ok(EmptyResponse { header: Some(call.present()) })
+    Ok(EmptyResponse { header: Some(call.current()) })
 }
 
 pub(super) async fn auth_status(call: Call, _: EmptyRequest) -> Result<AuthStatusResponse, Fault> {
-    Ok(AuthStatusResponse { header: Some(call.present()), enabled: false, authRevision: 1 })
+    Ok(AuthStatusResponse { header: Some(call.current()), enabled: false, authRevision: 1 })
 }

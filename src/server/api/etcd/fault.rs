@@ -10,12 +10,11 @@ use serde_json::json;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::json::json_response;
 use crate::client::messages::Code as ApiCode;
 use crate::engine::replica::RequestError;
 use crate::engine::state::{Outcome, QueryError, Refusal};
 use crate::server::api::http::problem::ApiError;
-
-use super::json::json_response;
 
 /// The error of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +27,7 @@ const fn fault(code: Code, text: &'static str) -> Fault {
     Fault { code, text: Cow::Borrowed(text) }
 }
 
-pub(super) const ANSWER_TOO_LARGE: Fault =
+pub(super) const RESPONSE_TOO_LARGE: Fault =
     fault(Code::InvalidArgument, "etcdserver: the answer would have more than 64 MiB: use a limit");
 pub(super) const AUTH_OFF: Fault =
     fault(Code::FailedPrecondition, "etcdserver: authentication is not enabled");

@@ -5,13 +5,12 @@ use serde_json::json;
 use tonic::Code;
 use tonic::body::Body;
 
-use crate::server::node::Topic;
-
 use super::alarm;
-use super::call::{Answers, Call, Requests, VERSION};
+use super::call::{Call, Requests, ResponseSender, VERSION};
 use super::fault::{Fault, STOPPED};
 use super::json::json_response;
 use super::messages::{HealthCheckRequest, HealthCheckResponse};
+use crate::server::node::Topic;
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
@@ -38,8 +37,8 @@ pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
         None => (StatusCode::OK, "true"),
         Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "false"),
     };
-    let answer = json!({ "health": health, "reason": trouble.unwrap_or_default() });
-    json_response(status, answer.to_string().into())
+    let response = json!({ "health": health, "reason": trouble.unwrap_or_default() });
+    json_response(status, response.to_string().into())
 }
 
 /// Only the server as a whole has a state, under the empty name, as in etcd.
@@ -65,7 +64,7 @@ pub(super) async fn check(
 pub(super) async fn watch(
     call: Call,
     mut requests: Requests<HealthCheckRequest>,
-    answers: Answers<HealthCheckResponse>,
+    answers: ResponseSender<HealthCheckResponse>,
 ) -> Result<(), Fault> {
     let Some(request) = requests.next().await? else { return Ok(()) };
     let _slot = call.context.stream_slot(call.client.caller.uid)?;

@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Duration, Instant, timeout};
 
+use super::call::Call;
 use crate::base::{NodeId, limits};
 use crate::server::api::shared::context::Context;
-
-use super::call::Call;
 
 /// Time that a member has for its answer.
 const ANSWER_TIME: Duration = Duration::from_secs(1);

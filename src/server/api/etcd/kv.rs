@@ -1,10 +1,6 @@
 //! Puts, deletions and compactions. Whatever needs more than one plain operation of the store is a
 //! transaction.
 
-use crate::base::{KeyRange, Revision};
-use crate::engine::state::{Condition, Operation, Outcome};
-use crate::server::host::RequiredRight;
-
 use super::alarm;
 use super::call::{Call, signed, unsigned};
 use super::fault::{Fault, TOO_LARGE, unexpected};
@@ -15,6 +11,9 @@ use super::messages::{
 };
 use super::range::range;
 use super::txn::txn;
+use crate::base::{KeyRange, Revision};
+use crate::engine::state::{Condition, Operation, Outcome};
+use crate::server::host::RequiredRight;
 
 /// Runs operations in one revision.
 async fn run(call: &Call, success: Vec<RequestOp>) -> Result<TxnResponse, Fault> {

@@ -9,11 +9,10 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
-use crate::base::Span;
-use crate::server::api::http::connection::UnreadAnswer;
-
 use super::call::Call;
 use super::fault::{Fault, TIMED_OUT};
+use crate::base::Span;
+use crate::server::api::http::connection::UnreadResponse;
 
 /// The unit in which answers are counted. Smaller ones are not counted.
 const UNIT_BYTES: usize = 64 * 1024;
@@ -88,7 +87,7 @@ impl Large {
             );
         }
         let (units, encoded) = found.ok_or(TIMED_OUT)?;
-        let unread = UnreadAnswer::on(call.client.activity.clone());
+        let unread = UnreadResponse::on(call.client.activity.clone());
         Ok((Room { _taken: Arc::new((units, unread)) }, encoded))
     }
 }
@@ -96,7 +95,7 @@ impl Large {
 /// The room that a large answer occupies until the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Room {
-    _taken: Arc<(SemaphorePermit<'static>, UnreadAnswer)>,
+    _taken: Arc<(SemaphorePermit<'static>, UnreadResponse)>,
 }
 
 impl Room {

@@ -4,16 +4,8 @@ use std::collections::BTreeMap;
 
 use tokio::task::JoinSet;
 
-use crate::base::{LeaseId, Span, limits};
-use crate::engine::replica::PromiseState;
-use crate::engine::state::{Bind, NewLease, Operation, Outcome, Refusal};
-use crate::server::api::shared::new_lease::new_lease;
-use crate::server::host::RequiredRight;
-use crate::server::node::Consistency;
-use crate::support::os::random_u64;
-
 use super::alarm;
-use super::call::{Answers, Call, Requests, lease_id, signed, unsigned};
+use super::call::{Call, Requests, ResponseSender, lease_id, signed, unsigned};
 use super::fault::{
     Fault, LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, NO_LEADER, PERMISSION_DENIED, unexpected,
 };
@@ -22,6 +14,13 @@ use super::messages::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use crate::base::{LeaseId, Span, limits};
+use crate::engine::replica::PromiseState;
+use crate::engine::state::{Bind, NewLease, Operation, Outcome, Refusal};
+use crate::server::api::shared::new_lease::new_lease;
+use crate::server::host::RequiredRight;
+use crate::server::node::Consistency;
+use crate::support::os::random_u64;
 
 /// Maximum number of leases that are renewed at the same time for one stream.
 const RENEWALS_MAX: usize = 1_000;
@@ -36,7 +35,7 @@ pub(super) async fn grant(
     let chosen = (request.ID != 0).then(|| lease_id(request.ID));
     let seconds = request.TTL.max(TTL_SECONDS_MIN);
     let lease = grant_lease(&call, chosen, seconds).await?;
-    let header = Some(call.present());
+    let header = Some(call.current());
     let id = lease.get().cast_signed();
     Ok(LeaseGrantResponse { header, ID: id, TTL: seconds, error: String::new() })
 }
@@ -108,7 +107,7 @@ async fn own_lease(call: &Call, id: i64) -> Result<LeaseId, Fault> {
 pub(super) async fn keep_alive(
     call: Call,
     mut requests: Requests<LeaseKeepAliveRequest>,
-    answers: Answers<LeaseKeepAliveResponse>,
+    answers: ResponseSender<LeaseKeepAliveResponse>,
 ) -> Result<(), Fault> {
     let permit = call.permit(vec![RequiredRight::Lease])?;
     let (must_end, leader_lost) = (call.context.must_end(&permit), call.leader_lost());
@@ -147,7 +146,7 @@ pub(super) async fn keep_alive(
 
 async fn renewal(call: Call, id: i64) -> Result<LeaseKeepAliveResponse, Fault> {
     // The header must not be newer than the renewal.
-    let header = Some(call.present());
+    let header = Some(call.current());
     let ttl = match own_lease(&call, id).await {
         Ok(lease) => renew(&call, lease).await?,
         Err(fault) if fault == LEASE_NOT_FOUND => 0,
@@ -175,24 +174,24 @@ pub(super) async fn time_to_live(
 ) -> Result<LeaseTimeToLiveResponse, Fault> {
     let node = &call.context.node;
     call.barrier(Consistency::Linearizable).await?;
-    let mut answer = LeaseTimeToLiveResponse { ID: request.ID, TTL: -1, ..Default::default() };
+    let mut response = LeaseTimeToLiveResponse { ID: request.ID, TTL: -1, ..Default::default() };
     match own_lease(&call, request.ID).await {
         Ok(id) => {
             let left = node.lease_time(id, call.timeout).await;
             let left = left.map_err(|error| Fault::from(error).of_read())?;
             if let Some((left, lease)) = left.zip(node.view().machine.lease(id)) {
-                (answer.TTL, answer.grantedTTL) =
+                (response.TTL, response.grantedTTL) =
                     (seconds(left.min(lease.ttl)), seconds(lease.ttl));
                 if request.keys {
-                    answer.keys = call.context.visible_keys(&call.client.subject, lease);
+                    response.keys = call.context.visible_keys(&call.client.subject, lease);
                 }
             }
         }
         Err(fault) if fault == LEASE_NOT_FOUND => {}
         Err(fault) => return Err(fault),
     }
-    answer.header = Some(call.present());
-    Ok(answer)
+    response.header = Some(call.current());
+    Ok(response)
 }
 
 /// Returns the caller's own leases, and all leases for administrators.
@@ -214,5 +213,5 @@ pub(super) async fn leases(
     // etcd sorts by expiry, which only the leader knows. The order of the grants comes close.
     leases.sort_unstable();
     let leases = leases.iter().map(|(.., id)| LeaseStatus { ID: id.get().cast_signed() }).collect();
-    Ok(LeaseLeasesResponse { header: Some(call.present()), leases })
+    Ok(LeaseLeasesResponse { header: Some(call.current()), leases })
 }

@@ -2,16 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::base::{LeaseId, Token, limits};
-use crate::client::messages::HexId;
-use crate::engine::state::{
-    Mode, Operation, Outcome, QueueKind, QueueName, Record, parse_queue_key, queue_key,
-};
-use crate::server::api::shared::permit::{read_queue, use_queue};
-use crate::server::api::shared::place::{PlaceRequest, hold};
-use crate::server::node::{Consistency, Topic};
-
-use super::call::{Answers, Call, Requests, lease_id, signed, unsigned};
+use super::call::{Call, Requests, ResponseSender, lease_id, signed, unsigned};
 use super::fault::{
     Fault, KEY_EMPTY, LEADER_MISSING, NOBODY_ELECTED, NOT_ELECTED, PERMISSION_DENIED, TOO_LARGE,
     unexpected,
@@ -23,6 +14,14 @@ use super::messages::{
     LockResponse, ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse, UnlockRequest,
     UnlockResponse,
 };
+use crate::base::{LeaseId, Token, limits};
+use crate::client::messages::HexId;
+use crate::engine::state::{
+    Mode, Operation, Outcome, QueueKind, QueueName, Record, parse_queue_key, queue_key,
+};
+use crate::server::api::shared::permit::{read_queue, use_queue};
+use crate::server::api::shared::waiter::{QueueRequest, hold};
+use crate::server::node::{Consistency, Topic};
 
 /// The time to live of a lease that the daemon grants because the request names none. Nobody renews
 /// it, as in etcd.
@@ -50,7 +49,7 @@ async fn acquire(
         0 => grant_lease(call, None, OWN_TTL_SECONDS).await?,
         lease => lease_id(lease),
     };
-    let request = PlaceRequest {
+    let request = QueueRequest {
         queue: queue.clone(),
         slots: 1,
         mode: Mode::Exclusive,
@@ -93,12 +92,12 @@ async fn release(call: &Call, kind: QueueKind, key: &Bytes) -> Result<(), Fault>
 
 pub(super) async fn lock(call: Call, request: LockRequest) -> Result<LockResponse, Fault> {
     let held = acquire(&call, QueueKind::Lock, request.name, request.lease, Bytes::new()).await?;
-    Ok(LockResponse { header: Some(call.present()), key: held.key })
+    Ok(LockResponse { header: Some(call.current()), key: held.key })
 }
 
 pub(super) async fn unlock(call: Call, request: UnlockRequest) -> Result<UnlockResponse, Fault> {
     release(&call, QueueKind::Lock, &request.key).await?;
-    Ok(UnlockResponse { header: Some(call.present()) })
+    Ok(UnlockResponse { header: Some(call.current()) })
 }
 
 pub(super) async fn campaign(
@@ -114,7 +113,7 @@ pub(super) async fn campaign(
     if place.is_some_and(|place| place.value != value) {
         proclaim(call.clone(), ProclaimRequest { leader: Some(leader.clone()), value }).await?;
     }
-    Ok(CampaignResponse { header: Some(call.present()), leader: Some(leader) })
+    Ok(CampaignResponse { header: Some(call.current()), leader: Some(leader) })
 }
 
 pub(super) async fn proclaim(
@@ -126,7 +125,7 @@ pub(super) async fn proclaim(
     call.permit(vec![use_queue(&queue)])?;
     call.context.check_value(&request.value)?;
     let token = Token(unsigned(leader.rev));
-    let owner = call.context.check_place_owner(&call.requester(), &queue, token).await;
+    let owner = call.context.check_entry_owner(&call.requester(), &queue, token).await;
     owner.map_err(|error| match Fault::from(error) {
         fault if fault == PERMISSION_DENIED => fault,
         _ => NOT_ELECTED,
@@ -144,7 +143,7 @@ pub(super) async fn proclaim(
 pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<ResignResponse, Fault> {
     let leader = request.leader.ok_or(LEADER_MISSING)?;
     release(&call, QueueKind::Election, &leader.key).await?;
-    Ok(ResignResponse { header: Some(call.present()) })
+    Ok(ResignResponse { header: Some(call.current()) })
 }
 
 /// Returns the key of the present leader.
@@ -159,14 +158,14 @@ pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<LeaderR
     call.permit(vec![read_queue(&queue)])?;
     call.barrier(Consistency::Linearizable).await?;
     let record = elected(&call, &queue).ok_or(NOBODY_ELECTED)?;
-    Ok(LeaderResponse { header: Some(call.present()), kv: Some(key_value(&record)) })
+    Ok(LeaderResponse { header: Some(call.current()), kv: Some(key_value(&record)) })
 }
 
 /// Sends the leader, and each later leader or value.
 pub(super) async fn observe(
     call: Call,
     mut requests: Requests<LeaderRequest>,
-    answers: Answers<LeaderResponse>,
+    answers: ResponseSender<LeaderResponse>,
 ) -> Result<(), Fault> {
     let Some(request) = requests.next().await? else { return Ok(()) };
     let queue = queue_name(QueueKind::Election, request.name)?;
@@ -180,9 +179,9 @@ pub(super) async fn observe(
         let record = elected(&call, &queue);
         let changed = record.as_ref().map(|record| record.mod_revision);
         if let Some(record) = record.filter(|_| changed != sent) {
-            let answer =
-                LeaderResponse { header: Some(call.present()), kv: Some(key_value(&record)) };
-            if answers.send(answer).await.is_err() {
+            let response =
+                LeaderResponse { header: Some(call.current()), kv: Some(key_value(&record)) };
+            if answers.send(response).await.is_err() {
                 return Ok(());
             }
         }

@@ -5,16 +5,15 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
+use super::call::{Call, signed, unsigned};
+use super::fault::{COMPACTED, Fault, RESPONSE_TOO_LARGE};
+use super::keys::{key_value, selection};
+use super::messages::{RangeRequest, RangeResponse, ResponseHeader};
 use crate::base::{Revision, limits};
 use crate::engine::state::{Event, RangeContent, RangeQuery, Record};
 use crate::server::api::shared::page::read_page;
 use crate::server::host::RequiredRight;
 use crate::server::node::Consistency;
-
-use super::call::{Call, signed, unsigned};
-use super::fault::{ANSWER_TOO_LARGE, COMPACTED, Fault};
-use super::keys::{key_value, selection};
-use super::messages::{RangeRequest, RangeResponse, ResponseHeader};
 
 /// Maximum size of the keys and values in one answer. etcd has no limit, and a client that reads
 /// everything would need as much memory here as the whole store.
@@ -35,13 +34,13 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<RangeResp
     let mut restarts = 0;
     loop {
         // Clients watch from the revision in the header on, so it must not be newer than the keys.
-        let present = call.context.node.view().machine.revision();
+        let current = call.context.node.view().machine.revision();
         let past = past_revision(&request);
-        match read(&call, &request, past.unwrap_or(present), &[]).await {
+        match read(&call, &request, past.unwrap_or(current), &[]).await {
             Err(fault) if fault == COMPACTED && past.is_none() && restarts < RESTARTS_MAX => {
                 restarts += 1
             }
-            found => return found?.answer(call.header(present.max(past.unwrap_or(present)))),
+            found => return found?.answer(call.header(current.max(past.unwrap_or(current)))),
         }
     }
 }
@@ -117,7 +116,7 @@ impl<'a> Found<'a> {
         if self.records.len() / 2 > self.limit {
             self.keep_first();
         }
-        if self.request.limit <= 0 && self.is_full() { Err(ANSWER_TOO_LARGE) } else { Ok(()) }
+        if self.request.limit <= 0 && self.is_full() { Err(RESPONSE_TOO_LARGE) } else { Ok(()) }
     }
 
     fn size(&self, record: &Record) -> usize {
@@ -147,7 +146,7 @@ impl<'a> Found<'a> {
         let mut kvs: Vec<_> = fitting.map(key_value).collect();
         let is_cut = kvs.len() < self.records.len();
         if is_cut && !is_in_key_order(self.request) {
-            return Err(ANSWER_TOO_LARGE);
+            return Err(RESPONSE_TOO_LARGE);
         }
         if self.request.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());

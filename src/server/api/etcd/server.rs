@@ -17,6 +17,11 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::authority::AnyAuthority;
+use super::call::{Call, Client, Protocol};
+use super::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
+use super::transport::{stream, unary};
+use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
 use crate::base::{Span, limits};
 use crate::server::api::http::body::RequestBody;
 use crate::server::api::http::connection::Phase;
@@ -24,22 +29,16 @@ use crate::server::api::http::loopback::{is_from_web_page, is_loopback_name};
 use crate::server::api::shared::context::Context;
 use crate::server::host::Denied;
 
-use super::authority::AnyAuthority;
-use super::call::{Call, Client, Protocol};
-use super::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
-use super::transport::{stream, unary};
-use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
-
 /// Maximum number of requests and streams at the same time on one connection.
 const STREAMS_MAX: u32 = 1_000;
 
-type Answer = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// A method with its name in gRPC and its path in the JSON gateway.
 struct Method {
     name: &'static str,
     path: &'static str,
-    run: fn(Call, Request<Incoming>) -> Answer,
+    run: fn(Call, Request<Incoming>) -> ResponseFuture,
 }
 
 macro_rules! methods {

@@ -6,15 +6,14 @@ use std::collections::BTreeSet;
 use bytes::{Bytes, BytesMut};
 use ring::digest::{Context as Digest, SHA256};
 
+use super::bolt;
+use super::call::{Call, Requests, ResponseSender, signed};
+use super::fault::{Fault, STOPPED};
+use super::messages::{EmptyRequest, SnapshotResponse, StoredLease};
 use crate::engine::state::Record;
 use crate::server::api::backup::{blocks, collect};
 use crate::server::host::RequiredRight;
 use crate::server::node::Node;
-
-use super::bolt;
-use super::call::{Answers, Call, Requests, signed};
-use super::fault::{Fault, STOPPED};
-use super::messages::{EmptyRequest, SnapshotResponse, StoredLease};
 
 /// `etcdctl` accepts a snapshot only if its length is a multiple of this, and a checksum follows.
 const SNAPSHOT_UNIT: usize = 512;
@@ -22,7 +21,7 @@ const SNAPSHOT_UNIT: usize = 512;
 pub(super) async fn snapshot(
     call: Call,
     _: Requests<EmptyRequest>,
-    answers: Answers<SnapshotResponse>,
+    answers: ResponseSender<SnapshotResponse>,
 ) -> Result<(), Fault> {
     let permit = call.permit(vec![RequiredRight::Admin])?;
     let _slot = call.context.stream_slot(call.client.caller.uid)?;

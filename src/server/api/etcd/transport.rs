@@ -19,7 +19,7 @@ use tonic::server::{Grpc, StreamingService, UnaryService};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::call::{Answers, Call, Client, MESSAGE_BYTES_MAX, Protocol, Requests};
+use super::call::{Call, Client, MESSAGE_BYTES_MAX, Protocol, Requests, ResponseSender};
 use super::fault::Fault;
 use super::json::{Json, json_response};
 use super::large_answer::Large;
@@ -125,14 +125,14 @@ type Run = Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>>;
 
 /// The answers of a stream, and the future that sends them. If the client disconnects, this is
 /// dropped, and with it everything that belongs to the stream.
-struct AnswerStream<A> {
+struct ResponseStream<A> {
     run: Option<Run>,
     answers: mpsc::Receiver<A>,
     end: Option<Fault>,
 }
 
-impl<A> AnswerStream<A> {
-    fn new<F>(run: impl FnOnce(Answers<A>) -> F) -> Self
+impl<A> ResponseStream<A> {
+    fn new<F>(run: impl FnOnce(ResponseSender<A>) -> F) -> Self
     where
         F: Future<Output = Result<(), Fault>> + Send + 'static,
     {
@@ -141,7 +141,7 @@ impl<A> AnswerStream<A> {
     }
 }
 
-impl<A> Stream for AnswerStream<A> {
+impl<A> Stream for ResponseStream<A> {
     type Item = Result<A, Fault>;
 
     fn poll_next(
@@ -166,7 +166,7 @@ impl<A> Stream for AnswerStream<A> {
 pub(super) async fn stream<Q, A, F>(
     call: Call,
     request: Request<Incoming>,
-    method: fn(Call, Requests<Q>, Answers<A>) -> F,
+    method: fn(Call, Requests<Q>, ResponseSender<A>) -> F,
 ) -> Response<Body>
 where
     Q: Message + Json + 'static,
@@ -188,7 +188,7 @@ where
         };
         Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{message}\n"))))
     };
-    let answers = AnswerStream::new(|answers| method(call, request, answers)).map(line);
+    let answers = ResponseStream::new(|answers| method(call, request, answers)).map(line);
     let mut response = Response::new(Body::new(StreamBody::new(answers)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
@@ -196,7 +196,7 @@ where
 
 struct Streamed<Q, A, F> {
     call: Call,
-    method: fn(Call, Requests<Q>, Answers<A>) -> F,
+    method: fn(Call, Requests<Q>, ResponseSender<A>) -> F,
 }
 
 type StatusStream<A> = Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>;
@@ -213,7 +213,7 @@ where
     fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
         let requests = Requests::Grpc(Box::new(request.into_inner()));
         let (call, method) = (self.call.clone(), self.method);
-        let answers = AnswerStream::new(|answers| method(call, requests, answers));
+        let answers = ResponseStream::new(|answers| method(call, requests, answers));
         let answers: StatusStream<A> = Box::pin(answers.map(|answer| answer.map_err(Status::from)));
         std::future::ready(Ok(tonic::Response::new(answers)))
     }

@@ -9,15 +9,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::base::{Revision, limits};
-use crate::engine::state::{
-    Compare, CompareField, CompareOp, Limit, Operation, Outcome, Refusal, Selection, Txn,
-    TxnOperation, TxnResult,
-};
-use crate::server::api::txn::required_access;
-use crate::server::host::RequiredRight;
-use crate::server::node::Consistency;
-
 use super::call::{Call, lease_id, unsigned};
 use super::fault::{
     COMPACTED, FUTURE_REVISION, Fault, KEY_EMPTY, KEY_NOT_FOUND, LEASE_GIVEN, TIMED_OUT, TOO_LARGE,
@@ -27,6 +18,14 @@ use super::keys::{read_delete, read_put, selection};
 use super::messages::{Compare as CompareRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use super::range::past_revision;
 use super::txn_answer::{Ran, Reads, answer};
+use crate::base::{Revision, limits};
+use crate::engine::state::{
+    Compare, CompareField, CompareOp, Limit, Operation, Outcome, Refusal, Selection, Txn,
+    TxnOperation, TxnResult,
+};
+use crate::server::api::txn::required_access;
+use crate::server::host::RequiredRight;
+use crate::server::node::Consistency;
 
 /// How often a request that keeps a value or a lease is tried, while others change the key.
 const KEPT_TRIES: usize = 20;

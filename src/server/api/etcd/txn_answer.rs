@@ -6,17 +6,16 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use crate::base::Revision;
-use crate::engine::state::{Event, RevisionEvents, Selection, TxnResult};
-
 use super::call::{Call, signed};
-use super::fault::{ANSWER_TOO_LARGE, COMPACTED, Fault};
+use super::fault::{COMPACTED, Fault, RESPONSE_TOO_LARGE};
 use super::keys::{key_value, selection};
 use super::messages::{
     DeleteRangeResponse, KeyValue, PutResponse, RangeRequest, RangeResponse, RequestOp,
     ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use super::range::{self, ANSWER_BYTES_MAX, Found, past_revision};
+use crate::base::Revision;
+use crate::engine::state::{Event, RevisionEvents, Selection, TxnResult};
 
 /// Where a transaction reads the present keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,9 +49,10 @@ pub(super) async fn answer(
     let events = has_written.then(|| events_of(call, revision));
     let seen = Revision(revision.get() - u64::from(has_written));
     let mut replay = Replay { call, reads, revision, seen, events, written: Vec::new(), bytes: 0 };
-    let answer = replay.list(request, succeeded, results).await;
-    let answer = answer.map_err(|fault| if has_written { fault.after_write() } else { fault })?;
-    Ok(TxnResponse { header: Some(call.header(revision)), ..answer })
+    let response = replay.list(request, succeeded, results).await;
+    let response =
+        response.map_err(|fault| if has_written { fault.after_write() } else { fault })?;
+    Ok(TxnResponse { header: Some(call.header(revision)), ..response })
 }
 
 /// Returns the header of an operation, which has only the revision, as in etcd.
@@ -168,9 +168,9 @@ impl Replay<'_> {
                 range::read(self.call, request, self.revision, &undone).await?
             }
         };
-        let answer = found.answer(inner_header(self.seen))?;
-        self.bytes += answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
-        if self.bytes > ANSWER_BYTES_MAX { Err(ANSWER_TOO_LARGE) } else { Ok(answer) }
+        let response = found.answer(inner_header(self.seen))?;
+        self.bytes += response.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
+        if self.bytes > ANSWER_BYTES_MAX { Err(RESPONSE_TOO_LARGE) } else { Ok(response) }
     }
 
     /// Returns the events of these keys that the operations so far have not caused.

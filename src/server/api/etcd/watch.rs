@@ -9,12 +9,11 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 
-use crate::server::node::Consistency;
-
-use super::call::{Answers, Call, Requests};
+use super::call::{Call, Requests, ResponseSender};
 use super::fault::{COMPACTED, Fault, NO_LEADER, STOPPED};
 use super::messages::{Event, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::watcher::{Halt, Watch, compacted};
+use crate::server::node::Consistency;
 
 /// The id in answers that concern no single watcher.
 const NO_WATCHER: i64 = -1;
@@ -24,7 +23,7 @@ const FRAGMENT_BYTES: usize = 1024 * 1024;
 pub(super) async fn watch(
     call: Call,
     requests: Requests<WatchRequest>,
-    answers: Answers<WatchResponse>,
+    answers: ResponseSender<WatchResponse>,
 ) -> Result<(), Fault> {
     let (sender, whole) = mpsc::channel(1);
     tokio::join!(serve(call, requests, sender), send_in_fragments(whole, answers)).0
@@ -34,7 +33,7 @@ pub(super) async fn watch(
 /// themselves, because Go's client drops whatever arrives between the fragments of an answer.
 async fn send_in_fragments(
     mut whole: mpsc::Receiver<WatchResponse>,
-    answers: Answers<WatchResponse>,
+    answers: ResponseSender<WatchResponse>,
 ) {
     while let Some(mut rest) = whole.recv().await {
         while rest.fragment
@@ -63,7 +62,7 @@ fn end_of_fragment(events: &[Event]) -> Option<usize> {
 async fn serve(
     call: Call,
     mut requests: Requests<WatchRequest>,
-    answers: Answers<WatchResponse>,
+    answers: ResponseSender<WatchResponse>,
 ) -> Result<(), Fault> {
     call.barrier(Consistency::Local { min_revision: None }).await?;
     let mut watchers = Watchers {
@@ -94,7 +93,7 @@ async fn serve(
 /// The watchers of one stream.
 struct Watchers {
     call: Call,
-    answers: Answers<WatchResponse>,
+    answers: ResponseSender<WatchResponse>,
     /// The id of the next watcher. Clients cancel ids also after the watcher has ended, so the
     /// daemon uses none twice.
     next_id: i64,
@@ -140,7 +139,7 @@ impl Watchers {
         } else if let Some(WatchCancelRequest { watch_id }) = request.cancel_request {
             if let Some(running) = self.running.remove(&watch_id) {
                 self.cancel(&running).await;
-                let header = Some(self.call.present());
+                let header = Some(self.call.current());
                 self.send(WatchResponse { header, watch_id, canceled: true, ..Default::default() })
                     .await;
             }

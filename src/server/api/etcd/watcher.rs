@@ -5,6 +5,10 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant, sleep_until};
 
+use super::call::{Call, ResponseSender, signed, unsigned};
+use super::fault::{COMPACTED, Fault, STOPPED};
+use super::keys::{key_value, selection};
+use super::messages::{Event, WatchCreateRequest, WatchResponse};
 use crate::base::{KeyRange, Revision};
 use crate::engine::state::{Event as StoreEvent, EventKind, RevisionEvents, Selection};
 use crate::engine::watch::{Cursor, Delivery, Filter, Selected, WatchRequest};
@@ -12,11 +16,6 @@ use crate::server::api::shared::context::StreamSlot;
 use crate::server::api::shared::permit::AccessPermit;
 use crate::server::host::RequiredRight;
 use crate::server::node::Watcher;
-
-use super::call::{Answers, Call, signed, unsigned};
-use super::fault::{COMPACTED, Fault, STOPPED};
-use super::keys::{key_value, selection};
-use super::messages::{Event, WatchCreateRequest, WatchResponse};
 
 /// Interval at which a watcher without events receives its revision, if it asked for that.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
@@ -41,7 +40,7 @@ pub(super) struct Halt {
 /// An open watch.
 pub(super) struct Watch {
     call: Call,
-    answers: Answers<WatchResponse>,
+    answers: ResponseSender<WatchResponse>,
     request: WatchCreateRequest,
     /// The watched keys. The filter of the watcher may select more.
     selection: Selection,
@@ -57,7 +56,7 @@ impl Watch {
     /// Opens a watch, whose client is told that the store is at the revision `now`.
     pub(super) fn open(
         call: Call,
-        answers: Answers<WatchResponse>,
+        answers: ResponseSender<WatchResponse>,
         request: WatchCreateRequest,
         now: Revision,
     ) -> Result<Self, Fault> {
@@ -226,7 +225,7 @@ impl Watch {
 }
 
 fn canceled(call: &Call, watch_id: i64, fault: Fault) -> WatchResponse {
-    let (header, cancel_reason) = (Some(call.present()), fault.text.into_owned());
+    let (header, cancel_reason) = (Some(call.current()), fault.text.into_owned());
     WatchResponse { header, watch_id, canceled: true, cancel_reason, ..WatchResponse::default() }
 }
 

@@ -4,11 +4,10 @@ use http::header::{CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use serde::Serialize;
 
+use super::stream::Body;
 use crate::base::{Epoch, Revision};
 use crate::client::messages::write_json_line;
 use crate::engine::replica::View;
-
-use super::stream::Body;
 
 /// The header with the store's revision that an answer reflects.
 pub const REVISION: HeaderName = HeaderName::from_static("quorumd-revision");

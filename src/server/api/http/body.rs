@@ -7,10 +7,9 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
 use serde::de::DeserializeOwned;
 
+use super::problem::ApiError;
 use crate::base::limits;
 use crate::support::os::without_byte_order_mark;
-
-use super::problem::ApiError;
 
 /// Longest time for reading the body of a refused request.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -34,8 +34,8 @@ pub struct Activity {
     since_millis: AtomicU64,
     /// When a write first found the buffer full, in milliseconds; 0 if no write is blocked.
     blocked_millis: AtomicU64,
-    /// The number of [`UnreadAnswer`]s.
-    unread_answers: AtomicU32,
+    /// The number of [`UnreadResponse`]s.
+    unread_responses: AtomicU32,
     /// While there is one: when the first was ready or the peer last took data, in milliseconds.
     taken_millis: AtomicU64,
     closing: AtomicBool,
@@ -47,22 +47,22 @@ pub struct Activity {
 /// An answer that the peer must go on reading until this is dropped. A full socket does not show
 /// that it has stopped, because flow control of HTTP/2 can end the writes before that.
 #[derive(Debug)]
-pub struct UnreadAnswer(Arc<Activity>);
+pub struct UnreadResponse(Arc<Activity>);
 
-impl UnreadAnswer {
+impl UnreadResponse {
     /// Records such an answer on a connection.
     pub fn on(activity: Arc<Activity>) -> Self {
-        if !activity.has_unread_answer() {
+        if !activity.has_unread_response() {
             activity.taken_millis.store(activity.millis(), Ordering::Relaxed);
         }
-        activity.unread_answers.fetch_add(1, Ordering::Release);
+        activity.unread_responses.fetch_add(1, Ordering::Release);
         Self(activity)
     }
 }
 
-impl Drop for UnreadAnswer {
+impl Drop for UnreadResponse {
     fn drop(&mut self) {
-        self.0.unread_answers.fetch_sub(1, Ordering::Relaxed);
+        self.0.unread_responses.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -106,7 +106,7 @@ impl Activity {
             phase: AtomicU8::new(Phase::Idle as u8),
             since_millis: AtomicU64::new(0),
             blocked_millis: AtomicU64::new(0),
-            unread_answers: AtomicU32::new(0),
+            unread_responses: AtomicU32::new(0),
             taken_millis: AtomicU64::new(0),
             closing: AtomicBool::new(false),
             killed: AtomicBool::new(false),
@@ -127,7 +127,7 @@ impl Activity {
         let is_old = |since| now.saturating_sub(since) > WRITE_TIMEOUT.as_millis();
         let blocked = self.blocked_millis.load(Ordering::Relaxed);
         if (blocked > 0 && is_old(blocked))
-            || (self.has_unread_answer() && is_old(self.taken_millis.load(Ordering::Relaxed)))
+            || (self.has_unread_response() && is_old(self.taken_millis.load(Ordering::Relaxed)))
         {
             return true;
         }
@@ -211,8 +211,8 @@ impl Activity {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1)
     }
 
-    fn has_unread_answer(&self) -> bool {
-        self.unread_answers.load(Ordering::Acquire) > 0
+    fn has_unread_response(&self) -> bool {
+        self.unread_responses.load(Ordering::Acquire) > 0
     }
 
     fn record_read(&self) {
@@ -222,7 +222,7 @@ impl Activity {
     }
 
     fn record_write<T>(&self, poll: Poll<T>) -> Poll<T> {
-        if poll.is_ready() && self.has_unread_answer() {
+        if poll.is_ready() && self.has_unread_response() {
             self.taken_millis.store(self.millis(), Ordering::Relaxed);
         }
         let blocked = self.blocked_millis.load(Ordering::Relaxed);
@@ -313,7 +313,7 @@ mod tests {
     use std::task::Poll;
     use std::time::Instant;
 
-    use super::{Activity, Phase, UnreadAnswer, WRITE_TIMEOUT};
+    use super::{Activity, Phase, UnreadResponse, WRITE_TIMEOUT};
     use crate::base::{Span, limits};
 
     fn aged(phase: Phase, span: Span) -> Activity {
@@ -352,15 +352,15 @@ mod tests {
     fn a_peer_may_read_an_answer_slowly_but_not_stop() {
         let activity = Arc::new(aged(Phase::Request, WRITE_TIMEOUT + Span::from_secs(1)));
         let stall = || activity.taken_millis.store(1, Ordering::Relaxed);
-        let answer = UnreadAnswer::on(activity.clone());
+        let response = UnreadResponse::on(activity.clone());
         assert!(!activity.is_overdue(), "the time before the answer does not count");
         stall();
-        drop(UnreadAnswer::on(activity.clone()));
+        drop(UnreadResponse::on(activity.clone()));
         assert!(activity.is_overdue(), "asking for more is not reading");
         let _ = activity.record_write(Poll::Ready(()));
         assert!(!activity.is_overdue());
         stall();
-        drop(answer);
+        drop(response);
         assert!(!activity.is_overdue());
     }
 

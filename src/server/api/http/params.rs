@@ -9,14 +9,13 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{ACCEPT, IF_MATCH, IF_NONE_MATCH};
 
+use super::foreign;
+use super::problem::ApiError;
 use crate::base::{LeaseId, Revision, Span, limits};
 use crate::client::messages::{DurationText, HexId};
 use crate::engine::state::{Condition, IdempotencyKey};
 use crate::server::host::percent_decoded;
 use crate::server::node::Consistency;
-
-use super::foreign;
-use super::problem::ApiError;
 
 /// The parameters of a query. Each is known to the handler and occurs once.
 #[derive(Debug)]

@@ -2,12 +2,11 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use super::params::{Freshness, IfNoneMatch, Params, accepts, condition, idempotency, path_bytes};
 use crate::base::{LeaseId, Revision, Span};
 use crate::client::messages::Code;
 use crate::engine::state::{Condition, IdempotencyKey};
 use crate::server::node::Consistency;
-
-use super::params::{Freshness, IfNoneMatch, Params, accepts, condition, idempotency, path_bytes};
 
 fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
     let mut headers = HeaderMap::new();

@@ -6,6 +6,8 @@
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Response, StatusCode};
 
+use super::answer::{StoreVersion, stamp};
+use super::stream::Body;
 use crate::base::{Revision, limits};
 use crate::client::messages::{Applied, Code, Place, Problem, write_json_line};
 use crate::engine::replica::{Removal, RequestError, UnavailableReason};
@@ -13,9 +15,6 @@ use crate::engine::state::{Limit, Outcome, QueryError, Refusal};
 use crate::engine::watch::WatchError;
 use crate::server::host::Denied;
 use crate::server::node::StartPhase;
-
-use super::answer::{StoreVersion, stamp};
-use super::stream::Body;
 
 /// An error that a request is answered with, or that ends a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -476,12 +475,11 @@ pub fn idempotency_conflict(outcome: &Outcome) -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use super::{ApiError, CODES, describe_code};
     use crate::base::Revision;
     use crate::client::messages::{Applied, Code};
     use crate::engine::replica::{RequestError, UnavailableReason};
     use crate::engine::state::Refusal;
-
-    use super::{ApiError, CODES, describe_code};
 
     /// Clients rely on this: 503 means that the write was not applied, and only 504 means that it
     /// may have been.

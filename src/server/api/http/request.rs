@@ -5,14 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::request::Parts;
 
-use crate::base::{LeaseId, limits};
-use crate::engine::state::{IdempotencyKey, QueueKind, QueueName};
-use crate::server::host::{Caller, Subject};
-
 use super::body::RequestBody;
 use super::connection::Activity;
 use super::params::{self, Params, lease_id, path_bytes};
 use super::problem::ApiError;
+use crate::base::{LeaseId, limits};
+use crate::engine::state::{IdempotencyKey, QueueKind, QueueName};
+use crate::server::host::{Caller, Subject};
 
 /// A request whose body has not been read yet.
 pub struct ApiRequest {
@@ -28,6 +27,11 @@ pub struct ApiRequest {
 }
 
 impl ApiRequest {
+    /// Refuses all query parameters except a valid `timeout`, and conditional headers.
+    pub fn refuse_params(&self) -> Result<(), ApiError> {
+        self.params(&[])?.timeout().map(drop)
+    }
+
     /// Reads the query parameters of a request that has no conditional headers.
     ///
     /// Refuses other parameters than `allowed` and `timeout`, and refuses `If-Match` and

@@ -7,8 +7,6 @@ use http::{Method, Response};
 use matchit::Router;
 use tokio::time::Instant;
 
-use crate::server::host::RequiredRight;
-
 use super::answer::StoreVersion;
 use super::foreign;
 use super::problem::ApiError;
@@ -19,6 +17,7 @@ use crate::server::api::{
     access, backup, barrier, ca, cluster, election, health, help, key_log, kv, lease, lock,
     members, metrics, status, tokens, txn, watch,
 };
+use crate::server::host::RequiredRight;
 
 /// Who may send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +32,8 @@ pub enum Access {
 }
 
 /// The answer that a handler prepares.
-type Answer<'a> = Pin<Box<dyn Future<Output = Result<Response<Body>, ApiError>> + Send + 'a>>;
+type ResponseFuture<'a> =
+    Pin<Box<dyn Future<Output = Result<Response<Body>, ApiError>> + Send + 'a>>;
 
 /// One method of one path.
 pub struct Route {
@@ -41,7 +41,7 @@ pub struct Route {
     /// The path as `matchit` reads it. The part called `rest` is in [`ApiRequest::rest`].
     pub pattern: &'static str,
     pub access: Access,
-    handler: for<'a> fn(&'a Arc<Context>, ApiRequest) -> Answer<'a>,
+    handler: for<'a> fn(&'a Arc<Context>, ApiRequest) -> ResponseFuture<'a>,
 }
 
 macro_rules! routes {
@@ -50,7 +50,7 @@ macro_rules! routes {
             method: Method::$method,
             pattern: $pattern,
             access: Access::$access,
-            handler: |context, ask| Box::pin($handler(context, ask)),
+            handler: |context, request| Box::pin($handler(context, request)),
         }),*]
     };
 }
@@ -149,11 +149,11 @@ fn allow(routes: &[&Route]) -> String {
 }
 
 /// Answers a request.
-pub async fn answer(context: &Arc<Context>, mut ask: ApiRequest) -> Response<Body> {
+pub async fn answer(context: &Arc<Context>, mut request: ApiRequest) -> Response<Body> {
     let start = Instant::now();
-    let route = match find(&ask.parts.method, ask.parts.uri.path()) {
+    let route = match find(&request.parts.method, request.parts.uri.path()) {
         Ok((route, rest)) => {
-            ask.rest = rest.to_owned();
+            request.rest = rest.to_owned();
             route
         }
         Err(failure) => {
@@ -162,7 +162,7 @@ pub async fn answer(context: &Arc<Context>, mut ask: ApiRequest) -> Response<Bod
             return response;
         }
     };
-    let response = answer_route(context, ask, route).await;
+    let response = serve_route(context, request, route).await;
     context.metrics.answered(
         route.method.as_str(),
         route.pattern,
@@ -172,8 +172,8 @@ pub async fn answer(context: &Arc<Context>, mut ask: ApiRequest) -> Response<Bod
     response
 }
 
-async fn answer_route(context: &Arc<Context>, ask: ApiRequest, route: &Route) -> Response<Body> {
-    match call(context, ask, route).await {
+async fn serve_route(context: &Arc<Context>, request: ApiRequest, route: &Route) -> Response<Body> {
+    match call(context, request, route).await {
         Ok(response) => response,
         Err(failure) => {
             let failure =
@@ -185,26 +185,25 @@ async fn answer_route(context: &Arc<Context>, ask: ApiRequest, route: &Route) ->
 
 async fn call(
     context: &Arc<Context>,
-    ask: ApiRequest,
+    request: ApiRequest,
     route: &Route,
 ) -> Result<Response<Body>, ApiError> {
     let takes_body = matches!(route.method, Method::POST | Method::PUT);
-    if !takes_body && !ask.body.is_empty() {
-        return Err(ApiError::invalid(format!("a {} request has no body", ask.parts.method)));
+    if !takes_body && !request.body.is_empty() {
+        return Err(ApiError::invalid(format!("a {} request has no body", request.parts.method)));
     }
     if route.access == Access::Administrator {
-        context.permit(&ask.subject, vec![RequiredRight::Admin])?;
+        context.permit(&request.subject, vec![RequiredRight::Admin])?;
     }
-    (route.handler)(context, ask).await
+    (route.handler)(context, request).await
 }
 
 #[cfg(test)]
 mod tests {
     use http::Method;
 
-    use crate::client::messages::Code;
-
     use super::find;
+    use crate::client::messages::Code;
 
     #[test]
     fn each_path_leads_to_its_route() {

@@ -26,10 +26,6 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::base::limits;
-use crate::server::host::{Caller, Subject, is_reserved_file};
-use crate::support::accept::next_connection;
-
 use super::body::RequestBody;
 use super::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
 use super::loopback::LoopbackAuth;
@@ -37,10 +33,13 @@ use super::problem::ApiError;
 use super::request::ApiRequest;
 use super::route;
 use super::stream::Body;
+use crate::base::limits;
 use crate::server::api::etcd;
 use crate::server::api::shared::context::{Context, Options};
 use crate::server::api::shared::counters::RequestMetrics;
 use crate::server::api::shared::services::Services;
+use crate::server::host::{Caller, Subject, is_reserved_file};
+use crate::support::accept::next_connection;
 
 /// The sockets on which the API accepts connections.
 pub struct Listeners {

@@ -16,16 +16,15 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::base::{Epoch, Revision, limits};
-use crate::server::node::{StartPhase, StartStatus, Starting};
-use crate::support::accept::next_connection;
-
 use super::answer::{StoreVersion, json};
 use super::body::RequestBody;
 use super::problem::ApiError;
 use super::stream::Body;
+use crate::base::{Epoch, Revision, limits};
 use crate::server::api::health;
 use crate::server::api::status::starting_view;
+use crate::server::node::{StartPhase, StartStatus, Starting};
+use crate::support::accept::next_connection;
 
 /// Largest number of connections that are answered at the same time. Further ones wait in the
 /// backlog of the listener.
@@ -42,7 +41,9 @@ pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> I
     let waits_for_others = changes.wait_for(|status| !matches!(status.phase, StartPhase::Loading));
     let _ = timeout(LOADING_WAIT_MAX, waits_for_others).await;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let warn = |error: &std::io::Error| tracing::warn!(%error, "cannot accept a connection to the local API");
+    let warn = |error: &std::io::Error| {
+        tracing::warn!(%error, "cannot accept a connection to the local API");
+    };
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             // The semaphore is never closed.
@@ -95,9 +96,9 @@ mod tests {
     async fn ask(socket: &std::path::Path, request: &str) -> String {
         let mut stream = UnixStream::connect(socket).await.expect("cannot connect to the socket");
         stream.write_all(request.as_bytes()).await.expect("cannot send the request");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("cannot read the answer");
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("cannot read the answer");
+        response
     }
 
     #[tokio::test]

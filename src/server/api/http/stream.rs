@@ -17,9 +17,8 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use serde::Serialize;
 
-use crate::client::messages::write_json_line;
-
 use super::params::accepts;
+use crate::client::messages::write_json_line;
 
 /// The body of a response.
 pub enum Body {

@@ -1,7 +1,7 @@
 //! Ends leases and removes places from queues when the connection that they are bound to closes.
 //!
-//! Each such lease or place has a [`ReleaseGuard`], which tells `replica/leases/guards.rs` when it is
-//! dropped.
+//! Each such lease or place has a [`ReleaseGuard`], which tells `replica/leases/guards.rs` when it
+//! is dropped.
 //!
 //! If the caller disconnects during the request that creates a lease or a place, a task waits for
 //! the answer, and then drops the guard. So nothing is left behind.
@@ -26,17 +26,17 @@ use crate::server::host::Host;
 
 /// Creates the guards for leases and places that are bound to connections.
 pub struct ReleaseGuards {
-    shared: Arc<Shared>,
+    shared: Arc<BoundInner>,
 }
 
-struct Shared {
+struct BoundInner {
     host: Host,
     guards: Mutex<Guards>,
 }
 
 /// The guard of a lease or a place, which ends it when dropped.
 pub struct ReleaseGuard {
-    shared: Arc<Shared>,
+    shared: Arc<BoundInner>,
     guarded: Option<Guarded>,
     /// The connection of the caller, once it has learned for how long its lease is valid.
     connection: Option<Arc<Activity>>,
@@ -44,7 +44,7 @@ pub struct ReleaseGuard {
 
 impl ReleaseGuards {
     pub fn new(host: Host) -> Self {
-        Self { shared: Arc::new(Shared { host, guards: Mutex::default() }) }
+        Self { shared: Arc::new(BoundInner { host, guards: Mutex::default() }) }
     }
 
     /// Submits an operation that creates a lease or a place. Returns the outcome and the guard. If
@@ -94,7 +94,7 @@ impl Drop for Submission {
     }
 }
 
-impl Shared {
+impl BoundInner {
     fn guards(&self) -> MutexGuard<'_, Guards> {
         // Each count is changed in a single step, so the counts stay consistent if another thread
         // panics.

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::base::LeaseId;
-use crate::server::host::Process;
-use crate::server::node::{Subscription, Topic};
-
 use super::context::Context;
 use super::permit::AccessPermit;
+use crate::base::LeaseId;
 use crate::server::api::http::problem::ApiError;
+use crate::server::host::Process;
+use crate::server::node::{Subscription, Topic};
 
 /// The changes that a waiting request looks at.
 pub struct Changes {

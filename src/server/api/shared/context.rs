@@ -9,19 +9,18 @@ use http::{Response, StatusCode};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::base::{Span, is_reserved, limits};
-use crate::engine::replica::View;
-use crate::engine::state::{Outcome, QueueKind};
-use crate::server::node::{Node, NodeStatus};
-
 use super::bound::ReleaseGuards;
 use super::counters::RequestMetrics;
 use super::services::Services;
-use super::views::place_view;
+use super::views::entry_view;
+use crate::base::{Span, is_reserved, limits};
+use crate::engine::replica::View;
+use crate::engine::state::{Outcome, QueueKind};
 use crate::server::api::http::answer::{StoreVersion, json};
 use crate::server::api::http::params::Freshness;
 use crate::server::api::http::problem::ApiError;
 use crate::server::api::http::stream::Body;
+use crate::server::node::{Node, NodeStatus};
 
 /// Limits of the local API. A request beyond a limit is answered with 413 or 429.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,16 +158,16 @@ impl Context {
         StoreVersion { revision: outcome_revision, epoch: self.node.view().machine.epoch() }
     }
 
-    /// Returns a JSON answer that `look` creates from the present state. `look` must not block,
-    /// because it holds the lock of the view.
+    /// Returns a JSON answer that `observe` creates from the present state. `observe` must not
+    /// block, because it holds the lock of the view.
     pub fn render<T: Serialize>(
         &self,
-        look: impl FnOnce(&View, &NodeStatus) -> T,
+        observe: impl FnOnce(&View, &NodeStatus) -> T,
     ) -> Response<Body> {
         let status = self.node.status();
         let (answer, store_version) = {
             let view = self.node.view();
-            (look(&view, &status), StoreVersion::of(&view))
+            (observe(&view, &status), StoreVersion::of(&view))
         };
         json(StatusCode::OK, &answer, store_version)
     }
@@ -181,7 +180,7 @@ impl Context {
                 let holders = match &refusal {
                     crate::engine::state::Refusal::LockHeld { holders } => {
                         let view = self.node.view();
-                        let place = |entry| place_view(&view, &status, QueueKind::Lock, entry);
+                        let place = |entry| entry_view(&view, &status, QueueKind::Lock, entry);
                         holders.iter().map(place).collect()
                     }
                     _ => Vec::new(),

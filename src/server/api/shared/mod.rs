@@ -4,9 +4,9 @@
 //! - Every request: `services.rs` comes from the daemon, `context.rs` adds the limits and
 //!   `counters.rs` the metrics. `permit.rs` and `reservation.rs` say what the caller may do.
 //! - Reading: `page.rs` and `views.rs`.
-//! - Holding: `place.rs` takes a place in the queue of a lock, election or barrier, and `queue.rs`
+//! - Holding: `waiter.rs` takes a place in the queue of a lock, election or barrier, and `queue.rs`
 //!   finds and removes one. Its lease comes from `new_lease.rs`, and `bound.rs` ends it with the
-//!   connection. `changes.rs` wakes the stream, and `promise.rs` decides what it reports.
+//!   connection. `changes.rs` wakes the stream, and `validity.rs` decides what it reports.
 
 pub(super) mod bound;
 pub(super) mod changes;
@@ -15,10 +15,10 @@ pub(super) mod counters;
 pub(super) mod new_lease;
 pub(super) mod page;
 pub(super) mod permit;
-pub(super) mod place;
-pub(super) mod promise;
 pub(super) mod queue;
 pub(super) mod reboots;
 pub(super) mod reservation;
 pub(super) mod services;
+pub(super) mod validity;
 pub(super) mod views;
+pub(super) mod waiter;

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
+use super::bound::ReleaseGuard;
+use super::context::Context;
 use crate::base::{LeaseId, Span, limits};
 use crate::client::messages::Bind as BindView;
 use crate::engine::replica::RequestEnd;
 use crate::engine::state::{Bind, NewLease};
-use crate::server::host::{Caller, Process, ProcessIdentity, TargetError};
-
-use super::bound::ReleaseGuard;
-use super::context::Context;
 use crate::server::api::http::problem::ApiError;
+use crate::server::host::{Caller, Process, ProcessIdentity, TargetError};
 
 /// Returns the process to bind a lease to. `None` if the lease is not bound to a process.
 pub fn target(

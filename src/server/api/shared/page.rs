@@ -1,9 +1,8 @@
 //! Reads long lists in pages.
 
+use super::context::Context;
 use crate::base::limits;
 use crate::engine::state::{Page, PageReader, QueryError, RangeQuery};
-
-use super::context::Context;
 use crate::server::api::http::answer::StoreVersion;
 use crate::server::api::http::params;
 use crate::server::api::http::problem::ApiError;

@@ -8,16 +8,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::context::Context;
 use crate::base::{KeyRange, LeaseId, Span, Token};
 use crate::engine::replica::{RequestError, View};
 use crate::engine::state::{
     IdempotencyKey, Lease, QueueKind, QueueName, kind_prefix, parse_queue_key, queue_prefix,
 };
+use crate::server::api::http::problem::ApiError;
 use crate::server::host::{Denied, RequiredRight, Subject};
 use crate::server::node::Consistency;
-
-use super::context::Context;
-use crate::server::api::http::problem::ApiError;
 
 /// The accesses that the rules have allowed to a caller. A stream keeps its permit, and ends when
 /// the rules no longer allow it.
@@ -99,8 +98,8 @@ impl Context {
     /// Fails if the rules no longer allow what the permit contains.
     pub fn check(&self, permit: &AccessPermit) -> Result<(), ApiError> {
         let rules = self.services.host.access();
-        let answer = rules.authorize(&permit.subject, &permit.wanted);
-        answer.map_err(|denied| self.denied(&permit.subject, denied))
+        let response = rules.authorize(&permit.subject, &permit.wanted);
+        response.map_err(|denied| self.denied(&permit.subject, denied))
     }
 
     fn denied(&self, subject: &Subject, denied: Denied) -> ApiError {
@@ -140,8 +139,8 @@ impl Context {
         subject: &Arc<Subject>,
         owner: u32,
     ) -> Result<AccessPermit, ApiError> {
-        let answer = self.services.host.access().authorize_lease(subject, owner);
-        answer.map_err(|denied| self.denied(subject, denied))?;
+        let response = self.services.host.access().authorize_lease(subject, owner);
+        response.map_err(|denied| self.denied(subject, denied))?;
         let own = subject.uid() == owner;
         let wanted = if own { RequiredRight::Lease } else { RequiredRight::Admin };
         Ok(AccessPermit { subject: subject.clone(), wanted: vec![wanted] })
@@ -190,7 +189,7 @@ impl Context {
         queue: &QueueName,
         token: Token,
     ) -> Result<(), ApiError> {
-        self.check_place_owner(requester, queue, token).await?;
+        self.check_entry_owner(requester, queue, token).await?;
         let wanted = {
             let view = self.node.view();
             let lease =
@@ -219,7 +218,7 @@ impl Context {
 
     /// Refuses the request if the place belongs to another user's lease, in the same way as
     /// `check_lease_owners`.
-    pub async fn check_place_owner(
+    pub async fn check_entry_owner(
         &self,
         requester: &Requester<'_>,
         queue: &QueueName,
@@ -258,10 +257,7 @@ impl Context {
         let Some(owner) = found else {
             let view = self.node.view();
             let known = |key| view.machine.idempotent_outcome(key).is_some();
-            return match requester.idempotency.is_some_and(known) {
-                true => Ok(()),
-                false => Err(missing()),
-            };
+            return if requester.idempotency.is_some_and(known) { Ok(()) } else { Err(missing()) };
         };
         self.permit_lease(requester.subject, owner).map(drop)
     }

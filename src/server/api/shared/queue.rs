@@ -2,13 +2,12 @@
 
 use http::{Response, StatusCode};
 
-use crate::base::{Revision, Token};
-use crate::client::messages::ReleaseAnswer;
-use crate::engine::state::{Operation, Outcome, QueueKind, QueueName};
-
 use super::context::Context;
 use super::page::limit;
 use super::permit::{Requester, read_queue, read_queues, use_queue};
+use crate::base::{Revision, Token};
+use crate::client::messages::ReleaseAnswer;
+use crate::engine::state::{Operation, Outcome, QueueKind, QueueName};
 use crate::server::api::http::answer::json;
 use crate::server::api::http::params::Params;
 use crate::server::api::http::problem::{ApiError, idempotency_conflict};
@@ -18,12 +17,12 @@ use crate::server::api::http::stream::Body;
 /// Waits until the state is as new as the request requires, and returns the queue to show.
 pub async fn requested_queue(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
     kind: QueueKind,
 ) -> Result<QueueName, ApiError> {
-    let queue = ask.queue(kind)?;
-    let params = ask.params(&["consistency", "min_revision"])?;
-    context.permit(&ask.subject, vec![read_queue(&queue)])?;
+    let queue = request.queue(kind)?;
+    let params = request.params(&["consistency", "min_revision"])?;
+    context.permit(&request.subject, vec![read_queue(&queue)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     Ok(queue)
 }
@@ -31,12 +30,12 @@ pub async fn requested_queue(
 /// Returns the names of a page of queues, and true if more follow.
 pub async fn names(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
     kind: QueueKind,
 ) -> Result<(Vec<QueueName>, bool), ApiError> {
-    let params = ask.params(&["consistency", "min_revision", "limit", "start_after"])?;
+    let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
     let (limit, after) = (limit(&params)?, params.bytes("start_after"));
-    context.permit(&ask.subject, vec![read_queues(kind)])?;
+    context.permit(&request.subject, vec![read_queues(kind)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let view = context.node.view();
     let later = view.machine.queues(kind).filter(|name| Some(&name.name) > after.as_ref());
@@ -49,30 +48,31 @@ pub async fn names(
 /// Releases the place with the requested token, in a lock or an election.
 pub async fn release_place(
     context: &Context,
-    ask: ApiRequest,
+    request: ApiRequest,
     kind: QueueKind,
 ) -> Result<Response<Body>, ApiError> {
-    let (token, revision) = remove_place(context, &ask, kind, "token").await?;
-    let answer = ReleaseAnswer { token: token.get(), revision: revision.get() };
-    Ok(json(StatusCode::OK, &answer, context.stamp(revision)))
+    let (token, revision) = remove_place(context, &request, kind, "token").await?;
+    let response = ReleaseAnswer { token: token.get(), revision: revision.get() };
+    Ok(json(StatusCode::OK, &response, context.stamp(revision)))
 }
 
 /// Removes a place from its queue. The query contains the place's token in `parameter`. Returns
 /// this token and the store's revision afterwards.
 pub async fn remove_place(
     context: &Context,
-    ask: &ApiRequest,
+    request: &ApiRequest,
     kind: QueueKind,
     parameter: &str,
 ) -> Result<(Token, Revision), ApiError> {
-    let queue = ask.queue(kind)?;
-    let params = ask.params(&[parameter])?;
+    let queue = request.queue(kind)?;
+    let params = request.params(&[parameter])?;
     let (token, timeout) = (token(&params, parameter)?, params.timeout()?);
-    let idempotency = ask.idempotency()?;
-    context.permit(&ask.subject, vec![use_queue(&queue)])?;
-    let requester = Requester { subject: &ask.subject, idempotency: idempotency.as_ref(), timeout };
+    let idempotency = request.idempotency()?;
+    context.permit(&request.subject, vec![use_queue(&queue)])?;
+    let requester =
+        Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_release(&requester, &queue, token).await?;
-    let operation = Operation::Release { queue, token, by: Some(ask.subject.uid()) };
+    let operation = Operation::Release { queue, token, by: Some(request.subject.uid()) };
     let outcome = context.node.submit(operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Released { revision } => Ok((token, revision)),

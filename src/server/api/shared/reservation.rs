@@ -5,15 +5,14 @@
 
 use bytes::Bytes;
 
+use super::context::Context;
 use crate::base::{KeyRange, NamePattern, Token, is_reserved_prefix, limits};
 use crate::client::messages::Reservation;
 use crate::engine::replica::{Origin, Reservations};
 use crate::engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
+use crate::server::api::http::problem::ApiError;
 use crate::server::host::RequiredRight;
 use crate::support::os::without_byte_order_mark;
-
-use super::context::Context;
-use crate::server::api::http::problem::ApiError;
 
 const PREFIX: &[u8] = b"_access/";
 

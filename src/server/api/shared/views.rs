@@ -34,7 +34,7 @@ pub fn node_name(status: &NodeStatus, node: NodeId) -> Option<String> {
 }
 
 /// Returns a place in a queue as the API shows it.
-pub fn place_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &QueueEntry) -> Place {
+pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &QueueEntry) -> Place {
     let lease = view.machine.lease(entry.lease);
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     Place {

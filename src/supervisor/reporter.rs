@@ -12,12 +12,12 @@ const LINES_MAX: usize = 64;
 /// How long to wait for the last lines at the end.
 const FLUSH_WITHIN: Duration = Duration::from_millis(500);
 
-pub(crate) struct Notices {
+pub(crate) struct Reporter {
     lines: Option<SyncSender<String>>,
     finished: Receiver<()>,
 }
 
-impl Notices {
+impl Reporter {
     pub(crate) fn start() -> Self {
         let (lines, inbox) = sync_channel::<String>(LINES_MAX);
         let (done, finished) = sync_channel(1);
@@ -38,7 +38,7 @@ impl Notices {
     }
 }
 
-impl Drop for Notices {
+impl Drop for Reporter {
     fn drop(&mut self) {
         self.lines = None;
         let _ = self.finished.recv_timeout(FLUSH_WITHIN);

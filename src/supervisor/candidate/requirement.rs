@@ -13,7 +13,7 @@ use crate::support::terminal::escaped;
 
 /// One condition. While the daemon cannot tell, nothing changes: then the lease decides.
 #[derive(Clone, Debug)]
-pub(crate) enum Need {
+pub(crate) enum Requirement {
     /// This host does not have the address yet. One that a killed process has left vanishes by
     /// itself, and any other must not be taken away from its owner.
     AddressAbsent(IpAddr),
@@ -27,9 +27,9 @@ pub(crate) enum Need {
     NotPaused(Bytes),
 }
 
-impl Need {
+impl Requirement {
     /// Returns why the need is not met, or `None` if it is.
-    pub(crate) async fn obstacle(&self, client: &Client) -> Result<Option<String>, Error> {
+    pub(crate) async fn unmet(&self, client: &Client) -> Result<Option<String>, Error> {
         Ok(match self {
             Self::AddressAbsent(ip) => match interface_with(*ip) {
                 Ok(found) => found.map(|name| format!("{ip} is on {name} already")),
@@ -63,21 +63,21 @@ impl Need {
 
     /// Waits until the obstacle is another one than `known`, and returns it.
     pub(crate) async fn changed(&self, client: &Client, known: Option<&str>) -> Option<String> {
-        let look = async || {
-            let obstacle = match self.obstacle(client).await {
+        let check = async || {
+            let unmet = match self.unmet(client).await {
                 // A host that may no longer read what it follows would never see it move.
                 Err(error) if error.code() == Some(Code::Forbidden) => Some(error.to_string()),
-                obstacle => obstacle?,
+                unmet => unmet?,
             };
-            Ok(Some(obstacle).filter(|it| it.as_deref() != known))
+            Ok(Some(unmet).filter(|it| it.as_deref() != known))
         };
         let keys = match self {
             // Once it was absent, the address is this process's own.
             Self::AddressAbsent(_) if known.is_none() => return std::future::pending().await,
             Self::AddressAbsent(_) | Self::Carrier(_) => loop {
                 let links = matches!(self, Self::Carrier(_)).then(LinkChanges::listen);
-                if let Ok(Some(obstacle)) = look().await {
-                    return obstacle;
+                if let Ok(Some(unmet)) = check().await {
+                    return unmet;
                 }
                 match links {
                     Some(Ok(links)) if links.next().await.is_ok() => {}
@@ -88,6 +88,6 @@ impl Need {
             Self::KeyIs { key, .. } => Target::Key(key.clone()),
             Self::NotPaused(name) => Target::Key(pause_key(name)),
         };
-        watch_until(client, keys, look).await
+        watch_until(client, keys, check).await
     }
 }

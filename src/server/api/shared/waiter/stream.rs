@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::{Duration, Instant};
 
-use super::{RELEASED, Seen, Waiting};
+use super::{Observed, RELEASED, Waiting};
 use crate::base::Revision;
 use crate::client::messages::{BarrierMessage, HexId, LeaseState, Place, PlaceMessage};
 use crate::engine::replica::{LOST_MESSAGE_MARGIN, Loss, RequestEnd, Standing};
@@ -16,8 +16,8 @@ use crate::server::api::http::problem::ApiError;
 use crate::server::api::http::stream::{Framing, MessageSender};
 use crate::server::api::shared::bound::ReleaseGuard;
 use crate::server::api::shared::changes::{Changes, Ending};
-use crate::server::api::shared::promise::{
-    ENDED, LeaseReport, UNCONFIRMED, wait_for_promise_end, when,
+use crate::server::api::shared::validity::{
+    ENDED, LeaseReport, UNCONFIRMED, report_due, wait_for_deadline,
 };
 use crate::server::node::Topic;
 
@@ -51,7 +51,7 @@ impl Waiting {
         let mut reported = None;
         while let Standing::Held(promise) = seen.standing {
             let (report, now) = (LeaseReport::of(promise), Instant::now());
-            let (is_due, next) = when(reported, report.state, report.valid_for, now);
+            let (is_due, next) = report_due(reported, report.state, report.valid_for, now);
             if is_due {
                 guard.report_to(connection);
                 sender.send(framing.encode(None, &self.held(report, seen.revision))).await;
@@ -59,14 +59,14 @@ impl Waiting {
                 reported = Some((report.state, now, valid_for));
             }
             match changes.next(next).await {
-                Ok(()) => seen = self.look(),
+                Ok(()) => seen = self.observe(),
                 // The caller still holds the lock.
                 Err(ending) if self.outlives_request => {
                     return sender.send(error(ending.failure, framing)).await;
                 }
                 Err(Ending { reason, .. }) => {
                     sender.send(lost(reason, framing)).await;
-                    return wait_for_promise_end(&self.context.node, self.waiter.lease).await;
+                    return wait_for_deadline(&self.context.node, self.waiter.lease).await;
                 }
             }
         }
@@ -79,10 +79,10 @@ impl Waiting {
         sender: &MessageSender,
         framing: Framing,
         changes: &mut Changes,
-    ) -> Result<Seen, ApiError> {
+    ) -> Result<Observed, ApiError> {
         let (mut sent_at, mut sent) = (None, None);
         loop {
-            let (now, seen) = (Instant::now(), self.look());
+            let (now, seen) = (Instant::now(), self.observe());
             let ahead = match seen.standing {
                 Standing::Waiting(ahead) => ahead,
                 Standing::TimedOut => {
@@ -167,7 +167,7 @@ enum Due {
 }
 
 /// Decides about a `waiting` message, and returns when to decide again at the latest.
-fn waiting_due(sent_at: Option<Instant>, seen: &Seen, now: Instant) -> (Due, Instant) {
+fn waiting_due(sent_at: Option<Instant>, seen: &Observed, now: Instant) -> (Due, Instant) {
     // Often enough that a caller can renew its lease with each message, and needs no timer.
     let silence = WAITING_SILENCE_MAX.min(seen.ttl.as_duration() / 3);
     let (due, next) = match sent_at {
@@ -184,9 +184,9 @@ mod tests {
     use super::*;
     use crate::base::Span;
 
-    fn waiting(ttl_ms: u64, wait_left_ms: u64) -> Seen {
+    fn waiting(ttl_ms: u64, wait_left_ms: u64) -> Observed {
         let (ttl, wait_left) = (Span::from_millis(ttl_ms), Span::from_millis(wait_left_ms));
-        Seen {
+        Observed {
             standing: Standing::Waiting(2),
             ttl,
             valid_for: ttl,

@@ -1,8 +1,8 @@
 //! Taking a place in the queue of a lock, an election or a barrier, waiting there, and holding.
 //!
-//! `state/` decides who holds, and `replica/leases/waiter.rs` what a caller is told. A caller that binds
-//! its place to a process, or names an existing lease, receives one response when it holds. Every
-//! other caller receives a stream, and its place ends with the connection.
+//! `state/` decides who holds, and `replica/leases/waiter.rs` what a caller is told. A caller that
+//! binds its place to a process, or names an existing lease, receives one response when it holds.
+//! Every other caller receives a stream, and its place ends with the connection.
 
 mod stream;
 
@@ -12,6 +12,13 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use tokio::time::Instant;
 
+use super::bound::ReleaseGuard;
+use super::changes::Changes;
+use super::context::Context;
+use super::new_lease::{bind, follow_process, new_lease, target};
+use super::permit::{AccessPermit, Requester};
+use super::validity::valid_for;
+use super::views::entry_view;
 use crate::base::{LeaseId, Revision, Span, Token, limits};
 use crate::client::messages::{
     BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId, Place,
@@ -23,22 +30,14 @@ use crate::engine::state::{
     Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
     WaitPolicy,
 };
-use crate::server::host::{Caller, Process, Subject};
-use crate::server::node::{Clock, Consistency, Topic};
-
-use super::bound::ReleaseGuard;
-use super::changes::Changes;
-use super::context::Context;
-use super::new_lease::{bind, follow_process, new_lease, target};
-use super::permit::{AccessPermit, Requester};
-use super::promise::valid_for;
-use super::views::place_view;
 use crate::server::api::http::answer::{StoreVersion, json, stamp};
 use crate::server::api::http::connection::Activity;
 use crate::server::api::http::params;
 use crate::server::api::http::problem::{ApiError, idempotency_conflict};
 use crate::server::api::http::request::ApiRequest;
 use crate::server::api::http::stream::{Body, Framing};
+use crate::server::host::{Caller, Process, Subject};
+use crate::server::node::{Clock, Consistency, Topic};
 
 /// The longest time for which a request sleeps without looking at its place.
 const FAR: Span = Span::from_secs(3_600);
@@ -46,7 +45,7 @@ const FAR: Span = Span::from_secs(3_600);
 const RELEASED: &str = "the place was released";
 
 /// The place that a caller asks for.
-pub struct PlaceRequest {
+pub struct QueueRequest {
     pub queue: QueueName,
     /// How many may hold at once. For a barrier: how many participants it waits for.
     pub slots: u32,
@@ -80,15 +79,15 @@ pub struct Head {
 
 impl Head {
     /// Reads the head of a request.
-    pub fn of(ask: &ApiRequest) -> Result<Self, ApiError> {
+    pub fn of(request: &ApiRequest) -> Result<Self, ApiError> {
         Ok(Self {
-            caller: ask.caller.clone(),
-            subject: ask.subject.clone(),
-            timeout: ask.params(&[])?.timeout()?,
-            idempotency: ask.idempotency()?,
-            framing: Framing::of(&ask.parts.headers),
-            wants_stream: Framing::is_stream_requested(&ask.parts.headers),
-            connection: ask.connection.clone(),
+            caller: request.caller.clone(),
+            subject: request.subject.clone(),
+            timeout: request.params(&[])?.timeout()?,
+            idempotency: request.idempotency()?,
+            framing: Framing::of(&request.parts.headers),
+            wants_stream: Framing::is_stream_requested(&request.parts.headers),
+            connection: request.connection.clone(),
         })
     }
 }
@@ -97,7 +96,7 @@ impl Head {
 pub async fn acquire(
     context: &Arc<Context>,
     head: Head,
-    request: PlaceRequest,
+    request: QueueRequest,
     permit: AccessPermit,
 ) -> Result<Response<Body>, ApiError> {
     let slot = context.stream_slot(head.caller.uid)?;
@@ -122,7 +121,7 @@ pub async fn hold(
     context: &Arc<Context>,
     (caller, subject, connection): (Caller, Arc<Subject>, Arc<Activity>),
     timeout: Span,
-    request: PlaceRequest,
+    request: QueueRequest,
     permit: AccessPermit,
 ) -> Result<Token, ApiError> {
     let (idempotency, framing) = (None, Framing::Ndjson);
@@ -139,7 +138,7 @@ pub async fn hold(
 async fn enter(
     context: &Arc<Context>,
     head: Head,
-    request: PlaceRequest,
+    request: QueueRequest,
     permit: AccessPermit,
 ) -> Result<(Waiting, ReleaseGuard, Revision), ApiError> {
     let requester = Requester {
@@ -232,7 +231,7 @@ fn unconfirmed(error: RequestError) -> ApiError {
 }
 
 /// Returns the lease for the place, and the process that the place is bound to, if there is one.
-fn holder(head: &Head, request: &PlaceRequest) -> Result<(Holder, Option<Arc<Process>>), ApiError> {
+fn holder(head: &Head, request: &QueueRequest) -> Result<(Holder, Option<Arc<Process>>), ApiError> {
     if let Some(lease) = request.lease {
         if request.ttl.is_some() || request.bind.is_some() || request.pid.is_some() {
             let detail =
@@ -263,7 +262,7 @@ struct Waiting {
     context: Arc<Context>,
     permit: AccessPermit,
     waiter: Waiter,
-    /// As in [`PlaceRequest`].
+    /// As in [`QueueRequest`].
     slots: u32,
     /// When the caller asked for the place.
     since: Instant,
@@ -280,7 +279,7 @@ impl Waiting {
         let node = &self.context.node;
         if let Some(released) = self.until_held(guard).await? {
             let seen = StoreVersion::of(&node.view());
-            let answer = BarrierReadyAnswer {
+            let response = BarrierReadyAnswer {
                 name: self.waiter.queue.name.clone(),
                 token: released.get(),
                 count: self.slots,
@@ -288,18 +287,18 @@ impl Waiting {
                 lease: HexId(self.waiter.lease.get()),
                 revision: seen.revision.get(),
             };
-            return Ok(json(StatusCode::OK, &answer, seen));
+            return Ok(json(StatusCode::OK, &response, seen));
         }
         let promise = self.promise().await?;
         let seen = StoreVersion::of(&node.view());
-        let answer = HeldAnswer {
+        let response = HeldAnswer {
             name: self.waiter.queue.name.clone(),
             token: self.waiter.token.get(),
             lease: HexId(self.waiter.lease.get()),
             valid_for_ms: valid_for(node.promise(self.waiter.lease).or(Some(promise))),
             revision: seen.revision.get(),
         };
-        Ok(json(StatusCode::OK, &answer, seen))
+        Ok(json(StatusCode::OK, &response, seen))
     }
 
     /// Waits until the place holds, and keeps it then. At a barrier, returns the revision that has
@@ -307,7 +306,7 @@ impl Waiting {
     async fn until_held(&self, guard: ReleaseGuard) -> Result<Option<Revision>, ApiError> {
         let mut changes: Option<Changes> = None;
         let released = loop {
-            let seen = self.look();
+            let seen = self.observe();
             match seen.standing {
                 Standing::Held(_) | Standing::NeedsRenewal => break None,
                 Standing::Lost(Loss::Released) => return Err(ApiError::not_held(RELEASED)),
@@ -337,14 +336,14 @@ impl Waiting {
     /// Returns what this node promises about the lease of a place that holds. If another node keeps
     /// the lease alive, this node must confirm it first.
     async fn promise(&self) -> Result<Promise, ApiError> {
-        let mut standing = self.look().standing;
+        let mut standing = self.observe().standing;
         if standing == Standing::NeedsRenewal {
             self.context
                 .node
                 .keepalive(self.waiter.lease, self.timeout)
                 .await
                 .map_err(unconfirmed)?;
-            standing = self.look().standing;
+            standing = self.observe().standing;
         }
         match standing {
             Standing::Held(promise) => Ok(promise),
@@ -417,14 +416,14 @@ impl Waiting {
     }
 
     /// Returns the place as this node's state has it.
-    fn look(&self) -> Seen {
+    fn observe(&self) -> Observed {
         let view = self.context.node.view();
         let now = Clock.instant();
         let standing = self.waiter.standing(&view, now);
         if standing == Standing::Lost(Loss::Unconfirmed) {
             self.context.node.abandon_lease(self.waiter.lease);
         }
-        Seen {
+        Observed {
             standing,
             ttl: view.machine.lease(self.waiter.lease).map_or(Span::ZERO, |lease| lease.ttl),
             valid_for: view
@@ -442,7 +441,7 @@ impl Waiting {
         let entries = view.machine.holders(&self.waiter.queue);
         entries
             .iter()
-            .map(|entry| place_view(&view, &status, self.waiter.queue.kind, entry))
+            .map(|entry| entry_view(&view, &status, self.waiter.queue.kind, entry))
             .collect()
     }
 
@@ -455,7 +454,7 @@ impl Waiting {
 
 /// A place as this node's state has it.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct Observed {
     standing: Standing,
     /// The time to live of the lease.
     ttl: Span,

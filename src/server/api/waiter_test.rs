@@ -2,13 +2,12 @@
 
 use serde_json::json;
 
-use crate::base::Span;
-use crate::engine::state::{Bind, NewLease, Operation, Outcome};
-use crate::server::host::{AccessRuleOptions, AccessRules, Caller};
-
 use super::Options;
 use super::socket_test::Server;
+use crate::base::Span;
 use crate::client::messages::HexId;
+use crate::engine::state::{Bind, NewLease, Operation, Outcome};
+use crate::server::host::{AccessRuleOptions, AccessRules, Caller};
 
 const STREAM: &[(&str, &str)] = &[("accept", "application/x-ndjson")];
 

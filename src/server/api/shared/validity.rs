@@ -66,7 +66,7 @@ pub fn valid_for(promise: Option<Promise>) -> u64 {
 /// The holder has just been informed that the daemon stops. It can still finish its work before
 /// anyone else holds. When it has finished, it closes its connection, which drops this future. The
 /// future is also dropped at the end of the daemon's grace period.
-pub async fn wait_for_promise_end(node: &Node, lease: LeaseId) {
+pub async fn wait_for_deadline(node: &Node, lease: LeaseId) {
     let promised = node.promise(lease).map_or(Span::ZERO, |promise| promise.valid_for);
     node.abandon_lease(lease);
     tokio::time::sleep(promised.as_duration()).await;
@@ -77,7 +77,7 @@ pub async fn wait_for_promise_end(node: &Node, lease: LeaseId) {
 /// The next check is before the promise ends. An active lease is reported again when half of the
 /// last reported time has passed, so that the reader always knows a recent promise, and at once if
 /// the promise has grown by more than a keepalive adds, as it does before a restart.
-pub fn when(
+pub fn report_due(
     reported: Option<(LeaseState, Instant, Duration)>,
     state: LeaseState,
     valid_for: Option<Span>,
@@ -85,9 +85,8 @@ pub fn when(
 ) -> (bool, Instant) {
     let far = now + Duration::from_secs(3_600);
     let end = valid_for.map_or(far, |span| now + span.less(LOST_MESSAGE_MARGIN).as_duration());
-    let refresh = |at: Instant, valid_for: Duration| match valid_for.is_zero() {
-        true => far,
-        false => at + valid_for / 2,
+    let refresh = |at: Instant, valid_for: Duration| {
+        if valid_for.is_zero() { far } else { at + valid_for / 2 }
     };
     let has_grown =
         |before: Duration| valid_for.is_some_and(|it| it.as_duration() > before * 5 / 4);
@@ -126,7 +125,7 @@ mod tests {
         ] {
             let reported = reported.map(|(state, valid_ms)| (state, start, ms(valid_ms)));
             let valid_for = Some(Span::from_millis(valid_ms));
-            let decision = when(reported, state, valid_for, start + ms(now_ms));
+            let decision = report_due(reported, state, valid_for, start + ms(now_ms));
             assert_eq!(decision, (is_due, start + ms(next_ms)), "{state:?} after {reported:?}");
         }
     }

@@ -1,0 +1,45 @@
+//! Values that many tests need.
+
+use std::collections::BTreeSet;
+
+use super::raft::{HardState, Member, Membership, MembershipError, Restored};
+use super::wire::{ClaimedState, Genesis};
+use crate::base::{ClusterId, Index, NodeId, Term};
+
+/// Returns a configuration whose members are called `n1`, `n2`, and so on.
+pub(crate) fn members(
+    voters: BTreeSet<NodeId>,
+    outgoing: BTreeSet<NodeId>,
+    learners: BTreeSet<NodeId>,
+) -> Result<Membership, MembershipError> {
+    let member = |node| Member { name: format!("n{node}"), address: format!("n{node}:1") };
+    let all = voters.iter().chain(&outgoing).chain(&learners).map(|&it| (it, member(it))).collect();
+    Membership::new(voters, outgoing, learners, all)
+}
+
+pub(crate) fn voters(count: u64) -> Membership {
+    members((1..=count).map(NodeId).collect(), BTreeSet::new(), BTreeSet::new()).unwrap()
+}
+
+pub(crate) fn genesis(membership: Membership) -> Genesis {
+    Genesis { cluster: ClusterId(1), membership, index: Index(0), epoch: None, format: None }
+}
+
+/// Returns the state of a member with one entry.
+pub(crate) fn member_state() -> ClaimedState {
+    let (cluster, term) = (ClusterId(1), Term(1));
+    ClaimedState::Member {
+        cluster,
+        term,
+        last_term: term,
+        last_index: Index(1),
+        membership: Index(0),
+    }
+}
+
+/// Returns what the core finds on the disk of a new member.
+pub(crate) fn restored(membership: Membership) -> Restored {
+    let (hard_state, entries, none) = (HardState::default(), Vec::new(), Index(0));
+    let snapshot_term = Term(0);
+    Restored { hard_state, snapshot_index: none, snapshot_term, membership, entries, applied: none }
+}
