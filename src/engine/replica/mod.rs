@@ -8,7 +8,7 @@
 //! # How a write is processed
 //!
 //! 1. `Event::Submit` gives the request a number (`requests/mod.rs`). Every retry uses the same
-//! number.
+//!    number.
 //! 2. `poll` sends the request: to this node's own log if it leads (`admission.rs` checks the
 //!    limits), otherwise to the leader in a `Forward` message (`routing.rs`). A busy leader lets
 //!    requests gather (`group_commit.rs`).

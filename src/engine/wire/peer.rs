@@ -105,18 +105,15 @@ pub(super) fn assert_complete(message: &PeerMessage) {
 }
 
 fn check_message(mut message: Message) -> Result<Message, WireError> {
-    match &mut message.body {
-        Body::AppendRequest { prev_index, prev_term, entries, .. } => {
-            // At the largest index this is zero, which no entry has.
-            set_indexes(Index(prev_index.0.wrapping_add(1)), entries)?;
-            if entries.first().is_some_and(|first| first.term < *prev_term) {
-                return Err(WireError::Malformed("an entry of an older term than its predecessor"));
-            }
-            if entries.last().is_some_and(|last| last.term > message.term) {
-                return Err(WireError::Malformed("an entry of a later term than its leader's"));
-            }
+    if let Body::AppendRequest { prev_index, prev_term, entries, .. } = &mut message.body {
+        // At the largest index this is zero, which no entry has.
+        set_indexes(Index(prev_index.0.wrapping_add(1)), entries)?;
+        if entries.first().is_some_and(|first| first.term < *prev_term) {
+            return Err(WireError::Malformed("an entry of an older term than its predecessor"));
         }
-        _ => {}
+        if entries.last().is_some_and(|last| last.term > message.term) {
+            return Err(WireError::Malformed("an entry of a later term than its leader's"));
+        }
     }
     mutant!(
         RefusalReadAsGrant,
