@@ -3,13 +3,12 @@
 //! `shared/permit.rs` applies the same rules to each request.
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::StatusCode;
 
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
-use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::reservation;
 use crate::base::KeyRange;
@@ -19,10 +18,7 @@ use crate::client::messages::{
 use crate::server::host::{AccessRuleOptions, Facts, RequiredRight, Subject, sees_all_users};
 
 /// `GET /v1/access`
-pub(super) async fn list(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let rules = context.services.host.access().list().map(rule_view).collect();
     let response = AccessAnswer { rules, sees_all_users: sees_all_users() };
@@ -46,10 +42,7 @@ fn rule_view(rule: &AccessRuleOptions) -> AccessRuleView {
 }
 
 /// `POST /v1/access/check`: any caller may check itself. Only administrators may check others.
-pub(super) async fn check(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn check(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let max = context.options.request_bytes_max;
     let payload: AccessCheckRequest = body::json(request.body, max).await?;

@@ -16,7 +16,7 @@ use jiff::Timestamp;
 
 use super::http::answer::{StoreVersion, json, stamp};
 use super::http::body::RequestBody;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::stream::Body;
 use super::shared::context::Context;
@@ -42,10 +42,7 @@ const PAGE_KEYS: usize = 16 * limits::LIST_STEP_KEYS;
 /// The records are collected before the first byte is sent. They share the memory of the store, so
 /// each key costs about a hundred bytes. Otherwise a slow client would need old revisions that are
 /// compacted meanwhile.
-pub(super) async fn save(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn save(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision"])?;
     let permit = context.permit(&request.subject, vec![RequiredRight::Admin])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
@@ -144,10 +141,7 @@ fn next_block(
 }
 
 /// `PUT /v1/backup`
-pub(super) async fn restore(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn restore(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let idempotency = request.idempotency()?;
     let upload = Upload {

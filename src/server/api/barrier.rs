@@ -5,13 +5,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::StatusCode;
 
 use super::http::answer::json;
 use super::http::body;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
-use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
@@ -25,10 +24,7 @@ use crate::engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 use crate::server::node::NodeStatus;
 
 /// `POST /v1/barriers/{name}`
-pub(super) async fn enter(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn enter(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let (queue, head) = (request.queue(QueueKind::Barrier)?, Head::of(&request)?);
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     let payload: BarrierRequest =
@@ -61,19 +57,13 @@ fn count(wanted: u32) -> Result<u32, ApiError> {
 }
 
 /// `GET /v1/barriers/{name}`
-pub(super) async fn get(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let queue = requested_queue(context, request, QueueKind::Barrier).await?;
     Ok(context.render(|view, status| barrier_view(view, status, &queue)))
 }
 
 /// `GET /v1/barriers`
-pub(super) async fn list(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let (names, more) = names(context, request, QueueKind::Barrier).await?;
     Ok(context.render(|view, status| BarriersAnswer {
         barriers: names.iter().map(|name| barrier_view(view, status, name)).collect(),
@@ -97,10 +87,7 @@ fn barrier_view(view: &View, status: &NodeStatus, name: &QueueName) -> BarrierVi
 }
 
 /// `DELETE /v1/barriers/{name}?place=N`
-pub(super) async fn remove_place(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn remove_place(context: &Context, request: ApiRequest) -> ApiResult {
     let (place, revision) =
         queue::remove_place(context, &request, QueueKind::Barrier, "place").await?;
     let response = BarrierLeaveAnswer { place: place.get(), revision: revision.get() };

@@ -6,7 +6,7 @@ use http::{Response, StatusCode};
 
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::stream::Body;
 use super::shared::context::Context;
@@ -14,19 +14,13 @@ use crate::client::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 use crate::server::enroll::{CaMember, CaStatus, Phase};
 
 /// `GET /v1/ca`
-pub(super) async fn status(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     Ok(answer(context, context.services.enrolment.ca()))
 }
 
 /// `POST /v1/ca/rotate`
-pub(super) async fn rotate(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn rotate(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     body::json::<EmptyBody>(request.body, context.options.request_bytes_max).await?;
     let seen = context.services.enrolment.rotate().await?;
@@ -34,10 +28,7 @@ pub(super) async fn rotate(
 }
 
 /// `POST /v1/ca/finish`
-pub(super) async fn finish(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn finish(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let payload: CaFinishRequest =
         body::json(request.body, context.options.request_bytes_max).await?;

@@ -5,15 +5,14 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::StatusCode;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::http::answer::{StoreVersion, json};
-use super::http::problem::ApiError;
+use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
-use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::services::Services;
 use super::shared::views::member_views;
@@ -27,10 +26,7 @@ use crate::support::os::millis_since_1970;
 
 /// `GET /v1/cluster`. The members are asked at the same time. If the caller disconnects, the
 /// remaining ones are not asked.
-pub(super) async fn cluster(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult {
     let time_limit = request.params(&[])?.timeout()?.as_duration();
     let enrolment = &context.services.enrolment;
     let status = context.node.status();

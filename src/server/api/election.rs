@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::StatusCode;
 use tokio::time::Instant;
 
 use super::http::answer::{StoreVersion, json, stamp};
 use super::http::body;
-use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::{Context, StreamSlot};
@@ -29,10 +29,7 @@ use crate::engine::watch::{Delivery, Filter, WatchEnd, WatchRequest};
 use crate::server::node::{NodeStatus, Watcher};
 
 /// `POST /v1/elections/{name}`
-pub(super) async fn campaign(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn campaign(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let (queue, head) = (request.queue(QueueKind::Election)?, Head::of(&request)?);
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     let payload: CampaignRequest =
@@ -54,18 +51,12 @@ pub(super) async fn campaign(
 }
 
 /// `DELETE /v1/elections/{name}?token=N`
-pub(super) async fn resign(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn resign(context: &Context, request: ApiRequest) -> ApiResult {
     release_place(context, request, QueueKind::Election).await
 }
 
 /// `PUT /v1/elections/{name}?token=N`
-pub(super) async fn proclaim(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn proclaim(context: &Context, request: ApiRequest) -> ApiResult {
     let queue = request.queue(QueueKind::Election)?;
     let params = request.params(&["token"])?;
     let (token, timeout) = (token(&params, "token")?, params.timeout()?);
@@ -87,10 +78,7 @@ pub(super) async fn proclaim(
 }
 
 /// `GET /v1/elections/{name}`
-pub(super) async fn get(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let queue = request.queue(QueueKind::Election)?;
     let params = request.params(&["consistency", "min_revision", "watch"])?;
     let watch = params.flag("watch")?;
@@ -108,10 +96,7 @@ pub(super) async fn get(
 }
 
 /// `GET /v1/elections`
-pub(super) async fn list(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let (names, more) = names(context, request, QueueKind::Election).await?;
     Ok(context.render(|view, status| ElectionsAnswer {
         elections: names.iter().map(|name| election_view(view, status, name)).collect(),
@@ -141,7 +126,7 @@ fn stream(
     queue: QueueName,
     framing: Framing,
     permit: AccessPermit,
-) -> Result<Response<Body>, ApiError> {
+) -> ApiResult {
     let watcher = watch_places(context, &queue)?;
     let store_version = StoreVersion::of(&context.node.view());
     let leaders = LeaderStream {

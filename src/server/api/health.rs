@@ -3,14 +3,14 @@
 use http::{HeaderValue, Response};
 
 use super::http::answer::text;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::stream::Body;
 use super::shared::context::Context;
 use crate::engine::replica::{RequestError, UnavailableReason};
 
 /// `GET /healthz`
-pub(super) async fn healthz(_context: &Context, _: ApiRequest) -> Result<Response<Body>, ApiError> {
+pub(super) async fn healthz(_context: &Context, _: ApiRequest) -> ApiResult {
     Ok(alive())
 }
 
@@ -20,7 +20,7 @@ pub(super) fn alive() -> Response<Body> {
 }
 
 /// `GET /readyz`: succeeds if there is a leader and this node has caught up with it.
-pub(super) async fn readyz(context: &Context, _: ApiRequest) -> Result<Response<Body>, ApiError> {
+pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
     let status = context.node.status();
     if status.draining {
         return Err(RequestError::Unavailable(UnavailableReason::ShuttingDown).into());

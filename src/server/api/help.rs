@@ -1,17 +1,16 @@
 //! `GET /problems/<code>`: explains an error code. The text is that of docs/troubleshooting.md.
 
-use http::{HeaderValue, Response};
+use http::HeaderValue;
 
 use super::http::answer;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
-use super::http::stream::Body;
 use super::shared::context::Context;
 
 const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
 
 /// `GET /problems/{code}`
-pub(super) async fn problem(_: &Context, request: ApiRequest) -> Result<Response<Body>, ApiError> {
+pub(super) async fn problem(_: &Context, request: ApiRequest) -> ApiResult {
     let text = section(&request.rest).ok_or_else(ApiError::no_such_route)?;
     Ok(answer::text(text, HeaderValue::from_static("text/markdown; charset=utf-8")))
 }

@@ -1,10 +1,7 @@
 //! Handles `/v1/log`: shows who changed a key, and forgets former values.
 
-use http::Response;
-
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
-use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::page::limit;
 use super::shared::permit::read_key;
@@ -17,10 +14,7 @@ use crate::engine::state::{Cause, KeyChange, Operation, Outcome, Refusal, Select
 use crate::server::node::{Consistency, NodeStatus};
 
 /// `GET /v1/log/{key}`
-pub(super) async fn get(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let params = request.params(&["consistency", "min_revision", "limit", "revision"])?;
     context.check_key(&key)?;
@@ -66,20 +60,14 @@ fn change_view(status: &NodeStatus, change: KeyChange) -> ChangeView {
 }
 
 /// `DELETE /v1/log/{key}`
-pub(super) async fn forget_key(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn forget_key(context: &Context, request: ApiRequest) -> ApiResult {
     let (key, timeout) = (request.key()?, request.params(&[])?.timeout()?);
     context.check_key(&key)?;
     forget(context, Selection::Key(key), timeout).await
 }
 
 /// `DELETE /v1/log?prefix=`
-pub(super) async fn forget_prefix(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn forget_prefix(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["prefix", "all"])?;
     let prefix =
         params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
@@ -95,11 +83,7 @@ pub(super) async fn forget_prefix(
 }
 
 /// Compacts first, because the history must have no holes for those who read or watch it.
-async fn forget(
-    context: &Context,
-    selection: Selection,
-    timeout: Span,
-) -> Result<Response<Body>, ApiError> {
+async fn forget(context: &Context, selection: Selection, timeout: Span) -> ApiResult {
     let node = &context.node;
     node.barrier(Consistency::Linearizable, timeout).await?;
     let revision = last_change(context, &selection);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::http::answer::{StoreVersion, etag, json, stamp};
 use super::http::body;
 use super::http::params::{self, IfNoneMatch, accepts};
-use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
 use super::http::stream::Body;
 use super::shared::context::Context;
@@ -31,10 +31,7 @@ const VERSION: HeaderName = HeaderName::from_static("quorumd-version");
 const LEASE: HeaderName = HeaderName::from_static("quorumd-lease");
 
 /// `GET /v1/kv/{key}`
-pub(super) async fn get(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let params =
         request.conditional_params(&["consistency", "min_revision", "revision", "wait_after"])?;
@@ -160,10 +157,7 @@ fn add_record_headers(response: &mut Response<Body>, record: &Record, store_vers
 }
 
 /// `PUT /v1/kv/{key}`
-pub(super) async fn put(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let params = request.conditional_params(&["lease"])?;
     reservation::check_key(context, &key)?;
@@ -203,10 +197,7 @@ pub(super) async fn put(
 }
 
 /// `DELETE /v1/kv/{key}`
-pub(super) async fn delete(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn delete(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let timeout = request.conditional_params(&[])?.timeout()?;
     reservation::check_key(context, &key)?;
@@ -219,10 +210,7 @@ pub(super) async fn delete(
 }
 
 /// `DELETE /v1/kv?prefix=`
-pub(super) async fn delete_prefix(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn delete_prefix(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["prefix", "all"])?;
     let (timeout, all) = (params.timeout()?, params.flag("all")?);
     let prefix =
@@ -245,7 +233,7 @@ async fn remove(
     selection: Selection,
     condition: Condition,
     timeout: Span,
-) -> Result<Response<Body>, ApiError> {
+) -> ApiResult {
     let idempotency = request.idempotency()?;
     let operation = Operation::Delete { selection, condition };
     let outcome =
@@ -260,10 +248,7 @@ async fn remove(
 }
 
 /// `GET /v1/kv?prefix=`
-pub(super) async fn list(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&[
         "prefix",
         "limit",

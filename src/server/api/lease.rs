@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use http::{Response, StatusCode};
+use http::StatusCode;
 use tokio::time::Instant;
 
 use super::http::answer::{StoreVersion, json, stamp};
-use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::http::{body, params};
@@ -31,10 +31,7 @@ use crate::server::host::RequiredRight;
 use crate::server::node::NodeStatus;
 
 /// `POST /v1/leases`
-pub(super) async fn grant(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let idempotency = request.idempotency()?;
     let framing = Framing::of(&request.parts.headers);
@@ -101,10 +98,7 @@ fn granted(outcome: Outcome) -> Result<(LeaseId, Revision), ApiError> {
 }
 
 /// `POST /v1/leases/{id}/keepalive`
-pub(super) async fn keepalive(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn keepalive(context: &Context, request: ApiRequest) -> ApiResult {
     let lease = request.lease()?;
     let timeout = request.params(&[])?.timeout()?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
@@ -130,10 +124,7 @@ pub(super) async fn keepalive(
 }
 
 /// `DELETE /v1/leases/{id}`
-pub(super) async fn revoke(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
     let lease = request.lease()?;
     let timeout = request.params(&[])?.timeout()?;
     let idempotency = request.idempotency()?;
@@ -160,10 +151,7 @@ pub(super) async fn revoke(
 }
 
 /// `GET /v1/leases/{id}`
-pub(super) async fn get(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let lease = request.lease()?;
     let params = request.params(&["consistency", "min_revision"])?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
@@ -180,10 +168,7 @@ pub(super) async fn get(
 }
 
 /// `GET /v1/leases`: returns the caller's own leases, and all leases for administrators.
-pub(super) async fn list(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
     let (limit, after) = (limit(&params)?, params.lease("start_after")?);
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
@@ -242,10 +227,7 @@ fn times(promise: Option<Promise>, ttl_ms: u64) -> (Option<u64>, Option<u64>) {
 }
 
 /// `GET /v1/leases/{id}/events`
-pub(super) async fn events(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn events(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let lease = request.lease()?;
     let params = request.params(&["consistency", "min_revision"])?;
     let framing = Framing::of(&request.parts.headers);

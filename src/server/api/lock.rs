@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::Response;
 
 use super::http::body;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
-use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
@@ -21,10 +19,7 @@ use crate::engine::state::{Mode, QueueKind, QueueName, QueueView};
 use crate::server::node::NodeStatus;
 
 /// `POST /v1/locks/{name}`
-pub(super) async fn acquire(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let (queue, head) = (request.queue(QueueKind::Lock)?, Head::of(&request)?);
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     let payload: AcquireRequest =
@@ -60,10 +55,7 @@ fn mode(wanted: Option<ModeView>) -> Mode {
 }
 
 /// `GET /v1/locks/{name}`
-pub(super) async fn get(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let queue = requested_queue(context, request, QueueKind::Lock).await?;
     Ok(context.render(|view, status| LockView {
         history: Some(past_holders(view, status, &queue)),
@@ -92,10 +84,7 @@ fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> LockView {
 }
 
 /// `GET /v1/locks`
-pub(super) async fn list(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let (names, more) = names(context, request, QueueKind::Lock).await?;
     Ok(context.render(|view, status| LocksAnswer {
         locks: names.iter().map(|name| lock_view(view, status, name)).collect(),
@@ -105,9 +94,6 @@ pub(super) async fn list(
 }
 
 /// `DELETE /v1/locks/{name}?token=N`
-pub(super) async fn release(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn release(context: &Context, request: ApiRequest) -> ApiResult {
     release_place(context, request, QueueKind::Lock).await
 }

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use http::{Response, StatusCode};
+use http::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::params::accepts;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
@@ -34,10 +34,7 @@ use crate::server::node::{
 const POLL_INTERVAL: Span = Span::from_millis(500);
 
 /// `GET /v1/members`: returns the members in this node's log.
-pub(super) async fn list(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let status = context.node.status();
     let replica = &status.replica;
@@ -59,10 +56,7 @@ pub(super) async fn list(
 }
 
 /// `PUT /v1/members`
-pub(super) async fn put(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let deadline = Instant::now() + timeout.as_duration();
     let framing = Framing::of(&request.parts.headers);
@@ -123,10 +117,7 @@ pub(super) async fn edit_members(
 }
 
 /// `POST /v1/members/cancel`
-pub(super) async fn cancel(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn cancel(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     body::json::<EmptyBody>(request.body, context.options.request_bytes_max).await?;
     let (status, base) = leader_members(context, timeout).await?;
@@ -143,10 +134,7 @@ pub(super) async fn cancel(
 }
 
 /// `POST /v1/leader`
-pub(super) async fn transfer(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn transfer(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let payload: LeaderRequest =
         body::json(request.body, context.options.request_bytes_max).await?;

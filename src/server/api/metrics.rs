@@ -1,18 +1,17 @@
 //! Handles `GET /metrics`. `telemetry/` renders the metrics of the node.
 
-use http::{HeaderValue, Response};
+use http::HeaderValue;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::http::answer::text;
-use super::http::problem::ApiError;
+use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
-use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::reboots::RebootReport;
 use crate::server::telemetry::{METRICS_CONTENT_TYPE, render};
 
 /// `GET /metrics`: returns the metrics as text for Prometheus.
-pub(super) async fn metrics(context: &Context, _: ApiRequest) -> Result<Response<Body>, ApiError> {
+pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
     let media_type = HeaderValue::from_static(METRICS_CONTENT_TYPE);
     let node = &context.node;
     let body = render(&node.status(), node.timings(), |registry| {

@@ -3,14 +3,13 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::StatusCode;
 use tokio::sync::oneshot;
 
 use super::etcd::alarm_note;
 use super::http::answer::{StoreVersion, json};
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
-use super::http::stream::Body;
 use super::members::change_waits;
 use super::shared::context::Context;
 use super::shared::permit::read_prefix;
@@ -27,10 +26,7 @@ use crate::server::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase
 use crate::support::os::millis_since_1970;
 
 /// `GET /v1/status`
-pub(super) async fn status(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let mut view = status_of(&context.services);
     // Digests from before and after a write would confirm a guess of the written value.
@@ -69,10 +65,7 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
 }
 
 /// `POST /v1/reload`: reads the files of the daemon again.
-pub(super) async fn reload(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn reload(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let (payload, answer) = oneshot::channel();
     // A closed queue drops the request, which ends the wait for its answer.

@@ -2,13 +2,12 @@
 //!
 //! `enroll/` decides what a token allows, and makes sure that it is used only once.
 
-use http::{Response, StatusCode};
+use http::StatusCode;
 
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
-use super::http::stream::Body;
 use super::shared::context::Context;
 use crate::base::Span;
 use crate::client::messages::{
@@ -22,10 +21,7 @@ use crate::server::enroll::{
 const LIFE_DEFAULT: Span = Span::from_secs(60 * 60);
 
 /// `POST /v1/tokens`
-pub(super) async fn create(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     if request.idempotency()?.is_some() {
         let sentence = "a token is returned only once: \"Idempotency-Key\" is not accepted";
@@ -52,20 +48,14 @@ pub(super) async fn create(
 }
 
 /// `GET /v1/tokens`
-pub(super) async fn list(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let tokens = list_tokens(&context.node).await?.into_iter().map(view).collect();
     Ok(json(StatusCode::OK, &TokensAnswer { tokens }, stamp(context)))
 }
 
 /// `DELETE /v1/tokens/{id}`
-pub(super) async fn revoke(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let seen = revoke_token(&context.node, &request.rest).await?;
     Ok(json(StatusCode::OK, &view(seen), stamp(context)))

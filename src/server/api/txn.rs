@@ -1,11 +1,10 @@
 //! Handles `POST /v1/txn` and `POST /v1/compact`.
 
-use http::{Response, StatusCode};
+use http::StatusCode;
 
 use super::http::answer::json;
-use super::http::problem::{ApiError, idempotency_conflict};
+use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
-use super::http::stream::Body;
 use super::http::{body, params};
 use super::shared::context::Context;
 use super::shared::permit::{Requester, write_key};
@@ -24,10 +23,7 @@ use crate::server::host::RequiredRight;
 use crate::server::node::Consistency;
 
 /// `POST /v1/txn`
-pub(super) async fn txn(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let idempotency = request.idempotency()?;
     let payload: TxnRequest = body::json(request.body, context.options.request_bytes_max).await?;
@@ -246,10 +242,7 @@ fn result_view(result: TxnResult, revision: Revision) -> Option<ResultView> {
 }
 
 /// `POST /v1/compact`
-pub(super) async fn compact(
-    context: &Context,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn compact(context: &Context, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let idempotency = request.idempotency()?;
     let payload: CompactRequest =

@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderValue, Response, StatusCode};
+use http::{HeaderValue, StatusCode};
 use tokio::time::Instant;
 
 use super::http::answer::{StoreVersion, stamp};
 use super::http::params::Params;
-use super::http::problem::ApiError;
+use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
@@ -36,10 +36,7 @@ const PARAMETERS: [&str; 7] =
     ["key", "prefix", "from", "initial", "prev", "require_leader", "epoch"];
 
 /// `GET /v1/watch`
-pub(super) async fn watch(
-    context: &Arc<Context>,
-    request: ApiRequest,
-) -> Result<Response<Body>, ApiError> {
+pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let params = request.params(&PARAMETERS)?;
     let timeout = params.timeout()?;
     let require_leader = params.flag("require_leader")?;

@@ -16,6 +16,9 @@ use crate::engine::watch::WatchError;
 use crate::server::host::Denied;
 use crate::server::node::StartPhase;
 
+/// What the handler of a route returns.
+pub type ApiResult = Result<Response<Body>, ApiError>;
+
 /// An error that a request is answered with, or that ends a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError(Box<Inner>);

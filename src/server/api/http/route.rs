@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::answer::StoreVersion;
 use super::foreign;
-use super::problem::ApiError;
+use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::stream::Body;
 use crate::server::api::shared::context::Context;
@@ -32,8 +32,7 @@ pub enum Access {
 }
 
 /// The answer that a handler prepares.
-type ResponseFuture<'a> =
-    Pin<Box<dyn Future<Output = Result<Response<Body>, ApiError>> + Send + 'a>>;
+type ResponseFuture<'a> = Pin<Box<dyn Future<Output = ApiResult> + Send + 'a>>;
 
 /// One method of one path.
 pub struct Route {
@@ -183,11 +182,7 @@ async fn serve_route(context: &Arc<Context>, request: ApiRequest, route: &Route)
     }
 }
 
-async fn call(
-    context: &Arc<Context>,
-    request: ApiRequest,
-    route: &Route,
-) -> Result<Response<Body>, ApiError> {
+async fn call(context: &Arc<Context>, request: ApiRequest, route: &Route) -> ApiResult {
     let takes_body = matches!(route.method, Method::POST | Method::PUT);
     if !takes_body && !request.body.is_empty() {
         return Err(ApiError::invalid(format!("a {} request has no body", request.parts.method)));

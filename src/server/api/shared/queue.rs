@@ -1,6 +1,6 @@
 //! Finds, lists and removes places, in the same way for locks, elections and barriers.
 
-use http::{Response, StatusCode};
+use http::StatusCode;
 
 use super::context::Context;
 use super::page::limit;
@@ -10,9 +10,8 @@ use crate::client::messages::ReleaseAnswer;
 use crate::engine::state::{Operation, Outcome, QueueKind, QueueName};
 use crate::server::api::http::answer::json;
 use crate::server::api::http::params::Params;
-use crate::server::api::http::problem::{ApiError, idempotency_conflict};
+use crate::server::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use crate::server::api::http::request::ApiRequest;
-use crate::server::api::http::stream::Body;
 
 /// Waits until the state is as new as the request requires, and returns the queue to show.
 pub async fn requested_queue(
@@ -46,11 +45,7 @@ pub async fn names(
 }
 
 /// Releases the place with the requested token, in a lock or an election.
-pub async fn release_place(
-    context: &Context,
-    request: ApiRequest,
-    kind: QueueKind,
-) -> Result<Response<Body>, ApiError> {
+pub async fn release_place(context: &Context, request: ApiRequest, kind: QueueKind) -> ApiResult {
     let (token, revision) = remove_place(context, &request, kind, "token").await?;
     let response = ReleaseAnswer { token: token.get(), revision: revision.get() };
     Ok(json(StatusCode::OK, &response, context.stamp(revision)))

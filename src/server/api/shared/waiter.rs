@@ -9,7 +9,7 @@ mod stream;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::StatusCode;
 use tokio::time::Instant;
 
 use super::bound::ReleaseGuard;
@@ -33,7 +33,7 @@ use crate::engine::state::{
 use crate::server::api::http::answer::{StoreVersion, json, stamp};
 use crate::server::api::http::connection::Activity;
 use crate::server::api::http::params;
-use crate::server::api::http::problem::{ApiError, idempotency_conflict};
+use crate::server::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use crate::server::api::http::request::ApiRequest;
 use crate::server::api::http::stream::{Body, Framing};
 use crate::server::host::{Caller, Process, Subject};
@@ -98,7 +98,7 @@ pub async fn acquire(
     head: Head,
     request: QueueRequest,
     permit: AccessPermit,
-) -> Result<Response<Body>, ApiError> {
+) -> ApiResult {
     let slot = context.stream_slot(head.caller.uid)?;
     let (framing, connection) = (head.framing, head.connection.clone());
     let (waiting, guard, revision) = enter(context, head, request, permit).await?;
@@ -275,7 +275,7 @@ struct Waiting {
 
 impl Waiting {
     /// Sends one answer when the place holds.
-    async fn answer(self, guard: ReleaseGuard) -> Result<Response<Body>, ApiError> {
+    async fn answer(self, guard: ReleaseGuard) -> ApiResult {
         let node = &self.context.node;
         if let Some(released) = self.until_held(guard).await? {
             let seen = StoreVersion::of(&node.view());
