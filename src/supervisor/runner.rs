@@ -12,6 +12,7 @@ use super::machine::{Action, Cause, Event, Outcome, Supervisor};
 use super::reporter::Reporter;
 use super::signals::Signals;
 use super::timing::{Validity, WorkKind};
+use super::watchdog::Watchdog;
 use crate::client::{
     BootInstant, Client, Condition, HexId, Hold, HoldNote, HoldState, WriteOptions,
 };
@@ -45,11 +46,12 @@ pub(super) struct Runner<'a> {
     pub(super) client: &'a Client,
     pub(super) reporter: &'a Reporter,
     pub(super) signals: Signals,
+    pub(super) watchdog: Option<Watchdog>,
 }
 
 impl<'a> Runner<'a> {
     pub(super) fn new(client: &'a Client, reporter: &'a Reporter) -> io::Result<Self> {
-        Ok(Self { client, reporter, signals: Signals::listen()? })
+        Ok(Self { client, reporter, signals: Signals::listen()?, watchdog: None })
     }
 
     /// Supervises running work until it has ended, and returns the hold for its release.
@@ -61,7 +63,9 @@ impl<'a> Runner<'a> {
         work: &mut impl Work,
         interruption: impl Future<Output = Event>,
     ) -> io::Result<(Hold, Outcome)> {
-        match self.run(&mut supervisor, &mut hold, work, interruption).await {
+        let result = self.run(&mut supervisor, &mut hold, work, interruption).await;
+        self.watch_lease(None);
+        match result {
             Ok(outcome) => Ok((hold, outcome)),
             Err(error) => {
                 // The work may still run, and dropping the hold would release the lock. This
@@ -98,6 +102,9 @@ impl<'a> Runner<'a> {
         let (mut is_interrupted, mut has_killed) = (false, false);
         loop {
             supervisor.set_kind(work.kind());
+            self.watch_lease(
+                matches!(work.kind(), WorkKind::Units(_)).then(|| supervisor.validity()),
+            );
             for action in supervisor.poll(BootInstant::now()) {
                 match action {
                     Action::InformGuard => work.inform_guard(hold),
@@ -137,6 +144,12 @@ impl<'a> Runner<'a> {
             for event in event.into_iter().chain(ended) {
                 supervisor.handle(BootInstant::now(), event);
             }
+        }
+    }
+
+    fn watch_lease(&self, validity: Option<Validity>) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.lease.send_replace(validity);
         }
     }
 

@@ -40,7 +40,6 @@ pub(crate) struct SingleRun<'a> {
     runner: Runner<'a>,
     own: &'a OwnProgram,
     ttl: Option<Duration>,
-    _watchdog: Option<Watchdog>,
 }
 
 impl<'a> SingleRun<'a> {
@@ -50,12 +49,8 @@ impl<'a> SingleRun<'a> {
         reporter: &'a Reporter,
         ttl: Option<Duration>,
     ) -> io::Result<Self> {
-        Ok(Self {
-            runner: Runner::new(client, reporter)?,
-            own,
-            ttl,
-            _watchdog: Watchdog::start(ttl),
-        })
+        let runner = Runner { watchdog: Watchdog::start(ttl), ..Runner::new(client, reporter)? };
+        Ok(Self { runner, own, ttl })
     }
 
     pub(crate) fn lost_before_start() -> Failure {

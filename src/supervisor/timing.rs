@@ -94,6 +94,13 @@ impl Validity {
         self.kill_at() - WorkKind::Command.stop_time(self.ttl) + self.ttl / 20
     }
 
+    /// Returns after how long systemd must kill the supervisor of a unit if it hangs from `now` on,
+    /// so that the guard is there when SIGKILL is due. Returns `None` if the validity has ended.
+    pub fn hang_limit(self, now: BootInstant) -> Option<Duration> {
+        mutant!(WatchdogIgnoresLease, return None);
+        (now < self.until).then(|| self.kill_at().since(now).max(self.ttl / 40))
+    }
+
     /// Returns the time between SIGTERM and SIGKILL after a forced takeover, when another host may
     /// hold the lock at once: half of the daemon's margin (`base::limits::promise_margin`).
     pub(super) fn time_after_loss(self) -> Duration {

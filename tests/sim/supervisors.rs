@@ -47,6 +47,8 @@ struct Round {
     note: Option<Validity>,
     work: Work,
     fault_at: u64,
+    /// When systemd kills the stopped supervisor of a unit.
+    watchdog_at: u64,
     wake_at: u64,
 }
 
@@ -106,6 +108,16 @@ impl Round {
         matches!(self.work, Work::Until(end) if now < end)
     }
 
+    /// systemd starts the guard of a unit when its supervisor has ended.
+    fn kill_supervisor(&mut self, now: u64) {
+        let is_alive = std::mem::take(&mut self.supervisor).machine.is_some();
+        if let (true, WorkKind::Units(_), Some(note)) = (is_alive, self.kind, self.note) {
+            let (machine, inbox) = (Some(Supervisor::new(self.kind)), vec![Event::Adopted(note)]);
+            self.guard = Process { machine, inbox, renew_at: Some(now), stopped_until: 0 };
+        }
+        self.watchdog_at = u64::MAX;
+    }
+
     fn end_work_by(&mut self, time: u64) {
         if let Work::Until(end) = &mut self.work {
             *end = time.min(*end);
@@ -163,6 +175,10 @@ impl Cluster {
             }
             self.begin_round(host);
         }
+        let now = self.now;
+        if now >= self.round(host).watchdog_at {
+            self.round(host).kill_supervisor(now);
+        }
         for role in [Role::Supervisor, Role::Guard, Role::Supervisor] {
             self.run_process(host, role);
         }
@@ -170,7 +186,7 @@ impl Cluster {
             self.disturb(host);
             self.plan(0, SimEvent::Supervise(host));
         }
-        let (now, round) = (self.now, &self.supervisors.rounds[&host]);
+        let round = &self.supervisors.rounds[&host];
         let processes = [&round.supervisor, &round.guard];
         if processes.iter().all(|it| it.machine.is_none()) && !round.work_runs(now) {
             return self.end_supervised_work(host);
@@ -185,7 +201,7 @@ impl Cluster {
         });
         let work_end = if let Work::Until(end) = round.work { Some(end) } else { None };
         let next = times.chain(work_end.filter(|&end| end > now)).fold(round.fault_at, u64::min);
-        let next = next.max(now + 1);
+        let next = next.min(round.watchdog_at).max(now + 1);
         if round.wake_at <= now || next < round.wake_at {
             self.round(host).wake_at = next;
             self.plan(next - now, SimEvent::Supervise(host));
@@ -210,6 +226,7 @@ impl Cluster {
             note: None,
             work: Work::NotStarted,
             fault_at: self.now + self.rng.below(2_000 * MILLISECOND),
+            watchdog_at: u64::MAX,
             wake_at: 0,
         };
         self.supervisors.rounds.insert(host, round);
@@ -220,23 +237,22 @@ impl Cluster {
         let (now, fault, is_over) = (self.now, self.rng.below(8), self.workload.is_stopped);
         let until = now + self.rng.below(3_000 * MILLISECOND);
         let next = now + self.rng.below(2_000 * MILLISECOND);
+        let clock = self.nodes[host].clock.clone();
         let round = self.round(host);
         round.fault_at = next;
         let can_run = |process: &Process| process.machine.is_some() && now >= process.stopped_until;
         let has_no_work = round.work == Work::NotStarted;
         let is_guarded = can_run(&round.guard) || has_no_work;
-        // systemd starts the guard of a unit only when its supervisor has ended.
         let is_unit = matches!(round.kind, WorkKind::Units(_));
         match fault {
             _ if is_over && has_no_work => round.supervisor = Process::default(),
-            0 if is_guarded || is_unit => {
-                round.supervisor = Process::default();
-                if let Some(note) = round.note.filter(|_| is_unit && round.guard.machine.is_none())
-                {
-                    round.guard.machine = Some(Supervisor::new(round.kind));
-                    round.guard.inbox = vec![Event::Adopted(note)];
-                    round.guard.renew_at = Some(now);
-                }
+            0 if is_guarded || is_unit => round.kill_supervisor(now),
+            1..=3 if is_unit && !has_no_work && can_run(&round.supervisor) => {
+                let limit = round.note.and_then(|note| note.hang_limit(clock.boottime(now)));
+                let limit = limit.unwrap_or(Duration::MAX).min(round.ttl / 3);
+                let fires_at = clock.truth_of_boottime(clock.boottime(now) + limit);
+                round.supervisor.stopped_until = until;
+                round.watchdog_at = if fires_at < until { fires_at } else { u64::MAX };
             }
             1..=3 if is_guarded => round.supervisor.stopped_until = until,
             4 if can_run(&round.supervisor) => round.guard = Process::default(),
@@ -285,8 +301,13 @@ impl Cluster {
         // Half of the work ignores SIGTERM.
         let stops_at = now + self.rng.below(200 * MILLISECOND);
         let stops_at = if self.rng.chance(1, 2) { stops_at } else { u64::MAX };
+        // Faults are most dangerous while the work is being stopped.
+        let fault_after = self.rng.below(500 * MILLISECOND);
         let dies_at = now + self.rng.below(5 * MILLISECOND);
         let round = self.round(host);
+        if matches!(action, Action::Terminate(_)) {
+            round.fault_at = round.fault_at.min(now + fault_after);
+        }
         let name = match action {
             Action::Start if round.kind == WorkKind::Command => {
                 round.guard.machine = Some(Supervisor::guard());

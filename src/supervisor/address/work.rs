@@ -42,7 +42,7 @@ pub(crate) async fn serve_address(
     })?;
     let reporter = &Reporter::start();
     let mut runner = Runner::new(client, reporter)?;
-    let _watchdog = Watchdog::start(None);
+    runner.watchdog = Watchdog::start(None);
     notify(&[NotifyState::Ready]);
     let mut task = AddressTask { options, reporter, announcer, held: None, status: String::new() };
     runner.run_rounds(candidate(election, options), &mut task).await

@@ -51,7 +51,7 @@ pub(crate) async fn run_unit(
     let reporter = &Reporter::start();
     let mut runner = Runner::new(client, reporter)?;
     notify(&[NotifyState::Status("starting")]);
-    let _watchdog = Watchdog::start(candidate.request.ttl().or(Some(UNITS_TTL_MIN)));
+    runner.watchdog = Watchdog::start(candidate.request.ttl().or(Some(UNITS_TTL_MIN)));
     if notes.is_none() {
         reporter.print_note("no --notes: if this process is killed, nothing stops its unit");
     }
