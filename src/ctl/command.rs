@@ -154,7 +154,7 @@ pub(super) enum Command {
     Members(Members),
     /// Run a job once for the whole cluster each time it is due
     Once(Once),
-    /// Stop a service on all hosts, until it is resumed
+    /// Stop a service or a job on all hosts, until it is resumed
     Pause(Pause),
     /// Set a key
     Put(Put),
@@ -163,7 +163,7 @@ pub(super) enum Command {
     Reboot(RebootCommand),
     /// Reload the daemon's configuration, certificates and token
     Reload,
-    /// Let a paused service run again
+    /// Let a paused service or job run again
     Resume(Resume),
     /// Show the state of this node and its cluster
     #[command(after_help = "Examples:\n  quorumctl status\n  quorumctl status --cluster")]

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use tokio::time::timeout;
 
+use crate::base::JOB_KEY_PREFIX;
 use crate::client::{Client, Code, Place};
 use crate::ctl::output::bytes_of;
 use crate::ctl::session::{ADDRESS_PREFIX, Session, duration};
@@ -23,7 +24,7 @@ Examples:
   quorumctl pause nginx --reason upgrade
   quorumctl pause address/web")]
 pub(crate) struct Pause {
-    /// Name of the election or lock; address/NAME for an address
+    /// Name of the election, lock or job; address/NAME for an address
     name: OsString,
     /// Text for those who wonder why nothing runs
     #[arg(long, value_name = "TEXT")]
@@ -43,7 +44,11 @@ pub(crate) struct Resume {
 impl Pause {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let (client, name) = (&session.client, bytes_of(&self.name));
-        let queues = [Queue::Election(name.clone()), Queue::Lock(name.clone())];
+        let job = Bytes::from([JOB_KEY_PREFIX.as_bytes(), &name].concat());
+        // The name may be too long for a job, or the access rules may hide the jobs.
+        let is_job = matches!(client.get(&job).await, Ok(Some(_)));
+        let mut queues = vec![Queue::Election(name.clone()), Queue::Lock(name.clone())];
+        queues.extend(is_job.then_some(Queue::Lock(job)));
         let was_held = holder(client, &queues).await?.is_some();
         let address = Bytes::from([ADDRESS_PREFIX.as_bytes(), &name].concat());
         if !was_held && let Ok(Some(_)) = holder(client, &[Queue::Election(address.clone())]).await
@@ -55,10 +60,10 @@ impl Pause {
         let note = format!("since {}{reason}", time_text(now));
         let response = client.put(pause_key(&name), note).await?;
         let name = escaped(&name);
-        if !was_held {
+        if !was_held && !is_job {
             print_note(&format!("nobody held \"{name}\": `quorumctl top` shows the names in use"));
         }
-        if self.wait.is_zero() || !was_held {
+        if self.wait.is_zero() || !(was_held || is_job) {
             session.output.print(&response, format!("\"{name}\" is paused"))?;
             return Ok(SUCCESS);
         }
@@ -71,8 +76,8 @@ impl Pause {
             && let Some(place) = holder(client, &queues).await?
         {
             let message = format!(
-                "\"{name}\" is paused, but {} still holds: it is slow to stop, or does not obey \
-                 pauses, as a job under a lock, a program on the API or an older quorumctl",
+                "\"{name}\" is paused, but {} still holds: it is slow to stop, is a job that \
+                 runs to its end, or is a program on the API or an older quorumctl",
                 entry_line(&place)
             );
             return Err(Failure::new(CONDITION_FAILED, message));

@@ -204,3 +204,24 @@ fn a_host_whose_clock_is_a_year_ahead_runs_nothing() {
     assert!(status == Some(1) && out.is_empty() && error.contains("clock"), "{out}{error}");
     assert_eq!(expect_success(socket, &line), "ran\n");
 }
+
+#[test]
+fn a_paused_job_finishes_its_run_and_does_not_start_again() {
+    let cluster = Cluster::start();
+    let (job, socket) = (Job::new(&cluster, "report"), cluster.socket(0));
+    let running = job.start(0, &[FIRST], UNTIL_GO);
+    until("the job runs", || job.log().len() == 1);
+    let waiting = job.start(1, &[SECOND], "true");
+    job.until_waiting(1);
+    let (code, _, said) = run(quorumctl(socket).args(["pause", "report", "--wait", "100ms"]));
+    assert_eq!(code, Some(4), "{said}");
+    fs::write(job.directory.path().join("go"), "").unwrap();
+    assert_eq!([running, waiting].map(status), [0; 2]);
+    assert_eq!((job.on_all(&[SECOND], "true"), job.log().len()), ([0; 3], 1));
+
+    expect_success(socket, &["pause", "quorumd-once/report"]);
+    expect_success(socket, &["resume", "report"]);
+    assert_eq!((job.on_all(&[SECOND], "true"), job.log().len()), ([0; 3], 1));
+    expect_success(socket, &["resume", "quorumd-once/report"]);
+    assert_eq!((job.on_all(&[SECOND], "true"), job.log().len()), ([0; 3], 2));
+}

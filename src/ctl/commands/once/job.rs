@@ -10,9 +10,11 @@ use tokio::time::sleep;
 use super::calendar::time_zone;
 use super::runs::{CLOCK_DIFFERENCE_MAX, Decision, Guarantee, Moment, Run, Runs, State, Store};
 use super::schedule::Schedule;
+use crate::base::JOB_KEY_PREFIX;
 use crate::client::{Hold, LockView, StatusAnswer};
 use crate::ctl::json_key::JsonKey;
 use crate::ctl::session::Session;
+use crate::supervisor::candidate::requirement::Requirement;
 use crate::supervisor::exit::{FAILED, Failure, OUTCOME_UNKNOWN, SUCCESS};
 use crate::supervisor::reporter::Reporter;
 use crate::supervisor::retry::retry_unavailable;
@@ -75,7 +77,9 @@ impl Job<'_> {
             )),
             (Ok(run), _) => {
                 let skipped = run.map(|run| format!("skipped {}", run.due));
-                note_on_terminal(skipped.as_deref().unwrap_or("the job has run meanwhile"));
+                note_on_terminal(
+                    skipped.as_deref().unwrap_or("the job has run or was paused meanwhile"),
+                );
                 Ok(SUCCESS)
             }
             (Err(failure), _) => Err(failure),
@@ -86,6 +90,9 @@ impl Job<'_> {
 
     /// Returns why this start needs no lock. Most starts end here, without a write.
     async fn reason_to_leave(&self, called: Timestamp) -> Result<Option<String>, Failure> {
+        if let Some(pause) = self.pause().await? {
+            return Ok(Some(pause));
+        }
         let runs = self.key.read().await?;
         let Some(due) = self.schedule.last_due(called, &self.zone(&runs)?) else {
             return Ok(Some("the job has not been due yet".to_owned()));
@@ -105,6 +112,18 @@ impl Job<'_> {
         Ok(None)
     }
 
+    /// Returns the description of the pause that keeps the job from running, if there is one. A
+    /// pause may name the job or its lock.
+    async fn pause(&self) -> Result<Option<String>, Failure> {
+        let names = [self.key.name.slice(JOB_KEY_PREFIX.len()..), self.key.name.clone()];
+        for name in names.into_iter().filter(|_| self.program.is_some()) {
+            if let Some(pause) = Requirement::NotPaused(name).unmet(&self.session.client).await? {
+                return Ok(Some(pause));
+            }
+        }
+        Ok(None)
+    }
+
     /// Records the run that is due, and returns it. `started` is when `hold` began.
     async fn begin(
         &self,
@@ -112,6 +131,10 @@ impl Job<'_> {
         called: Timestamp,
         started: Timestamp,
     ) -> Result<Option<Run>, Failure> {
+        // The job may have been paused while this start waited for the lock.
+        if self.pause().await?.is_some() {
+            return Ok(None);
+        }
         let (client, token) = (&self.session.client, hold.token());
         let lock = client.lock_view(&self.key.name).await?;
         let status = self.status_from(lock.revision).await?;
