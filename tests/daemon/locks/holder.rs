@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::harness::{Cluster, Options, Process, has, wait_for, wait_until};
+use crate::ctl::cli::expect_success;
+use crate::support::harness::{Cluster, Options, Process, has, quorumctl, wait_for, wait_until};
 use crate::support::http::{Stream, get, post};
 
 const LOCK: &str = "POST /v1/locks/l";
@@ -156,4 +157,30 @@ fn closing_a_stream_does_not_release_a_lock_under_an_existing_lease() {
     let release = format!("DELETE /v1/leases/{}", lease["lease"].as_str().unwrap());
     crate::support::http::try_ask(cluster.socket(0), &release, &[], b"").unwrap().expect(200);
     waiter.until("state", "held");
+}
+
+/// The socket is closed while the daemon waits, so commands could not renew their leases.
+#[test]
+fn holder_that_keeps_its_connection_does_not_stop_commands_at_a_restart() {
+    let mut cluster = Cluster::start();
+    let config = cluster.nodes[0].home.join("quorumd.yaml");
+    let text = std::fs::read_to_string(&config).unwrap();
+    std::fs::write(&config, text.replace("shutdown_grace: 5s", "")).unwrap();
+    expect_success(cluster.socket(0), &["reload"]);
+    let holder = Stream::open(cluster.socket(0), LOCK, &[], b"{}");
+    let (held_at, held) = holder.until("state", "held");
+    let waiter = Stream::open(cluster.socket(1), LOCK, &[], b"{}");
+    let mut command = quorumctl(cluster.socket(0));
+    command.args(["lock", "command", "--", "cat"]).stdin(Stdio::piped());
+    let mut command = Process::spawn(&mut command);
+    let holders = || expect_success(cluster.socket(1), &["lock", "command", "--list"]);
+    wait_until("the command runs", || holders().contains("held").then_some(()));
+
+    cluster.nodes[0].signal(Signal::TERM);
+    assert_eq!(cluster.nodes[0].until_ended().code(), Some(0));
+    cluster.restart_node(0);
+    let (moved_at, _) = waiter.until("state", "held");
+    assert!(moved_at > held_at + Duration::from_millis(held["valid_for_ms"].as_u64().unwrap()));
+    drop(command.0.stdin.take());
+    assert_eq!(command.until_ended().code(), Some(0), "the command was stopped");
 }

@@ -37,6 +37,17 @@ impl View {
         })
     }
 
+    /// Returns true if somebody on this host relies on a lease that the next boot can renew.
+    pub fn awaits_next_boot(&self, now: Instant) -> bool {
+        let is_valid = |lease: &Lease| {
+            self.promises.promise(lease.id, now).is_some_and(|it| it.state != PromiseState::Lost)
+        };
+        self.machine
+            .leases()
+            .filter(|it| matches!(it.bind, Bind::None | Bind::Process))
+            .any(is_valid)
+    }
+
     /// Returns the leases of `node` that a restart would cost, and on which somebody relies.
     fn short_leases(&self, node: NodeId, now: Instant) -> impl Iterator<Item = &Lease> {
         self.machine.leases().filter(move |lease| {

@@ -5,7 +5,11 @@ use tokio::time::{Duration, Instant};
 use crate::base::{LeaseId, Span};
 use crate::client::messages::{HexId, LeaseMessage, LeaseState};
 use crate::engine::replica::{LOST_MESSAGE_MARGIN, Promise, PromiseState};
-use crate::server::node::Node;
+use crate::server::node::{Clock, Node};
+
+/// How long a stopping daemon waits for a holder's connection while other holders need its
+/// successor to renew their leases.
+const WAIT_BEFORE_RESTART_MAX: Span = Span::from_secs(1);
 
 /// The reason for a lease that no longer exists.
 pub const ENDED: &str = "the lease has ended";
@@ -64,12 +68,15 @@ pub fn valid_for(promise: Option<Promise>) -> u64 {
 /// Stops renewing a lease, and waits until its promise ends.
 ///
 /// The holder has just been informed that the daemon stops. It can still finish its work before
-/// anyone else holds. When it has finished, it closes its connection, which drops this future. The
-/// future is also dropped at the end of the daemon's grace period.
+/// anyone else holds. When it has finished, it closes its connection, which drops this future and
+/// releases the lock at once. Otherwise the lease expires, whether or not this daemon still runs.
 pub async fn wait_for_deadline(node: &Node, lease: LeaseId) {
-    let promised = node.promise(lease).map_or(Span::ZERO, |promise| promise.valid_for);
+    let mut wait = node.promise(lease).map_or(Span::ZERO, |promise| promise.valid_for);
     node.abandon_lease(lease);
-    tokio::time::sleep(promised.as_duration()).await;
+    if node.is_draining() && node.view().awaits_next_boot(Clock.instant()) {
+        wait = wait.min(WAIT_BEFORE_RESTART_MAX);
+    }
+    tokio::time::sleep(wait.as_duration()).await;
 }
 
 /// Decides if a message about the state is due, and when to check again.
