@@ -560,6 +560,7 @@ impl Raft {
             }
         }
         self.state = next;
+        tracing::debug!(%term, role = ?self.role(), leader = ?self.leader(), "changed role");
     }
 
     /// Sends a message at once, without waiting for the disk.

@@ -30,7 +30,7 @@ pub(super) const USER: &str = "quorumd";
 /// The command line options that `quorumd init` and `quorumd join` share.
 #[derive(Args, Clone, Debug)]
 pub struct NodeOptions {
-    /// Name of this node: 1 to 63 letters, digits, "-", "_" or "."
+    /// Name of this node: 1 to 63 letters, digits, "-", "_" or ".", the first a letter or digit
     #[arg(long)]
     pub(super) name: String,
     /// Address on which this node listens for other members, such as 10.0.0.1:7400, or :7400 for

@@ -199,7 +199,7 @@ mod tests {
 
     use tracing_subscriber::layer::SubscriberExt;
 
-    use super::{EnvFilter, LogLevel, level_filter, names_stream, with_groups};
+    use super::{LogLevel, level_filter, names_stream};
 
     #[test]
     fn the_journal_is_used_only_if_it_reads_this_stream() {
@@ -207,17 +207,6 @@ mod tests {
         for other in ["8:78", "9:77", "8", "", ":", "8:77:1", "a:b"] {
             assert!(!names_stream(other, 8, 77), "{other:?} was accepted as stream 8:77");
         }
-    }
-
-    #[test]
-    fn the_documented_filter_selects_the_messages_of_raft() {
-        let filter = EnvFilter::new(with_groups("info,quorumd::raft=debug"));
-        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
-            use tracing::{Level, enabled};
-            assert!(enabled!(target: "quorumd::engine::raft::follower", Level::DEBUG));
-            assert!(!enabled!(Level::DEBUG));
-        });
-        assert_eq!(with_groups("quorumd::telemetry::logging::tests"), module_path!());
     }
 
     #[derive(Clone, Default)]

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
+use crate::support::harness::{Process, quorumd};
 use crate::support::started::{ask, output_of, start, until};
 
 /// Makes everything that one node of a cluster of two needs, and returns the path of its
@@ -74,4 +75,20 @@ fn configuration_mistakes_are_reported_before_anything_starts() {
     }
     assert_eq!(output_of(&["run", "--nonsense"]).status.code(), Some(2));
     assert_eq!(output_of(&["version"]).status.code(), Some(0));
+}
+
+#[test]
+fn the_log_filter_accepts_the_released_module_paths() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let config = prepare_one_of_two_nodes(directory.path());
+    let text = fs::read_to_string(&config).unwrap();
+    let (start, rest) = text.split_once(", b: ").unwrap();
+    fs::write(&config, format!("{start}{}", &rest[rest.find('}').unwrap()..])).unwrap();
+    let path = directory.path().join("log");
+    let mut command = quorumd();
+    command.args(["run", "--config", &config]).stderr(fs::File::create(&path).unwrap());
+    let _node = Process::spawn(command.env("QUORUMD_LOG", "off,quorumd::raft=debug"));
+    let log = || fs::read_to_string(&path).unwrap();
+    until("Raft logs its election", || log().contains("role=Leader"));
+    assert!(log().lines().all(|line| line.contains("DEBUG quorumd::engine::raft")), "{}", log());
 }
