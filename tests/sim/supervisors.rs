@@ -211,8 +211,8 @@ impl Cluster {
     fn begin_round(&mut self, host: usize) {
         let ttl = Duration::from_millis(self.rng.between(1_000, 2_500));
         let units = WorkKind::Units(Duration::from_millis(self.rng.below(2_000)));
-        let kinds = [WorkKind::Address, units, WorkKind::Command, WorkKind::Command];
-        let kind = kinds[self.rng.below(4) as usize];
+        let kinds = [WorkKind::Address, units, units, WorkKind::Command, WorkKind::Command];
+        let kind = kinds[self.rng.below(5) as usize];
         let machine = Some(Supervisor::new(kind));
         let round = Round {
             began: self.now,
@@ -301,13 +301,8 @@ impl Cluster {
         // Half of the work ignores SIGTERM.
         let stops_at = now + self.rng.below(200 * MILLISECOND);
         let stops_at = if self.rng.chance(1, 2) { stops_at } else { u64::MAX };
-        // Faults are most dangerous while the work is being stopped.
-        let fault_after = self.rng.below(500 * MILLISECOND);
         let dies_at = now + self.rng.below(5 * MILLISECOND);
         let round = self.round(host);
-        if matches!(action, Action::Terminate(_)) {
-            round.fault_at = round.fault_at.min(now + fault_after);
-        }
         let name = match action {
             Action::Start if round.kind == WorkKind::Command => {
                 round.guard.machine = Some(Supervisor::guard());
@@ -344,9 +339,23 @@ impl Cluster {
         if role == Role::Supervisor && matches!(action, Action::Start | Action::InformGuard) {
             self.inform_guard(host);
         }
+        if matches!(action, Action::Terminate(_)) {
+            self.plan_fault_before_sigkill(host, role);
+        }
         if !name.is_empty() {
             self.log(|| format!("w{host} {role:?}: {action:?}"));
             *self.supervisors.counts.entry(name).or_default() += 1;
+        }
+    }
+
+    /// A fault is most dangerous just before SIGKILL is due.
+    fn plan_fault_before_sigkill(&mut self, host: usize, role: Role) {
+        let (clock, now) = (self.nodes[host].clock.clone(), self.now);
+        let before = self.rng.below(100 * MILLISECOND);
+        let round = self.round(host);
+        let machine = round.process(role).machine.as_ref();
+        if let Some(due) = machine.and_then(|it| it.next_deadline(clock.boottime(now))) {
+            round.fault_at = clock.truth_of_boottime(due).saturating_sub(before);
         }
     }
 
@@ -426,8 +435,9 @@ impl Cluster {
             }
             Ok(Outcome::Done { .. }) if request.holds => {
                 round.is_granted = true;
-                if self.rng.chance(1, 4) {
-                    round.supervisor.stopped_until = now + self.rng.below(4_000 * MILLISECOND);
+                if self.rng.chance(1, 3) {
+                    round.supervisor.stopped_until =
+                        now + self.rng.between(500, 4_000) * MILLISECOND;
                 }
                 Some(Event::Granted(Validity { ttl: round.ttl, until: valid_until }))
             }
