@@ -69,6 +69,8 @@ pub(crate) struct Answered {
     pub(crate) sent: Instant,
     /// The callers whose leases have ended.
     pub(crate) gone: Vec<(Ticket, LeaseId)>,
+    /// The leases that have begun to wait for an entry.
+    pub(crate) fell_behind: Vec<LeaseId>,
     /// True if the keepalive asked for the ages of all leases.
     pub(crate) has_ages: bool,
 }
@@ -259,11 +261,17 @@ impl Keepalives {
             let index = unapplied.get(&lease).copied().unwrap_or_default();
             self.confirmed.entry(index).or_default().push(renewal);
         }
+        let fell_behind = unapplied.keys().copied().filter(|&it| !self.is_behind(it)).collect();
         for (lease, index) in unapplied {
             self.behind.entry(lease).and_modify(|it| *it = index.max(*it)).or_insert(index);
             self.confirmed.entry(index).or_default();
         }
-        Some(Answered { sent, gone, has_ages: wants_ages })
+        Some(Answered { sent, gone, fell_behind, has_ages: wants_ages })
+    }
+
+    /// Returns true if a renewal of the lease waits for an entry.
+    pub(crate) fn is_behind(&self, lease: LeaseId) -> bool {
+        self.behind.contains_key(&lease)
     }
 
     /// Removes and returns the renewals on which this node may rely, now that it has applied the
@@ -334,7 +342,7 @@ mod tests {
         let gone = vec![(Ticket(10), LeaseId(7)), (Ticket(11), LeaseId(7))];
         assert_eq!(
             keepalives.answered(&answer, |_| true),
-            Some(Answered { sent: at(0), gone, has_ages: false })
+            Some(Answered { sent: at(0), gone, fell_behind: Vec::new(), has_ages: false })
         );
         let except = vec![LeaseId(7)];
         let renewal = Renewal { lease: HOST, sent: at(0), except, callers: vec![] };

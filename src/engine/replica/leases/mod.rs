@@ -224,9 +224,11 @@ impl Replica {
 
     /// Handles the leader's response to a keepalive.
     pub(super) fn receive_keepalive_response(&mut self, now: Instant, answer: &KeepaliveAnswer) {
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let shared = self.shared_view();
+        let view = shared.read().unwrap_or_else(PoisonError::into_inner);
         let is_known = |lease| view.machine.lease(lease).is_some();
         let Some(answered) = self.keepalives.answered(answer, is_known) else { return };
+        self.revoke_run_out(&view, answered.fell_behind.into_iter());
         drop(view);
         if answered.has_ages {
             self.leases.times.correct(&ReportedTimes::of(&answer.ages, now), answered.sent);
@@ -278,12 +280,12 @@ impl Replica {
         self.published.promises.extend(changed);
     }
 
-    /// Revokes those of `leases` that are lost, and on which nobody can rely any more. Before
-    /// format 3, the host's keepalives cannot leave them out, and would renew them forever.
+    /// Revokes those of `leases` that are lost, and on which nobody can rely any more, if they
+    /// would not expire in time. Before format 3, the host's keepalives cannot leave them out, and
+    /// would renew them forever. Since then, the leader may count from a renewal that waits for an
+    /// entry.
     pub(super) fn revoke_run_out(&mut self, view: &View, leases: impl Iterator<Item = LeaseId>) {
-        if self.format.current >= 3 {
-            return;
-        }
+        let leases = leases.filter(|&it| self.format.current < 3 || self.keepalives.is_behind(it));
         // An earlier boot may have told the holder that the lease outlasts an announced restart.
         let is_over = |&lease: &LeaseId| {
             view.promises.has_run_out(lease) && view.machine.restarts_before(lease).next().is_none()
