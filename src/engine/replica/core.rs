@@ -75,6 +75,8 @@ pub struct Replica {
     pub(super) own_membership: OwnMembership,
     pub(super) members: Members,
     pub(super) sender: Sender,
+    /// Since when this leader has waited to commit the entry after the given one.
+    pub(super) commit_waits: Option<(Instant, Index)>,
     pub(super) receiver: Receiver,
     pub(super) unwritten: VecDeque<Unwritten>,
     /// A hard state in which only the commit index is new. It waits for the next synced write.

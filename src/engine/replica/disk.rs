@@ -6,6 +6,7 @@
 use super::{Replica, UnavailableReason};
 use crate::base::{Index, Instant, Span};
 use crate::engine::raft::{Body, Message};
+use crate::engine::wire::SnapshotOffer;
 
 /// A write that takes this long counts as hanging.
 const HANGS_AFTER: Span = Span::from_secs(5);
@@ -21,19 +22,28 @@ pub(super) struct Disk {
     pub(super) hangs: bool,
     /// The last entry of the newest snapshot that a leader has offered.
     offered: Index,
+    /// True if the cluster cannot commit until this node has that snapshot.
+    is_needed: bool,
     /// The last append whose entries could not be stored.
     deferred: Option<Message>,
 }
 
 impl Disk {
-    /// Returns true if there is no room for new data or a snapshot.
+    /// Returns true if there is no room for new data.
     pub(super) fn refuses_writes(&self) -> bool {
         self.full || self.low
     }
 
-    /// Notes that a leader has offered a snapshot that ends at `index`.
-    pub(super) fn snapshot_offered(&mut self, index: Index) {
-        self.offered = self.offered.max(index);
+    /// Returns true if there is no room for the offered snapshot. The reserve exists to keep the
+    /// cluster working, so a snapshot may use it if the cluster depends on that.
+    pub(super) fn refuses_snapshot(&self) -> bool {
+        self.full || (self.low && !self.is_needed)
+    }
+
+    /// Notes a leader's offer of a snapshot.
+    pub(super) fn snapshot_offered(&mut self, offer: &SnapshotOffer) {
+        self.offered = self.offered.max(offer.start.index);
+        self.is_needed = offer.is_needed;
     }
 }
 

@@ -134,6 +134,7 @@ impl Replica {
             digests: Digests::default(),
             transfer: LeadershipTransfer::default(),
             sender: Sender::of_boot(boot),
+            commit_waits: None,
             receiver: Receiver::default(),
             draining: false,
             actions: Vec::new(),

@@ -104,6 +104,7 @@ fn offer(index: u64) -> SnapshotOffer {
         digest: machine.digest(),
         epoch: machine.epoch(),
         rows: rows_of(machine).len() as u64,
+        is_needed: false,
     }
 }
 

@@ -682,6 +682,7 @@ pub(crate) fn snapshot_message(rng: &mut Rng, kind: u64) -> PeerMessage {
             digest: rng.next_u64(),
             epoch: Epoch(rng.between(1, 3)),
             rows: number(rng),
+            is_needed: id % 2 == 1,
         }),
         2 => {
             SnapshotMessage::Progress { id, next: rng.below(1_000) as u32, done: rng.chance(1, 2) }

@@ -54,6 +54,9 @@ pub struct SnapshotOffer {
     pub epoch: Epoch,
     /// The number of rows.
     pub rows: u64,
+    /// True if the cluster cannot commit without the receiver, which may then use the reserve of
+    /// its disk. Always false before format 3.
+    pub is_needed: bool,
 }
 
 /// Consecutive rows of a snapshot.
@@ -175,6 +178,7 @@ message! {
         6 digest: Fixed::<64>,
         7 epoch,
         8 rows,
+        9 is_needed,
     }
     LogStart { 3 index, 4 term, 5 membership }
 }

@@ -31,6 +31,10 @@ impl Replica {
 
     /// Offers the held snapshots that may be sent now, and gives up those that may not.
     pub(crate) fn confirm_snapshots(&mut self, now: Instant) {
+        let commit = self.raft.commit();
+        let waits = self.leadership.leads && commit < self.raft.last_index();
+        let unchanged = self.commit_waits.filter(|&(_, index)| index == commit);
+        self.commit_waits = waits.then_some(unchanged.unwrap_or((now, commit)));
         for (to, held) in self.sender.take_held() {
             if let Some(held) = self.confirm_snapshot(now, to, held) {
                 self.sender.hold(to, held);
@@ -64,6 +68,10 @@ impl Replica {
         } else {
             None
         };
+        let is_stalled = self.commit_waits.is_some_and(|(since, _)| now.since(since) >= timeout);
+        let is_needed =
+            self.format.current >= 3 && is_stalled && self.raft.membership().is_voter(to);
+        let offer = offer.map(|offer| SnapshotOffer { is_needed, ..offer });
         let steps = self.sender.opened(to, offer, now);
         self.perform_steps(now, steps);
         None

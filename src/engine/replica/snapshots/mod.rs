@@ -124,17 +124,17 @@ impl Replica {
         let bytes_max = self.options.snapshot_bytes_max();
         match message {
             SnapshotMessage::Chunk(chunk) => {
-                let disk_full = self.disk.refuses_writes();
+                let disk_full = self.disk.refuses_snapshot();
                 let step = self.receiver.chunk(from, chunk, bytes_max, disk_full, now);
                 self.perform_steps(now, [step]);
             }
             SnapshotMessage::Offer(offer) => {
-                self.disk.snapshot_offered(offer.start.index);
+                self.disk.snapshot_offered(&offer);
                 let context = OfferContext {
                     term: self.raft.term(),
                     leader: self.raft.leader(),
                     commit: self.raft.commit(),
-                    disk_full: self.disk.refuses_writes(),
+                    disk_full: self.disk.refuses_snapshot(),
                     is_saving: self.checkpoint.is_saving(),
                 };
                 if let Some(answer) = self.receiver.offer(from, offer, context, now) {
@@ -186,7 +186,7 @@ impl Replica {
         let start = self.raft.log_start(meta.applied_index)?;
         assert_eq!(start.term, meta.applied_term, "entry {} has two terms", start.index);
         let (term, digest, epoch) = (self.raft.term(), meta.digest, meta.epoch);
-        Some(SnapshotOffer { term, id, start, digest, epoch, rows })
+        Some(SnapshotOffer { term, id, start, digest, epoch, rows, is_needed: false })
     }
 
     pub(super) fn perform_steps(&mut self, now: Instant, steps: impl IntoIterator<Item = Step>) {

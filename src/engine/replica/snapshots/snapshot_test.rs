@@ -398,6 +398,26 @@ fn nothing_is_appended_or_saved_while_a_state_is_installed() {
     same_state(&cluster);
 }
 
+#[test]
+fn low_disk_takes_a_snapshot_only_when_the_majority_needs_it() {
+    let (mut cluster, leader, behind) = with_one_cut_off();
+    let term = cluster.replicas[&leader].raft().term();
+    cluster.submit(leader, Operation::RaiseFormat { term, format: 3 }, TIMEOUT);
+    write_past(&mut cluster, leader);
+    cluster.event(behind, Event::DiskLow { low: true });
+    cluster.heal();
+    for number in 0..8 {
+        write(&mut cluster, leader, number..number + 1);
+        cluster.advance(SECOND);
+    }
+    assert!(!installs(&cluster, behind));
+    let third = cluster.replicas.keys().find(|&&it| it != leader && it != behind);
+    cluster.isolate(*third.expect("there are three"));
+    let ticket = cluster.submit(leader, put("k", "needs both"), TIMEOUT);
+    cluster.advance(Span::from_secs(8));
+    assert!(matches!(cluster.answer(leader, ticket), Some(Ok(_))));
+}
+
 /// Copies the new entries of a node's log.
 fn collect(cluster: &Cluster, node: NodeId, log: &mut Vec<Entry>) {
     let raft = cluster.replicas[&node].raft();
