@@ -238,6 +238,7 @@ locks() {
 
     inside "$holder" systemctl restart quorumd-lock@data
     moves user "the lock unit is restarted"
+    is 2 "starts user"
     inside "$holder" systemctl kill --signal=KILL --kill-whom=main quorumd-lock-keeper@data
     moves user "quorumctl is killed"
     inside "$holder" systemctl kill --signal=KILL user
@@ -288,4 +289,64 @@ bound_units() {
     until_so 10 "the service of the timer has stopped" is "" "holders job"
     no_overlap on-disk job unordered
     shown "a mount with a dash, a socket, the service of a timer and a unit without After= move together"
+}
+
+busy_mount() {
+    local former unit stay='cd /home/busy && exec sleep 1000'
+    on_all mkdir -p /var/lib/busy
+    bind busy home-busy.mount After=quorumd-lock@busy.service '[Mount]' What=/var/lib/busy \
+        Where=/home/busy Type=none Options=bind
+    bind busy on-busy.service After=home-busy.mount '[Service]' 'ExecStart=/shared/worker %N'
+    short_times quorumd-lock@busy
+    on_all systemctl enable --quiet --now quorumd-lock@busy
+    until_so 10 "one machine holds the lock" works on-busy
+    former=$holder
+    inside "$former" systemd-run --quiet --unit=shell --uid=nobody sh -c "$stay"
+    inside "$former" systemd-run --quiet --unit=sandboxed --property=PrivateTmp=yes \
+        sh -c 'exec sleep 1000 >/home/busy/file'
+    inside "$former" systemd-run --quiet --unit=bystander sh -c 'cd /var/lib/busy && exec sleep 1000'
+    inside "$former" systemd-run --quiet --unit=listener python3 -c \
+        'import socket, time; s = socket.socket(socket.AF_UNIX); s.bind("/home/busy/s"); time.sleep(1000)'
+    inside "$former" systemd-run --quiet --unit=impostor \
+        sh -c 'cp /bin/sleep /tmp/quorumd && cd /home/busy && exec /tmp/quorumd 1000'
+    until_so 10 "the socket is bound" inside "$former" test -S /home/busy/s
+    cut_off "$former"
+    # The guard has a sandbox of its own, which hides /home.
+    inside "$former" systemctl kill --signal=KILL --kill-whom=main quorumd-lock-keeper@busy
+    until_so 30 "another host mounts" eval \
+        "active $(other_than "$former") home-busy.mount || holders home-busy.mount | grep -v $former"
+    ! inside "$former" mountpoint --quiet /home/busy || failed "two hosts have the mount"
+    for unit in shell sandboxed listener impostor; do ! active "$former" $unit || failed "$unit was not killed"; done
+    active "$former" bystander
+    shown "the users of a busy mount are killed before it moves, but not others on its file system"
+    heal "$former"
+    inside "$former" systemctl stop bystander
+    on_all systemctl disable --quiet --now quorumd-lock@busy
+}
+
+hanging_supervisor() {
+    local former
+    bind hang stubborn.service After=quorumd-lock@hang.service '[Service]' KillSignal=SIGCONT \
+        'ExecStart=/shared/worker %N'
+    short_times quorumd-lock@hang
+    on_all systemctl enable --quiet --now quorumd-lock@hang
+    until_so 10 "one machine holds the lock" works stubborn
+    former=$holder
+    cut_off "$former"
+    until_so 10 "the unit is being stopped" says "$former" quorumd-lock-keeper@hang stopping
+    # Late enough that a watchdog with a fixed limit would fire after the lease has ended.
+    sleep 0.7
+    inside "$former" systemctl kill --signal=STOP --kill-whom=main quorumd-lock-keeper@hang
+    moves stubborn "quorumctl hangs between SIGTERM and SIGKILL"
+    heal "$former"
+    # A stop sends SIGCONT, so one SIGSTOP is not enough. The loop ends when the watchdog has killed.
+    inside "$holder" timeout 10 sh -c 'pid=$(systemctl show --value -p MainPID "$0")
+        systemctl stop --no-block "$0"
+        while kill -STOP "$pid" 2>/dev/null; do sleep 0.01; done' quorumd-lock-keeper@hang ||
+        failed "the watchdog has not killed quorumctl"
+    inside "$holder" systemctl kill --signal=KILL stubborn
+    moves stubborn "quorumctl hangs at the beginning of a stop"
+    on_all systemctl disable --quiet --no-reload quorumd-lock@hang
+    on_all systemctl stop --no-block quorumd-lock@hang
+    on_all systemctl kill --signal=KILL stubborn || true
 }

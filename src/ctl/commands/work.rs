@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use rustix::process::Pid;
 
 use super::hold::hold_until_interrupted;
 use crate::ctl::session::{Session, duration};
@@ -14,9 +15,9 @@ use crate::supervisor::candidate::preference::Preference;
 use crate::supervisor::candidate::request::HoldRequest;
 use crate::supervisor::candidate::requirement::Requirement;
 use crate::supervisor::command::{Restart, run_command};
-use crate::supervisor::exit::Failure;
+use crate::supervisor::exit::{Failure, SUCCESS};
 use crate::supervisor::unit::group::Job;
-use crate::supervisor::unit::{guard_unit, run_unit};
+use crate::supervisor::unit::{guard_unit, run_unit, stop_supervisor};
 
 /// The value of `--ttl`. `None` is `auto`, by which a unit file asks for the default.
 #[derive(Clone, Copy, Debug)]
@@ -92,15 +93,25 @@ struct NotesOption {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples (in a systemd unit that runs `quorumctl elect` or `quorumctl lock`):
+  NotifyAccess=exec
+  ExecStop=-/usr/bin/quorumctl unit-stop --main $MAINPID
   ExecStopPost=/usr/bin/quorumctl unit-stop")]
 pub(crate) struct UnitStop {
+    /// For ExecStop=: only ask this main process to end, and wait for that
+    #[arg(long, value_name = "PID", value_parser = clap::value_parser!(i32).range(1..))]
+    main: Option<Option<i32>>,
     #[command(flatten)]
     notes: NotesOption,
 }
 
 impl UnitStop {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        guard_unit(&session.client, self.notes.notes).await
+        let Some(main) = self.main else {
+            return guard_unit(&session.client, self.notes.notes).await;
+        };
+        // systemd leaves $MAINPID out if that process has ended.
+        main.and_then(Pid::from_raw).map(stop_supervisor).transpose()?;
+        Ok(SUCCESS)
     }
 }
 

@@ -72,6 +72,13 @@ impl UnitGroup {
         units.map(|unit| unit.id.clone()).collect()
     }
 
+    /// Returns where the units are mounted that have not stopped yet.
+    pub(crate) fn mount_points(&self) -> Vec<String> {
+        let seen = self.seen.borrow();
+        let mounts = seen.iter().filter(|unit| unit.kind() == "mount" && unit.runs());
+        mounts.map(|unit| unit.mount_point.clone()).collect()
+    }
+
     /// Starts the unit of [`Job::Runs`], reports its states, and returns the reason when it has
     /// ended or fails. If this future is dropped, the units keep running.
     pub(crate) async fn run(&self, report: impl Fn(&str)) -> String {

@@ -6,6 +6,8 @@
 
 pub(super) mod changes;
 pub(crate) mod group;
+mod killer;
+mod mounts;
 pub(super) mod notes;
 pub(super) mod single_run;
 pub(super) mod state;
@@ -18,11 +20,13 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::{Errno, retry_on_intr};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use self::group::{Job, UnitGroup};
+use self::killer::Killer;
 use self::notes::RuntimeDir;
-use self::systemctl::Killer;
 use super::candidate::Candidate;
 use super::exit::{Failure, HOLD_LOST, SUCCESS};
 use super::machine::{Cause, Event, Outcome, Supervisor};
@@ -73,6 +77,23 @@ pub(crate) async fn run_unit(
 pub(crate) async fn guard_unit(client: &Client, notes: Option<PathBuf>) -> Result<u8, Failure> {
     stop_leftovers(&mut Runner::new(client, &Reporter::start())?, &RuntimeDir::new(notes)).await?;
     Ok(SUCCESS)
+}
+
+/// Asks the supervisor of a unit to end, and waits for that. This runs as `ExecStop=`, because
+/// systemd turns its watchdog off when a stop begins, and would wait forever for a supervisor that
+/// hangs just then.
+pub(crate) fn stop_supervisor(pid: Pid) -> io::Result<()> {
+    let process = match pidfd_open(pid, PidfdFlags::empty()) {
+        Err(Errno::SRCH) => return Ok(()),
+        process => process?,
+    };
+    notify(&[NotifyState::Watchdog]);
+    for signal in [Signal::TERM, Signal::CONT] {
+        // This fails if the process has just ended.
+        let _ = pidfd_send_signal(&process, signal);
+    }
+    retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], None))?;
+    Ok(())
 }
 
 /// Stops what an earlier process has left running, and releases its lock. Returns a signal that has
@@ -180,7 +201,7 @@ impl Work for UnitTask<'_> {
     }
 
     fn kill(&mut self) -> io::Result<bool> {
-        self.killer.kill(&self.units.with_processes());
+        self.killer.kill(self.units);
         Ok(true)
     }
 

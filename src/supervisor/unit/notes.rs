@@ -51,6 +51,10 @@ impl RuntimeDir {
     }
 
     pub(crate) fn allow_starts(&self, token: u64, lease: HexId) -> io::Result<()> {
+        if let Some(directory) = &self.0 {
+            // A lock unit makes this file whenever it stops. It is usually missing.
+            let _ = fs::remove_file(directory.join(STOPPING));
+        }
         let text = format!("QUORUMD_TOKEN={token}\nQUORUMD_LEASE={lease}\n");
         self.replace(ENVIRONMENT, text.as_bytes())
     }

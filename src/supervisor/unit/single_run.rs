@@ -8,8 +8,9 @@ use rustix::process::Signal;
 use super::Activity;
 use super::changes::UnitChanges;
 use super::group::UnitGroup;
+use super::killer::Killer;
 use super::notes::{ENVIRONMENT, RuntimeDir};
-use super::systemctl::{self, Killer};
+use super::systemctl;
 use crate::client::Hold;
 use crate::supervisor::exit::{FAILED, SUCCESS};
 use crate::supervisor::machine::Cause;
@@ -66,7 +67,7 @@ impl Work for UnitRun<'_> {
     }
 
     fn kill(&mut self) -> io::Result<bool> {
-        self.killer.kill(&self.units.with_processes());
+        self.killer.kill(self.units);
         Ok(true)
     }
 
@@ -90,10 +91,14 @@ async fn run_to_end(units: &UnitGroup, reporter: &Reporter) -> io::Result<u8> {
             _ => changes.next().await,
         }
     };
-    reporter.print_note(&state.end(has_started));
     units.stop().await;
     if systemctl::is_shutting_down().await {
         return Ok(status_of(Signal::TERM));
     }
-    Ok(if has_started && !state.has_failed() { SUCCESS } else { FAILED })
+    // systemd forgets a unit that has ended well, so the state says nothing about such a run.
+    if has_started && !state.has_failed() {
+        return Ok(SUCCESS);
+    }
+    reporter.print_note(&state.end(has_started));
+    Ok(FAILED)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The option of `systemctl show` for everything that [`UnitState::read`] needs.
 pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubState,Job,Result,\
     ConditionResult,NRestarts,MainPID,ControlPID,TimeoutStopUSec,DefaultDependencies,After,Wants,\
-    BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers";
+    BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers,Where";
 
 /// The state of a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +35,8 @@ pub(crate) struct UnitState {
     lacks_default_dependencies: bool,
     /// `TimeoutStopSec=`, which only services and scopes have.
     pub(crate) stop_timeout: Option<Duration>,
+    /// `Where=` of a mount.
+    pub(crate) mount_point: String,
 }
 
 impl UnitState {
@@ -54,6 +56,7 @@ impl UnitState {
                     "DefaultDependencies" => state.lacks_default_dependencies = value == "no",
                     "After" => state.after.extend(names(value)),
                     "Wants" => state.wants.extend(names(value)),
+                    "Where" => value.clone_into(&mut state.mount_point),
                     "Job" => state.has_job = !value.is_empty(),
                     "ConditionResult" => state.has_met_conditions = value != "no",
                     "Result" => value.clone_into(&mut state.result),

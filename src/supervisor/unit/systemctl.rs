@@ -8,15 +8,12 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::process::Command;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::state::{PROPERTIES, UnitState, time_span};
 
 /// How long systemctl may take to answer. The question is repeated after that.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Pause before units are killed again. systemd finds all their processes at once, and the pause
-/// lets an `ExecStop=` that begins afterwards do its work, such as removing an address.
-const KILL_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Starts a unit, and returns true if its start has succeeded. If this future is dropped, a start
 /// that is still queued stays in the queue.
@@ -72,23 +69,9 @@ async fn manager_property(name: &str) -> Option<String> {
     answer(&mut systemctl(&["show", "--value", "--property", name])).await
 }
 
-/// Sends SIGKILL to units again and again. Never blocks its caller.
-#[derive(Debug, Default)]
-pub(crate) struct Killer {
-    last: Option<Instant>,
-}
-
-impl Killer {
-    /// Sends SIGKILL to every process of the units, including those of `ExecStop=`.
-    pub(crate) fn kill(&mut self, units: &[String]) {
-        if units.is_empty() || self.last.is_some_and(|at| at.elapsed() < KILL_AGAIN_AFTER) {
-            return;
-        }
-        self.last = Some(Instant::now());
-        let mut command = systemctl(&["kill", "--signal=KILL", "--"]);
-        command.args(units);
-        tokio::spawn(async move { answer(&mut command).await });
-    }
+/// Sends SIGKILL to every process of the units, including those of `ExecStop=`.
+pub(crate) async fn kill(units: Vec<String>) {
+    answer(systemctl(&["kill", "--signal=KILL", "--"]).args(units)).await;
 }
 
 fn systemctl(arguments: &[&str]) -> Command {

@@ -1,0 +1,39 @@
+//! Kills what keeps units from stopping when their lease runs out.
+
+use std::time::Duration;
+
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::Instant;
+
+use super::group::UnitGroup;
+use super::{mounts, systemctl};
+use crate::support::terminal::print_note;
+
+/// Pause before units are killed again. systemd finds all their processes at once, and the pause
+/// lets an `ExecStop=` that begins afterwards do its work, such as removing an address.
+const KILL_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// Never blocks its caller.
+#[derive(Debug, Default)]
+pub(super) struct Killer {
+    last: Option<Instant>,
+    /// The search for the users of mounts. They may fork, so each search is followed by the next.
+    search: Option<JoinHandle<()>>,
+}
+
+impl Killer {
+    /// Sends SIGKILL to the processes of the units, and to those that use one of their mounts.
+    pub(super) fn kill(&mut self, units: &UnitGroup) {
+        let (services, points) = (units.with_processes(), units.mount_points());
+        if !services.is_empty() && self.last.is_none_or(|at| at.elapsed() >= KILL_AGAIN_AFTER) {
+            self.last = Some(Instant::now());
+            tokio::spawn(systemctl::kill(services));
+        }
+        if !points.is_empty() && self.search.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.search = Some(spawn_blocking(move || {
+                let reports: Vec<_> = points.iter().flat_map(|it| mounts::kill_users(it)).collect();
+                reports.iter().for_each(|line| print_note(line));
+            }));
+        }
+    }
+}
