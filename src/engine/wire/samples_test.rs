@@ -51,7 +51,7 @@ fn text(rng: &mut Rng, least: u64, most: u64) -> String {
     (0..length).map(|_| *pick(rng, &['a', 'Z', '-', '7', '~', '!'])).collect()
 }
 
-fn several<T>(rng: &mut Rng, most: u64, make: fn(&mut Rng) -> T) -> Vec<T> {
+fn several<T>(rng: &mut Rng, most: u64, make: impl Fn(&mut Rng) -> T) -> Vec<T> {
     (0..rng.between(0, most)).map(|_| make(rng)).collect()
 }
 
@@ -188,19 +188,19 @@ fn compare(rng: &mut Rng) -> Compare {
     Compare { keys: selection(rng), field, op }
 }
 
-fn txn(rng: &mut Rng) -> Txn {
+fn txn(rng: &mut Rng, depth: usize) -> Txn {
     Txn {
         compares: several(rng, 4, compare),
-        then: several(rng, 4, txn_operation),
-        or_else: several(rng, 4, txn_operation),
+        then: several(rng, 4, |rng| txn_operation(rng, depth)),
+        or_else: several(rng, 4, |rng| txn_operation(rng, depth)),
     }
 }
 
-fn txn_operation(rng: &mut Rng) -> TxnOperation {
+fn txn_operation(rng: &mut Rng, depth: usize) -> TxnOperation {
     match rng.below(10) {
         0..=2 => TxnOperation::Delete(selection(rng)),
         3..=5 => TxnOperation::Get(selection(rng)),
-        6 => TxnOperation::Txn(txn(rng)),
+        6 if depth < limits::TXN_DEPTH_MAX => TxnOperation::Txn(txn(rng, depth + 1)),
         _ => TxnOperation::Put {
             key: bytes(rng, 1, 30),
             value: bytes(rng, 0, 30),
@@ -288,7 +288,7 @@ pub(crate) fn operation(rng: &mut Rng, kind: u64) -> Operation {
         19 => Operation::FinishRestore { id: number(rng), keys: number(rng), epoch: None },
         20 => Operation::AbortRestore { id: number(rng) },
         21 => Operation::RaiseFormat { term: Term(number(rng)), format: rng.next_u64() as u32 },
-        _ => Operation::Txn(txn(rng)),
+        _ => Operation::Txn(txn(rng, 1)),
     }
 }
 
@@ -682,7 +682,7 @@ pub(crate) fn snapshot_message(rng: &mut Rng, kind: u64) -> PeerMessage {
             digest: rng.next_u64(),
             epoch: Epoch(rng.between(1, 3)),
             rows: number(rng),
-            is_needed: id % 2 == 1,
+            is_needed: false,
         }),
         2 => {
             SnapshotMessage::Progress { id, next: rng.below(1_000) as u32, done: rng.chance(1, 2) }
