@@ -150,7 +150,7 @@ impl StateMachine {
         }
         mutant!(
             IdempotencyKeyIgnored,
-            if self.idempotency.contains(key) {
+            if self.idempotency.find(key).is_some() {
                 return;
             }
         );

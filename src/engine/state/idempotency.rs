@@ -81,11 +81,6 @@ impl Idempotency {
         self.outcomes.get(key).map(Stored::remembered)
     }
 
-    /// Returns true if an outcome is stored under this key.
-    pub(super) fn contains(&self, key: &IdempotencyKey) -> bool {
-        self.outcomes.contains_key(key)
-    }
-
     /// Returns all stored outcomes in order of their keys.
     pub(super) fn all(&self) -> impl Iterator<Item = (&IdempotencyKey, Remembered)> {
         self.outcomes.iter().map(|(key, stored)| (key, stored.remembered()))
