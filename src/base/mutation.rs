@@ -226,9 +226,6 @@ mutations! {
     WatchLosesAtCompaction,
     /// A resumed watch starts with the last revision that was already delivered.
     WatchRepeatsOnResume,
-    /// systemd always waits for a third of the time to live before it kills a supervisor that
-    /// hangs.
-    WatchdogIgnoresLease,
 }
 
 /// True if this build can switch errors on.

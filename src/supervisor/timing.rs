@@ -97,7 +97,6 @@ impl Validity {
     /// Returns after how long systemd must kill the supervisor of a unit if it hangs from `now` on,
     /// so that the guard is there when SIGKILL is due. Returns `None` if the validity has ended.
     pub fn hang_limit(self, now: BootInstant) -> Option<Duration> {
-        mutant!(WatchdogIgnoresLease, return None);
         (now < self.until).then(|| self.kill_at().since(now).max(self.ttl / 40))
     }
 

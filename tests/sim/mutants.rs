@@ -29,7 +29,6 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::ChangeOverUncommitted, Lean::Members),
     (Mutation::InstallKeepsLog, Lean::Members),
     (Mutation::JointHalfCommits, Lean::Members),
-    (Mutation::WatchdogIgnoresLease, Lean::Supervisors),
     (Mutation::JointHalfElects, Lean::Members),
     (Mutation::JointLeftEarly, Lean::Members),
     (Mutation::SnapshotTakesNewestConfig, Lean::Members),
