@@ -10,14 +10,16 @@ use super::backup_test::blocks as backup_blocks;
 use super::samples_test as samples;
 use super::{
     BackupBlock, BackupReader, BackupWriter, FrameDecoder, Genesis, KeepaliveAnswer,
-    KeepaliveRequest, LeaseAge, PeerMessage, Unfitness, decode_command, decode_entry_batch,
-    decode_genesis, decode_hard_state, decode_hello, decode_hello_answer, decode_membership,
-    decode_row, decode_stamped, encode_command, encode_entry_batch, encode_frame, encode_genesis,
-    encode_hard_state, encode_hello, encode_hello_answer, encode_membership, encode_row,
-    encode_row_key, stamp_command,
+    KeepaliveRequest, LeaseAge, PeerMessage, SnapshotMessage, SnapshotOffer, Unfitness,
+    decode_command, decode_entry_batch, decode_genesis, decode_hard_state, decode_hello,
+    decode_hello_answer, decode_membership, decode_row, decode_stamped, encode_command,
+    encode_entry_batch, encode_frame, encode_genesis, encode_hard_state, encode_hello,
+    encode_hello_answer, encode_membership, encode_row, encode_row_key, stamp_command,
 };
-use crate::base::{Epoch, Index, LeaseId, NodeId, Revision, Rng, Span, Token, WallMillis, limits};
-use crate::engine::raft::{Body, Campaign, Message};
+use crate::base::{
+    Epoch, Index, LeaseId, NodeId, Revision, Rng, Span, Term, Token, WallMillis, limits,
+};
+use crate::engine::raft::{Body, Campaign, LogStart, Message};
 use crate::engine::state::{
     Author, Bind, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, NewLease, Operation,
     PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
@@ -232,6 +234,10 @@ fn of_leases(line: &mut impl FnMut(&str, &[u8])) {
     let genesis =
         Genesis { epoch: Some(Epoch(5)), format: Some(3), ..samples::genesis(&mut Rng::new(1)) };
     line("genesis-v1", &encode_genesis(&genesis));
+    let (term, membership) = (Term(2), samples::membership(&mut Rng::new(1)));
+    let (start, epoch) = (LogStart { index: Index(9), term, membership }, Epoch(1));
+    let offer = SnapshotOffer { term, id: 3, start, digest: 4, epoch, rows: 5, is_needed: true };
+    line("frame", &encode_frame(&PeerMessage::Snapshot(SnapshotMessage::Offer(offer))));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then
