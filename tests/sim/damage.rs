@@ -141,12 +141,7 @@ impl Cluster {
     fn change_leader(&mut self, leader: usize, damages: &BTreeMap<usize, Damage>) {
         let can_write = |node: usize| damages.get(&node).is_none_or(|it| *it == Damage::DiskLow);
         let others = (0..self.listed.0).filter(|&node| node != leader && can_write(node));
-        // A host with a low disk that has missed entries refuses the snapshot, and cannot write.
-        let keeps_up = |&node: &usize| {
-            let status = self.nodes[node].process.as_ref().map(|it| it.replica.status());
-            self.nodes[node].runs() && status.is_some_and(|it| !it.falls_behind)
-        };
-        let others: Vec<usize> = others.filter(keeps_up).collect();
+        let others: Vec<usize> = others.filter(|&node| self.nodes[node].runs()).collect();
         // A damaged leader must find a successor by itself.
         if !can_write(leader) {
             return;

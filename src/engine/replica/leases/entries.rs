@@ -61,10 +61,19 @@ impl LeaseEntries {
         }
     }
 
-    /// Returns the children that the sender of a keepalive does not know yet. Nobody relies on
-    /// them, so the keepalive must not renew them.
-    pub(crate) fn unknown_children(&self, request: &KeepaliveRequest) -> Vec<LeaseId> {
+    /// Returns the children that the sender of a keepalive may not know yet. Nobody relies on them,
+    /// so the keepalive must not renew them. If the sender lacks entries that this process has not
+    /// seen, any of the `children` of its host lease may be such a lease.
+    pub(crate) fn unknown_children<I: Iterator<Item = LeaseId>>(
+        &self,
+        request: &KeepaliveRequest,
+        children: impl Fn(LeaseId) -> I,
+    ) -> Vec<LeaseId> {
         let Some(applied) = request.applied else { return Vec::new() };
+        if applied < self.unseen {
+            let all = request.leases.iter().copied().flat_map(children);
+            return all.filter(|child| !request.leases.contains(child)).collect();
+        }
         let entries = request.leases.iter().filter_map(|host| self.of_children.get(host)).flatten();
         let unknown =
             entries.filter(|&&(_, index, effect)| effect == Effect::Began && index > applied);
@@ -93,6 +102,7 @@ impl LeaseEntries {
 mod tests {
     use super::{Effect, LeaseEntries};
     use crate::base::{Index, LeaseId, limits};
+    use crate::engine::wire::KeepaliveRequest;
 
     const HOST: LeaseId = LeaseId(1);
 
@@ -106,6 +116,19 @@ mod tests {
         assert_eq!(unapplied(9), []);
         assert_eq!(unapplied(4), [(LeaseId(6), Index(9))]);
         assert_eq!(unapplied(2)[0], (HOST, Index(3)), "earlier entries are unknown");
+    }
+
+    #[test]
+    fn after_a_restart_a_lagging_host_renews_only_the_children_that_it_names() {
+        let entries = LeaseEntries::after(Index(3));
+        let unknown = |applied| {
+            let (leases, applied) = (vec![HOST, LeaseId(5)], Some(Index(applied)));
+            let request = KeepaliveRequest { leases, applied, ..Default::default() };
+            let children = |of| [5, 6].map(LeaseId).into_iter().filter(move |_| of == HOST);
+            entries.unknown_children(&request, children)
+        };
+        assert_eq!(unknown(2), [LeaseId(6)]);
+        assert_eq!(unknown(3), []);
     }
 
     #[test]

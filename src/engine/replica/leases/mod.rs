@@ -182,7 +182,10 @@ impl Replica {
         at: Instant,
     ) {
         if self.leadership.leads {
-            let unknown = self.leases.entries.unknown_children(&request);
+            let view = self.view();
+            let unknown =
+                self.leases.entries.unknown_children(&request, |it| view.machine.children(it));
+            drop(view);
             request.except.extend(&unknown);
             self.admission.keepalive(ReceivedKeepalive { from, at, request, unknown });
         }

@@ -878,7 +878,8 @@ impl LeaseModel {
         if world.nodes[leader].expiry.is_none() {
             return;
         }
-        let unknown = world.nodes[leader].entries.unknown_children(&it.request);
+        let (node, children) = (&world.nodes[leader], |of| world.last().machine.children(of));
+        let unknown = node.entries.unknown_children(&it.request, children);
         it.request.except.extend(&unknown);
         world.note_received(&it.request);
         let at = world.now(leader);
