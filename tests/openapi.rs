@@ -37,7 +37,7 @@ macro_rules! roots {
 const REQUESTS: &[Root] = roots! {
     AccessCheckRequest AcquireRequest BarrierRequest CaFinishRequest CampaignRequest CompactRequest
     Compare DurationText GrantLeaseRequest HexId LeaderRequest MembersRequest Reservation
-    TokenRequest TxnOperation TxnRequest WantedMember
+    ServiceReport TokenRequest TxnOperation TxnRequest WantedMember
 };
 
 const ANSWERS: &[Root] = roots! {
@@ -47,6 +47,7 @@ const ANSWERS: &[Root] = roots! {
     LeaseView LeasesAnswer ListAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
+    ReportAnswer ServicesAnswer
 };
 
 #[test]

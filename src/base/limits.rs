@@ -42,6 +42,12 @@ pub const TXN_DEPTH_MAX: usize = 8;
 pub const NAME_BYTES_MAX: usize = 1024;
 /// Maximum length in bytes of the free text `info` of a lease.
 pub const INFO_BYTES_MAX: usize = 1024;
+/// Maximum number of services, jobs and file sets on which one host reports.
+pub const SERVICES_OF_HOST_MAX: usize = 500;
+/// Maximum size in bytes of one such report.
+pub const SERVICE_REPORT_BYTES_MAX: usize = 8 * 1024;
+/// Maximum number of units, of addresses, or of other items in a list of a service file.
+pub const SERVICE_PARTS_MAX: usize = 64;
 /// Maximum number of leases that one entry revokes or adopts, when many processes exit together or
 /// when a daemon starts. Further entries contain the rest.
 pub const BOUND_LEASES_BATCH_MAX: usize = ENTRY_CHANGES_MAX / 2;

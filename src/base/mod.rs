@@ -24,8 +24,9 @@ pub use ids::{
     Term, Token,
 };
 pub use names::{
-    JOB_KEY_PREFIX, KeyRange, NODE_NAME_RULE, NamePattern, REBOOT_KEY, RESERVED_END,
-    RESERVED_START, is_activity_record, is_node_name, is_reserved, is_reserved_prefix,
+    DRAINED_KEY, JOB_KEY_PREFIX, KeyRange, MOVE_PREFIX, NODE_NAME_RULE, NamePattern, PAUSE_PREFIX,
+    REBOOT_KEY, RESERVED_END, RESERVED_START, SERVICE_REPORT_PREFIX, is_activity_record,
+    is_node_name, is_reserved, is_reserved_prefix,
 };
 pub use rng::Rng;
 #[cfg(feature = "daemon")]

@@ -141,6 +141,8 @@ mutations! {
     NewLeaderRestartsLeases,
     /// A new leader expires all leases at once.
     NewLeaderShortensLeases,
+    /// Supervisors ignore drains and moves.
+    PlacementIgnored,
     /// Granting a pre-vote overwrites the vote of the current term (canonical/raft#196).
     PreVoteTakesVote,
     /// A progress message names a revision whose events the watcher has not received yet.
@@ -202,6 +204,8 @@ mutations! {
     SteeredClock,
     /// A supervisor begins to stop its work only when the validity has ended.
     SupervisorKillsLate,
+    /// A host is not reset although its work survives SIGKILL.
+    SupervisorNeverFences,
     /// A supervisor waits for work that ignores SIGTERM.
     SupervisorNeverKills,
     /// The log is written without a sync (Jepsen on NATS 2.12.1).

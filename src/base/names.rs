@@ -15,9 +15,20 @@ pub const JOB_KEY_PREFIX: &str = "quorumd-once/";
 /// The key in which `quorumctl reboot` records the reboot slots.
 pub const REBOOT_KEY: &str = "quorumd-reboot";
 
-/// Returns true if the key records the runs of a job, or the reboot slots.
+/// The prefix of the keys `NODE/KIND/NAME` in which each node reports on its services.
+pub const SERVICE_REPORT_PREFIX: &str = "_services/";
+/// The prefix of the keys that pause services. The name of a lock, election or job follows.
+pub const PAUSE_PREFIX: &str = "_paused/";
+/// The prefix of the keys that move services. The name of a lock or election follows.
+pub const MOVE_PREFIX: &str = "_moves/";
+/// The key that lists the drained hosts.
+pub const DRAINED_KEY: &str = "_drained/hosts";
+
+/// Returns true if the key records what runs where, which must go on when a disk is nearly full.
 pub fn is_activity_record(key: &[u8]) -> bool {
-    key.starts_with(JOB_KEY_PREFIX.as_bytes()) || key == REBOOT_KEY.as_bytes()
+    let prefixes = [JOB_KEY_PREFIX, MOVE_PREFIX, SERVICE_REPORT_PREFIX];
+    prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+        || [DRAINED_KEY, REBOOT_KEY].iter().any(|whole| key == whole.as_bytes())
 }
 
 /// Describes the names that [`is_node_name`] accepts, for error messages.

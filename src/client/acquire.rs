@@ -216,7 +216,7 @@ impl Acquiring {
     pub async fn leave(self) {
         if let Some(lease) = self.lease {
             // After a failure, the revocation goes on in the background.
-            let _ = timeout(LEAVE_WITHIN, lease.revoke()).await;
+            let _ = timeout(LEAVE_WITHIN, lease.revoke(None)).await;
         }
     }
 

@@ -64,6 +64,15 @@ pub struct HoldState {
     pub valid_until: BootInstant,
 }
 
+/// Why the work under a lock has ended, for the history of the lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StopCause {
+    /// A description for people, of at most 1,024 bytes.
+    pub text: String,
+    /// True if the history should say `failed` instead of `released`.
+    pub has_failed: bool,
+}
+
 /// What another process needs to end a hold that outlived its process: see
 /// [`Client::adopt_hold`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -198,7 +207,12 @@ impl Hold {
     /// Releases the hold, and returns when that is done. If this fails, the release is retried in
     /// the background.
     pub async fn release(self) -> Result<RevokeAnswer, Error> {
-        self.lease.revoke().await
+        self.lease.revoke(None).await
+    }
+
+    /// Like [`release`](Self::release), and records the cause if all members can store it.
+    pub async fn release_with_cause(self, cause: &StopCause) -> Result<RevokeAnswer, Error> {
+        self.lease.revoke(Some(cause)).await
     }
 }
 

@@ -8,10 +8,11 @@ use serde::de::DeserializeOwned;
 use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
 use super::error::Error;
+use super::hold::StopCause;
 use super::messages::{
-    ElectionMessage, ElectionView, ElectionsAnswer, GrantLeaseRequest, HexId, KeepaliveAnswer,
-    LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer, LockView, LocksAnswer, ReleaseAnswer,
-    RevokeAnswer,
+    AcquireRequest, CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer,
+    GrantLeaseRequest, HeldAnswer, HexId, KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseView,
+    LeasesAnswer, LockView, LocksAnswer, ReleaseAnswer, RevokeAnswer,
 };
 use super::stream::Messages;
 
@@ -78,7 +79,38 @@ impl Client {
         lease: HexId,
         options: &WriteOptions,
     ) -> Result<RevokeAnswer, Error> {
-        self.json(&lease_call(Method::DELETE, lease, "").write(options).harmless_to_repeat()).await
+        self.revoke_lease_for(lease, None, options).await
+    }
+
+    pub(super) async fn revoke_lease_for(
+        &self,
+        lease: HexId,
+        cause: Option<&StopCause>,
+        options: &WriteOptions,
+    ) -> Result<RevokeAnswer, Error> {
+        let call = lease_call(Method::DELETE, lease, "")
+            .query_some("cause", cause.map(|it| &it.text))
+            .query_if("failed", cause.is_some_and(|it| it.has_failed));
+        self.json(&call.write(options).harmless_to_repeat()).await
+    }
+
+    /// Acquires a lock under the existing lease of the request, which also keeps it.
+    pub async fn lock_under_lease(
+        &self,
+        name: impl AsRef<[u8]>,
+        request: &AcquireRequest,
+    ) -> Result<HeldAnswer, Error> {
+        self.json(&Call::new(Method::POST, "/v1/locks/").name(name.as_ref()).json(request)?).await
+    }
+
+    /// Wins an election under the existing lease of the request, which also keeps it.
+    pub async fn lead_under_lease(
+        &self,
+        name: impl AsRef<[u8]>,
+        request: &CampaignRequest,
+    ) -> Result<HeldAnswer, Error> {
+        let call = Call::new(Method::POST, "/v1/elections/").name(name.as_ref());
+        self.json(&call.json(request)?).await
     }
 
     /// Returns a lease with its keys. Only the node that keeps the lease alive knows how long it is

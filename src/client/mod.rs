@@ -35,6 +35,7 @@ mod node;
 mod own_lease;
 mod pages;
 mod retry;
+mod services;
 mod stream;
 mod token;
 mod watch;
@@ -59,6 +60,10 @@ pub use crate::client::messages::{
 };
 pub use crate::client::messages::{CaAnswer, CaMemberView, CaPhase};
 pub use crate::client::messages::{
+    CandidateState, CandidateView, ReportAnswer, ServiceFailure, ServiceId, ServiceKind,
+    ServiceProblem, ServiceProblemCode, ServiceReport, ServiceState, ServiceView, ServicesAnswer,
+};
+pub use crate::client::messages::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView,
 };
 pub use crate::client::messages::{KeyChange, KeyChangeKind, LogAnswer};
@@ -69,7 +74,7 @@ pub use barrier::{BarrierOptions, BarrierState, BarrierWait};
 pub use call::{Client, Consistency, IdempotencyKey, ReadOptions, WriteOptions};
 pub use clock::BootInstant;
 pub use error::Error;
-pub use hold::{Condition, Hold, HoldNote, HoldState, Loss};
+pub use hold::{Condition, Hold, HoldNote, HoldState, Loss, StopCause};
 pub use key_log::{LogOptions, UndoOptions, Undone};
 pub use kv::{DeleteOptions, GetOptions, ListOptions, PutCondition, PutOptions};
 pub use lease::{ElectionWatch, LeaseEvents, WithValidity};

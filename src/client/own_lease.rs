@@ -10,7 +10,8 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::call::{Client, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
 use super::error::Error;
-use super::messages::{Bind, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
+use super::hold::StopCause;
+use super::messages::{Bind, Code, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
 
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
 /// daemon keeps a lease over its own restart, so this is longer than any restart.
@@ -77,9 +78,15 @@ impl OwnLease {
     }
 
     /// Revokes the lease, and returns when that is done.
-    pub(super) async fn revoke(mut self) -> Result<RevokeAnswer, Error> {
-        let Lease { client, id, .. } = &self.lease;
-        let revoked = client.revoke_lease(*id, &WriteOptions::default()).await;
+    pub(super) async fn revoke(mut self, cause: Option<&StopCause>) -> Result<RevokeAnswer, Error> {
+        let (Lease { client, id, .. }, options) = (&self.lease, WriteOptions::default());
+        let mut revoked = client.revoke_lease_for(*id, cause, &options).await;
+        // An older daemon refuses the cause.
+        if cause.is_some()
+            && revoked.as_ref().is_err_and(|it| it.code() == Some(Code::InvalidRequest))
+        {
+            revoked = client.revoke_lease(*id, &options).await;
+        }
         self.is_revoked = revoked.is_ok();
         revoked
     }

@@ -28,6 +28,10 @@ use super::commands::node::{reload, status};
 use super::commands::once::Once;
 use super::commands::pause::{Pause, Resume};
 use super::commands::reboot::RebootCommand;
+use super::commands::services::drain::{Drain, Undrain};
+use super::commands::services::list::Services;
+use super::commands::services::moving::Move;
+use super::commands::services::run::Service;
 use super::commands::token::TokenCommand;
 use super::commands::watch::command::Watch;
 use super::commands::work::UnitStop;
@@ -74,7 +78,11 @@ pub(super) struct CommandLine {
 pub(super) const SECTIONS: &[(&str, &[&str])] = &[
     (
         "Run something on exactly one host",
-        &["lock", "elect", "once", "address", "pause", "resume", "reboot", "barrier"],
+        &["service", "once", "lock", "elect", "address", "barrier"],
+    ),
+    (
+        "See and change where it runs",
+        &["services", "move", "drain", "undrain", "pause", "resume", "reboot"],
     ),
     ("Store and watch configuration", &["get", "put", "delete", "list", "watch", "txn", "files"]),
     ("See and undo changes", &["log", "undo", "forget"]),
@@ -120,6 +128,8 @@ pub(super) enum Command {
     Delete(Delete),
     /// Look for problems on all members, and print the commands that help
     Doctor(Doctor),
+    /// Move all services and jobs away from a host, until it is undrained
+    Drain(Drain),
     /// Run a command while leading an election, or show who leads
     Elect(Elect),
     #[command(name = "__exec", hide = true)]
@@ -152,6 +162,8 @@ pub(super) enum Command {
     /// List and change the members of the cluster
     #[command(subcommand_precedence_over_arg = true)]
     Members(Members),
+    /// Move a service to another host
+    Move(Move),
     /// Run a job once for the whole cluster each time it is due
     Once(Once),
     /// Stop a service or a job on all hosts, until it is resumed
@@ -165,6 +177,10 @@ pub(super) enum Command {
     Reload,
     /// Let a paused service or job run again
     Resume(Resume),
+    /// Run units, virtual IPs and a health check on one host, as a file describes them
+    Service(Service),
+    /// Show all services and jobs, where they run, and their problems
+    Services(Services),
     /// Show the state of this node and its cluster
     #[command(after_help = "Examples:\n  quorumctl status\n  quorumctl status --cluster")]
     Status {
@@ -175,15 +191,17 @@ pub(super) enum Command {
     /// Create, list and revoke the tokens with which hosts join
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Show members, locks and changes in the terminal, always up to date; q ends it
+    /// Show services, members and locks in the terminal, always up to date; q ends it
     #[command(after_help = "Examples:\n  quorumctl top\n  quorumctl top | head -n 20")]
     Top,
     /// Run several operations as one transaction
     Txn(Txn),
-    /// Show members, locks, keys and changes on a web page, always up to date
+    /// Show services, members, locks and keys on a web page, always up to date
     Ui(Ui),
     /// Bring the former value of a key back
     Undo(Undo),
+    /// Let a drained host run services and jobs again
+    Undrain(Undrain),
     /// Stop the systemd unit that ran under a hold, then release the hold
     #[command(hide = true)]
     UnitStop(UnitStop),
@@ -292,6 +310,7 @@ impl CommandLine {
             Command::Doctor(doctor) => {
                 doctor.run(session).await.map_err(Failure::into_read_failure)
             }
+            Command::Drain(drain) => drain.run(session).await,
             Command::Elect(elect) => elect.run(session).await,
             Command::Exec { parent, command } => Err(exec(parent, &command)),
             Command::Files(files) => files.run(session).await,
@@ -307,6 +326,7 @@ impl CommandLine {
                 Ok(SUCCESS)
             }
             Command::Members(members) => members.run(session).await,
+            Command::Move(command) => command.run(session).await,
             Command::Once(once) => once.run(session).await,
             Command::Pause(pause) => pause.run(session).await,
             Command::Put(put) => {
@@ -315,6 +335,8 @@ impl CommandLine {
             Command::Reboot(command) => command.run(session).await,
             Command::Reload => reload(session).await,
             Command::Resume(resume) => resume.run(session).await,
+            Command::Service(service) => service.run(session).await,
+            Command::Services(services) => services.run(session).await,
             Command::Status { cluster } => {
                 let shown =
                     if cluster { cluster_status(session).await } else { status(session).await };
@@ -325,6 +347,7 @@ impl CommandLine {
             Command::Txn(txn) => txn.run(session).await,
             Command::Ui(ui) => ui.run(session).await,
             Command::Undo(undo) => undo.run(session).await,
+            Command::Undrain(undrain) => undrain.run(session).await,
             Command::UnitStop(stop) => stop.run(session).await,
             Command::Watch(watch) => watch.run(session).await.map_err(Failure::into_read_failure),
         }

@@ -61,6 +61,8 @@ pub enum Action {
     Terminate(Cause),
     /// Kill what is left. This is repeated until the work has ended.
     Kill,
+    /// Reset the host, because the work has survived SIGKILL and the lease is about to end.
+    Fence,
     /// Release the lock, because nothing runs any more.
     Release(Outcome),
     /// A guard: adopt the lease, because the supervisor has failed.
@@ -85,8 +87,8 @@ pub enum Cause {
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::LeaseEnding => "the hold was lost, or was not confirmed in time",
-            Self::Signal => "this host was asked to let go",
+            Self::LeaseEnding => "the lease was lost, or was not renewed in time",
+            Self::Signal => "quorumctl was asked to stop",
             Self::SupervisorEnded => "quorumctl has ended",
             Self::Yield(reason) => reason,
         })
@@ -210,6 +212,9 @@ impl Supervisor {
         let step = self.step(now);
         let mut actions = std::mem::take(&mut self.actions);
         if let Some((phase, action)) = step {
+            if (self.phase, phase) == (Phase::Killing, Phase::Killing) && self.must_fence(now) {
+                actions.push(Action::Fence);
+            }
             self.phase = phase;
             actions.push(action);
         }
@@ -336,6 +341,12 @@ impl Supervisor {
     }
 
     fn kill_at(&self) -> BootInstant {
-        self.fixed_kill_at.unwrap_or(self.validity.kill_at())
+        let for_fence = self.kind.fence_after(self.validity.ttl).unwrap_or_default();
+        self.fixed_kill_at.unwrap_or(self.validity.kill_at() - for_fence)
+    }
+
+    fn must_fence(&self, now: BootInstant) -> bool {
+        mutant!(SupervisorNeverFences, return false);
+        self.kind.fence_after(self.validity.ttl).is_some_and(|after| now >= self.kill_at() + after)
     }
 }

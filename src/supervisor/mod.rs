@@ -3,7 +3,8 @@
 //!
 //! `machine.rs` decides when work starts and stops, without any I/O. `runner.rs` carries its
 //! decisions out. Around them, `rounds.rs` waits for the lock and repeats, and `single_run.rs` runs
-//! a job once. `candidate/` says when a host yields although it could hold the lock.
+//! a job once. `candidate/` says when a host yields although it could hold the lock. `service/` puts
+//! units, virtual IPs and a check under one lease, and `listing.rs` reports to the cluster.
 //!
 //! The lease is not bound to `quorumctl`, because the daemon would then end it while the work of a
 //! killed `quorumctl` still runs. Instead `quorumctl` renews the lease, and keeps a *guard*
@@ -20,11 +21,13 @@ pub(crate) mod address;
 pub(crate) mod candidate;
 pub(crate) mod command;
 pub(crate) mod exit;
+pub(crate) mod listing;
 mod machine;
 pub(crate) mod reporter;
 pub(crate) mod retry;
 mod rounds;
 mod runner;
+pub(crate) mod service;
 pub(crate) mod signals;
 mod single_run;
 mod timing;
@@ -36,10 +39,11 @@ mod machine_test;
 #[cfg(test)]
 mod slew_test;
 
-pub(crate) use address::work::serve_address;
+pub use candidate::placement::Placement;
 pub(crate) use candidate::queue::Queue;
 pub(crate) use command::guarded::GuardedCommand;
 pub use command::guarded::OwnProgram;
 pub use machine::{Action, Cause, Event, Outcome, Supervisor};
+pub use service::health::{Health, Verdict};
 pub(crate) use single_run::{Program, SingleRun};
 pub use timing::{Validity, WorkKind};

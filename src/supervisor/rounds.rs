@@ -1,5 +1,6 @@
 //! Waits for a lock, runs some work under it, and begins again if that is wanted.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
@@ -11,11 +12,11 @@ use super::candidate::queue::RETRY_PAUSE;
 use super::candidate::requirement::Requirement;
 use super::candidate::{Candidate, next_turn};
 use super::exit::{CONDITION_FAILED, Failure, SUCCESS};
-use super::machine::{Event, Outcome, Supervisor};
+use super::machine::{Cause, Event, Outcome, Supervisor};
 use super::runner::{Runner, Work, granted};
-use super::signals::status_of;
+use super::signals::{asks_to_end, status_of};
 use super::timing::WorkKind;
-use crate::client::{Acquiring, BootInstant, HexId, Hold, Place, Turn};
+use crate::client::{Acquiring, BootInstant, CandidateState, HexId, Hold, Place, StopCause, Turn};
 
 /// After a pause all candidates return at once. The first one waits this long for a better one.
 const GATHER_FOR: Duration = Duration::from_secs(1);
@@ -42,6 +43,9 @@ pub(super) trait Task: Work {
 
     /// Informs the guard, and starts the work. After a failure, nothing runs.
     fn start(&mut self, hold: &Hold) -> Result<(), Failure>;
+
+    /// Returns how the work has ended, if it has done so by itself.
+    fn own_end(&mut self, outcome: Outcome) -> Option<StopCause>;
 
     /// Decides what follows a round.
     fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure>;
@@ -94,22 +98,36 @@ impl Wait<'_> {
 }
 
 impl Runner<'_> {
-    /// Runs rounds until `task` or a signal ends them. Returns the exit status.
+    /// Runs rounds until `task` or a signal ends them, and keeps a service in the list meanwhile.
+    /// Returns the exit status.
     pub(super) async fn run_rounds(
+        &mut self,
+        candidate: Candidate,
+        task: &mut impl Task,
+    ) -> Result<u8, Failure> {
+        let id = candidate.id.clone().filter(|_| candidate.preference.is_some());
+        let Some(id) = id else { return self.repeat(candidate, task).await };
+        let publisher = self.listing.publish(self.client, id);
+        let result = self.repeat(candidate, task).await;
+        // Nothing would start a command again, but systemd restarts the other supervisors.
+        if task.kind() == WorkKind::Command || matches!(result, Ok(SUCCESS)) {
+            publisher.withdraw().await;
+        } else {
+            let error = result.as_ref().err().map(|failure| &*failure.message);
+            self.listing.set(CandidateState::Unfit, error.unwrap_or("its supervisor restarts"));
+            publisher.finish().await;
+        }
+        result
+    }
+
+    async fn repeat(
         &mut self,
         mut candidate: Candidate,
         task: &mut impl Task,
     ) -> Result<u8, Failure> {
         loop {
             let round = match self.start(&candidate, task).await {
-                Ok((hold, supervisor)) => {
-                    let must_yield = candidate.must_stop(self.client, hold.lease());
-                    let must_yield = async { Event::Yield(must_yield.await) };
-                    let (hold, outcome) =
-                        self.supervise(supervisor, hold, task, must_yield).await?;
-                    self.release(hold).await;
-                    Ok(outcome)
-                }
+                Ok((hold, supervisor)) => Ok(self.work(&candidate, hold, supervisor, task).await?),
                 Err(Interruption::Failed(failure)) => Err(failure),
                 Err(Interruption::Signalled(status)) => return Ok(status),
             };
@@ -129,6 +147,43 @@ impl Runner<'_> {
                 Err(Interruption::Signalled(status)) => return Ok(status),
             }
         }
+    }
+
+    /// Supervises work that was started, releases its lock, and says why.
+    async fn work(
+        &mut self,
+        candidate: &Candidate,
+        hold: Hold,
+        supervisor: Supervisor,
+        task: &mut impl Task,
+    ) -> io::Result<Outcome> {
+        let (must_stop, yielded) =
+            (candidate.must_stop(self.client, hold.lease()), Cell::new(None));
+        let must_yield = async {
+            let cause = must_stop.await;
+            yielded.set(Some(cause.clone()));
+            Event::Yield(cause.text)
+        };
+        let (hold, outcome) = self.supervise(supervisor, hold, task, must_yield).await?;
+        let was_asked = outcome.signal.is_some_and(asks_to_end).then_some(Cause::Signal);
+        let stopped = outcome.is_lost.then_some(Cause::LeaseEnding).or(was_asked);
+        let stopped = stopped.map(|it| StopCause { text: it.to_string(), has_failed: false });
+        let cause = task.own_end(outcome).or(yielded.take()).or(stopped);
+        match &cause {
+            Some(StopCause { text, has_failed: true }) => {
+                self.listing.note_failure(text);
+                self.listing.set(CandidateState::Unfit, text);
+            }
+            _ if outcome.is_lost || outcome.has_yielded => {
+                self.listing.set(CandidateState::Standby, "")
+            }
+            // It pauses or exits.
+            _ => self
+                .listing
+                .set(CandidateState::Unfit, cause.as_ref().map_or("it has ended", |it| &it.text)),
+        }
+        self.release(hold, cause).await;
+        Ok(outcome)
     }
 
     /// Waits for the hold, and starts the work.
@@ -157,7 +212,8 @@ impl Runner<'_> {
             if let Ok(Some(supervisor)) = started {
                 return Ok((hold, supervisor));
             }
-            self.release(hold).await;
+            let text = "nothing was started".to_owned();
+            self.release(hold, Some(StopCause { text, has_failed: false })).await;
             started?;
         }
     }
@@ -174,6 +230,7 @@ impl Runner<'_> {
             let unmet = unmet.map_err(|error| Failure::from(error).into_read_failure())?;
             let Some((requirement, reason)) = unmet else { break };
             wait.has_begun = true;
+            self.listing.set(requirement.state_if_unmet(), &reason);
             task.report_unmet(&reason);
             let changed = timeout(wait.left(), requirement.changed(client, Some(&reason)));
             if self.idle_until(changed, task).await?.is_err() {
@@ -216,7 +273,8 @@ impl Runner<'_> {
             match self.idle_until(turn, task).await?? {
                 Some(Turn::Held(hold)) => return Ok(Some(hold)),
                 Some(Turn::Waiting { position, holders }) => {
-                    task.report_waiting(position, &holders)
+                    self.listing.set(CandidateState::Standby, "");
+                    task.report_waiting(position, &holders);
                 }
                 None => return Ok(None),
             }
@@ -241,6 +299,7 @@ impl Runner<'_> {
         };
         let supervisor = granted(hold, task.kind()).filter(|_| may_start);
         if supervisor.is_some() {
+            self.listing.set(CandidateState::Starting, "");
             task.start(hold)?;
         }
         Ok(supervisor)

@@ -8,13 +8,16 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::timeout;
 
+use super::exit::SUCCESS;
+use super::listing::{Listing, clipped};
 use super::machine::{Action, Cause, Event, Outcome, Supervisor};
 use super::reporter::Reporter;
 use super::signals::Signals;
 use super::timing::{Validity, WorkKind};
 use super::watchdog::Watchdog;
 use crate::client::{
-    BootInstant, Client, Condition, HexId, Hold, HoldNote, HoldState, WriteOptions,
+    BootInstant, CandidateState, Client, Condition, HexId, Hold, HoldNote, HoldState, StopCause,
+    WriteOptions,
 };
 
 /// How long to wait for the daemon to confirm a release. Without one, the lease expires.
@@ -36,6 +39,8 @@ pub(super) trait Work {
     /// Returns false if nothing was left.
     fn kill(&mut self) -> io::Result<bool>;
 
+    fn fence(&mut self) {}
+
     /// Waits until nothing of the work runs, and returns its exit status. This future may be
     /// dropped at any time.
     async fn ended(&mut self) -> io::Result<u8>;
@@ -45,13 +50,15 @@ pub(super) trait Work {
 pub(super) struct Runner<'a> {
     pub(super) client: &'a Client,
     pub(super) reporter: &'a Reporter,
+    pub(super) listing: Listing,
     pub(super) signals: Signals,
     pub(super) watchdog: Option<Watchdog>,
 }
 
 impl<'a> Runner<'a> {
     pub(super) fn new(client: &'a Client, reporter: &'a Reporter) -> io::Result<Self> {
-        Ok(Self { client, reporter, signals: Signals::listen()?, watchdog: None })
+        let (listing, signals) = (Listing::default(), Signals::listen()?);
+        Ok(Self { client, reporter, listing, signals, watchdog: None })
     }
 
     /// Supervises running work until it has ended, and returns the hold for its release.
@@ -87,7 +94,9 @@ impl<'a> Runner<'a> {
         let hold = self.client.adopt_hold(note);
         supervisor.handle(BootInstant::now(), Event::Adopted(Validity::of(&hold)));
         let (hold, outcome) = self.supervise(supervisor, hold, work, interruption).await?;
-        self.release(hold).await;
+        let has_failed = work.kind() != WorkKind::Command || outcome.status != SUCCESS;
+        let text = "its supervisor was killed, or has hung".to_owned();
+        self.release(hold, has_failed.then_some(StopCause { text, has_failed })).await;
         Ok(outcome)
     }
 
@@ -102,15 +111,17 @@ impl<'a> Runner<'a> {
         let (mut is_interrupted, mut has_killed) = (false, false);
         loop {
             supervisor.set_kind(work.kind());
-            self.watch_lease(
-                matches!(work.kind(), WorkKind::Units(_)).then(|| supervisor.validity()),
-            );
+            self.watch_lease(work.kind().is_units().then(|| supervisor.validity()));
             for action in supervisor.poll(BootInstant::now()) {
                 match action {
                     Action::InformGuard => work.inform_guard(hold),
                     Action::Report(state) => self.reporter.print_note(&change_line(&state)),
                     Action::Forward(signal) => work.forward(signal)?,
-                    Action::Terminate(cause) => work.terminate(cause)?,
+                    Action::Terminate(cause) => {
+                        self.listing.set(CandidateState::Stopping, &cause.to_string());
+                        work.terminate(cause)?;
+                    }
+                    Action::Fence => work.fence(),
                     Action::Kill => {
                         if work.kill()? && !has_killed {
                             self.reporter.print_note("killing what is left with SIGKILL");
@@ -154,9 +165,13 @@ impl<'a> Runner<'a> {
     }
 
     /// Releases a lock under which nothing runs, even if the daemon restarts at this moment.
-    pub(super) async fn release(&self, hold: Hold) {
+    pub(super) async fn release(&self, hold: Hold, cause: Option<StopCause>) {
         let (lease, valid_until) = (hold.lease(), hold.valid_until());
-        if let Ok(Err(error)) = timeout(RELEASE_WITHIN, hold.release()).await
+        let release = async {
+            let Some(cause) = cause else { return hold.release().await };
+            hold.release_with_cause(&StopCause { text: clipped(&cause.text), ..cause }).await
+        };
+        if let Ok(Err(error)) = timeout(RELEASE_WITHIN, release).await
             && error.is_transient()
         {
             let _ = timeout(valid_until.remaining(), revoke(self.client, lease)).await;

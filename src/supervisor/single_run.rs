@@ -21,7 +21,7 @@ use super::timing::WorkKind;
 use super::unit::group::{Job, UnitGroup};
 use super::unit::single_run::UnitRun;
 use super::watchdog::Watchdog;
-use crate::client::{AcquireOptions, Acquiring, Client, Error, Hold, Turn};
+use crate::client::{AcquireOptions, Acquiring, Client, Error, Hold, StopCause, Turn};
 
 /// What runs.
 pub(crate) enum Program {
@@ -117,8 +117,8 @@ impl<'a> SingleRun<'a> {
         Ok((hold, RunEnd { status, is_interrupted: outcome.is_lost || is_signalled }))
     }
 
-    pub(crate) async fn release(&self, hold: Hold) {
-        self.runner.release(hold).await;
+    pub(crate) async fn release(&self, hold: Hold, cause: Option<StopCause>) {
+        self.runner.release(hold, cause).await;
     }
 }
 

@@ -8,6 +8,9 @@
 //! - SIGKILL a twentieth of the time to live before `valid_until`. For 10 s: 0.5 s before it, so
 //!   that 1.125 s remain with the margin.
 //! - SIGTERM its [stop time](WorkKind::stop_time) before that. For a command and 10 s: 2 s.
+//!
+//! With `fence: reboot`, the host is reset at the time of that SIGKILL, which comes an eighth of the
+//! time to live earlier instead.
 
 use std::time::Duration;
 
@@ -47,12 +50,25 @@ pub enum WorkKind {
     /// three seconds from `UNITS_TTL_MIN` on. They get more if the lease is renewed again, because
     /// systemd has its own limit.
     Units(Duration),
+    /// Units whose host is reset if they survive SIGKILL. They get from a quarter to three eighths
+    /// of the time to live.
+    FencedUnits(Duration),
 }
 
 impl WorkKind {
+    /// Returns true if systemd runs the work, and the guard too.
+    pub fn is_units(self) -> bool {
+        matches!(self, Self::Units(_) | Self::FencedUnits(_))
+    }
+
+    /// Returns the time between SIGKILL and the reset of the host, if there is one.
+    pub(super) fn fence_after(self, ttl: Duration) -> Option<Duration> {
+        matches!(self, Self::FencedUnits(_)).then_some(ttl / 8)
+    }
+
     /// Returns true if the signal asks the supervisor of such work to end.
     pub(super) fn ends_on(self, signal: Signal) -> bool {
-        if let Self::Units(_) = self { asks_to_end(signal) } else { ends_waiting(signal) }
+        if self.is_units() { asks_to_end(signal) } else { ends_waiting(signal) }
     }
 
     /// Returns the time between SIGTERM and SIGKILL if the lease is not renewed again.
@@ -65,6 +81,7 @@ impl WorkKind {
             Self::Address => ttl / 20,
             Self::Command => least(COMMAND_STOP_TIME, COMMAND_TTL),
             Self::Units(wanted) => wanted.clamp(least(UNITS_STOP_TIME, UNITS_TTL_MIN), ttl / 2),
+            Self::FencedUnits(wanted) => wanted.clamp(ttl / 4, ttl * 3 / 8),
         }
     }
 }

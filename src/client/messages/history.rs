@@ -24,6 +24,9 @@ pub struct PastHolder {
     pub until_ms: u64,
     /// The reason of the end.
     pub end: EndReason,
+    /// Why the holder has released it or has failed, if the holder has said so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// Who ended it. Present only with the reason `revoked`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked_by: Option<Revoker>,
@@ -38,6 +41,8 @@ pub enum EndReason {
     Exited,
     /// The holder has not renewed its lease.
     Expired,
+    /// The holder has released the place because its work has failed.
+    Failed,
     /// The node of the holder has not renewed the lease: it was down or disconnected.
     NodeLost,
     /// The daemon was restarted while a connection held the place.

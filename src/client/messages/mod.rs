@@ -19,10 +19,13 @@ mod kv;
 mod line;
 mod members;
 mod node;
+#[cfg(feature = "daemon")]
+mod placement;
 mod problem;
 mod queue;
 #[cfg(feature = "daemon")]
 mod reboots;
+mod services;
 mod text;
 mod tokens;
 mod watch;
@@ -54,6 +57,8 @@ pub use node::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView, NodeRole, NodeState,
     ReloadAnswer, SnapshotView, StatusAnswer, StorageView,
 };
+#[cfg(feature = "daemon")]
+pub(crate) use placement::{Drained, Move};
 pub use problem::{Applied, Code, Problem};
 pub use queue::{
     AcquireRequest, Bind, CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer,
@@ -63,6 +68,10 @@ pub use queue::{
 };
 #[cfg(feature = "daemon")]
 pub(crate) use reboots::{Reboot, Reboots};
+pub use services::{
+    CandidateState, CandidateView, ReportAnswer, ServiceFailure, ServiceId, ServiceKind,
+    ServiceProblem, ServiceProblemCode, ServiceReport, ServiceState, ServiceView, ServicesAnswer,
+};
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
 pub use tokens::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
 pub use watch::{WatchEvent, WatchEventKind, WatchMessage};

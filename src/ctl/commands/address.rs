@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 
-use crate::client::{Client, DurationText, Error, Place};
+use super::services::run::{check_file, run_file};
+use crate::client::{Client, Error, Place, ServiceId, ServiceKind};
 use crate::ctl::output::table;
 use crate::ctl::session::{ADDRESS_PREFIX, Session};
-use crate::supervisor::address::{AddressOptions, Followed, Interface, load, removal_warning};
-use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
-use crate::supervisor::serve_address;
-use crate::support::terminal::{escaped, print_note};
+use crate::supervisor::exit::{Failure, SUCCESS};
+use crate::support::terminal::escaped;
 
 const DIRECTORY: &str = "/etc/quorumd/addresses";
 
@@ -51,38 +50,11 @@ impl Address {
             return Ok(SUCCESS);
         };
         let path = self.config.unwrap_or_else(|| Path::new(DIRECTORY).join(format!("{name}.yaml")));
-        let (options, warnings) = load(&path).map_err(|it| Failure::new(USAGE, it.to_string()))?;
-        warnings.iter().for_each(|warning| print_note(&format!("{warning} (warning)")));
-        if let Some(warning) = removal_warning(options.address, &options.interface) {
-            print_note(&format!("{warning} (warning)"));
+        if self.check {
+            return check_file(session, ServiceKind::Address, &path);
         }
-        if !self.check {
-            let election = format!("{ADDRESS_PREFIX}{name}");
-            return serve_address(&session.client, &election, &options).await;
-        }
-        if let Err(reason) = Interface::working(&options.interface) {
-            print_note(&format!("{reason} (warning)"));
-        }
-        let line = summary(&options);
-        session.output.print(&line, &line)?;
-        Ok(SUCCESS)
+        run_file(session, ServiceId { kind: ServiceKind::Address, name }, &path, None).await
     }
-}
-
-fn summary(options: &AddressOptions) -> String {
-    let AddressOptions { address, interface, priority, .. } = options;
-    let host = match &options.follows {
-        None => "any one host".to_owned(),
-        Some(Followed::Election(name)) => format!("the host that leads {name:?}"),
-        Some(Followed::Lock(name)) => format!("the host that holds {name:?}"),
-        Some(Followed::Key { key, value: None }) => format!("the node that the key {key:?} names"),
-        Some(Followed::Key { key, value: Some(value) }) => {
-            format!("this host while the key {key:?} says {value:?}")
-        }
-    };
-    let (ttl, preempts) =
-        (DurationText(options.ttl), if options.preempts { ", preempts" } else { "" });
-    format!("valid: {address} on {interface} of {host}; ttl {ttl}, priority {priority}{preempts}")
 }
 
 /// Where an address is.

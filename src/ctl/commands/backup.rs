@@ -2,6 +2,7 @@
 //!
 //! `wire/backup.rs` defines the format. `client/backup.rs` sends the requests.
 
+mod nightly;
 mod progress;
 
 use std::collections::BTreeMap;
@@ -47,6 +48,9 @@ pub(crate) enum BackupCommand {
         /// File with the backup; "-" for standard input
         file: PathBuf,
     },
+    /// Report the end of quorumd-backup.service
+    #[command(hide = true)]
+    Report,
     /// Replace all keys of the cluster with those of a backup
     Restore(Restore),
     /// Save all keys in a file
@@ -90,6 +94,10 @@ impl BackupCommand {
             Self::Inspect { file } => {
                 let summary = inspect(&file).await?;
                 session.output.print(&summary, summary.page())?;
+                Ok(SUCCESS)
+            }
+            Self::Report => {
+                nightly::report(&session.client).await;
                 Ok(SUCCESS)
             }
             Self::Restore(restore) => restore.run(session).await,

@@ -7,6 +7,7 @@ use clap::Args;
 use crate::ctl::files;
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
+use crate::supervisor::listing::report_invalid;
 use crate::support::terminal::print_note;
 
 #[derive(Args, Debug)]
@@ -32,8 +33,11 @@ impl Files {
             session.output.print(&self.config, format!("{}: valid", self.config.display()))?;
             return Ok(SUCCESS);
         }
-        let options = files::load(&self.config).map_err(wrong)?;
-        let client = session.client.clone();
+        let (options, client) = (files::load(&self.config), session.client.clone());
+        if let (Err(errors), false) = (&options, self.once) {
+            report_invalid(&client, files::service_id(&self.config), errors).await;
+        }
+        let options = options.map_err(wrong)?;
         if self.once {
             let result = files::run_once(client, options).await;
             let line = result.map_err(|failures| Failure::new(FAILED, failures))?;

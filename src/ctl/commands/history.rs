@@ -23,21 +23,27 @@ pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
         vec![holder, since, "now".to_owned(), String::new(), escaped(place.info.as_bytes())]
     }));
     rows.extend(past.iter().map(|past| {
-        let holder = holder(past.node.as_deref().unwrap_or(REMOVED), past.pid, Some(past.uid));
+        let holder = holder(host_of(past), past.pid, Some(past.uid));
         let (since, until) = (time(past.since_ms), time(past.until_ms));
         vec![holder, since, until, reason(past), escaped(past.info.as_bytes())]
     }));
     table(&rows)
 }
 
+pub(crate) fn host_of(past: &PastHolder) -> &str {
+    past.node.as_deref().unwrap_or(REMOVED)
+}
+
 fn time(since_1970_ms: u64) -> String {
     time_text(Duration::from_millis(since_1970_ms))
 }
 
-fn reason(past: &PastHolder) -> String {
+/// Returns why a past holder no longer holds.
+pub(crate) fn reason(past: &PastHolder) -> String {
     let reason = match past.end {
         EndReason::Exited => "exited or disconnected",
         EndReason::Expired => "lease expired",
+        EndReason::Failed => "failed",
         EndReason::NodeLost => "host lost",
         EndReason::NodeRestarted => "daemon restarted",
         EndReason::Released => "released",
@@ -48,7 +54,8 @@ fn reason(past: &PastHolder) -> String {
         }
         EndReason::Unknown => "unknown",
     };
-    reason.to_owned()
+    let cause = past.cause.as_ref().map(|cause| format!(": {}", escaped(cause.as_bytes())));
+    format!("{reason}{}", cause.unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ pub(super) mod node;
 pub(super) mod once;
 pub(super) mod pause;
 pub(super) mod reboot;
+pub(super) mod services;
 pub(super) mod token;
 pub(super) mod watch;
 pub(super) mod work;

@@ -8,7 +8,8 @@ use serde::Serialize;
 
 use super::address::{Location, locations, locations_table};
 use super::members::members_table;
-use crate::client::{DurationText, NodeRole, NodeState, StatusAnswer};
+use super::services::list::{OUT_OF_DATE, services_table};
+use crate::client::{DurationText, NodeRole, NodeState, ReadOptions, ServiceView, StatusAnswer};
 use crate::ctl::output::table;
 use crate::ctl::session::Session;
 use crate::supervisor::candidate::pause::Paused;
@@ -22,18 +23,25 @@ struct Status {
     node: StatusAnswer,
     addresses: Option<Vec<Location>>,
     paused: Option<Vec<Paused>>,
+    services: Option<Vec<ServiceView>>,
+    drained: Option<Vec<String>>,
 }
 
 pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     let client = &session.client;
     let node = client.status().await?;
-    let (addresses, paused) = tokio::join!(locations(client), Paused::all(client));
-    let status = Status { node, addresses: addresses.ok(), paused: paused.ok() };
-    let mut parts = vec![status_page(&status.node)];
-    parts.extend(status.addresses.as_deref().and_then(locations_table));
-    if parts.len() > 1 && status.node.leader.is_none() {
-        parts.push("This node has no leader, so the addresses may have moved since.".to_owned());
-    }
+    let local = ReadOptions::local();
+    let (addresses, paused, all) =
+        tokio::join!(locations(client), Paused::all(client), client.services(&local));
+    let services_page = all.as_ref().ok().and_then(services_table);
+    let addresses_page = addresses.as_deref().ok().and_then(locations_table);
+    let has_tables = services_page.is_some() || addresses_page.is_some();
+    let warning =
+        (has_tables && (!node.ready || node.leader.is_none())).then(|| OUT_OF_DATE.to_owned());
+    let parts = [warning, services_page, Some(status_page(&node)), addresses_page];
+    let mut parts: Vec<String> = parts.into_iter().flatten().collect();
+    let (services, drained) = all.ok().map(|all| (all.services, all.drained)).unzip();
+    let status = Status { node, addresses: addresses.ok(), paused: paused.ok(), services, drained };
     parts.extend(status.paused.iter().flatten().map(Paused::line));
     session.output.print(&status, parts.join("\n\n"))?;
     Ok(SUCCESS)

@@ -24,7 +24,7 @@ Examples:
   quorumctl pause nginx --reason upgrade
   quorumctl pause address/web")]
 pub(crate) struct Pause {
-    /// Name of the election, lock or job; address/NAME for an address
+    /// Name of the service, job, election or lock; address/NAME for an address
     name: OsString,
     /// Text for those who wonder why nothing runs
     #[arg(long, value_name = "TEXT")]
@@ -48,6 +48,8 @@ impl Pause {
         // The name may be too long for a job, or the access rules may hide the jobs.
         let is_job = matches!(client.get(&job).await, Ok(Some(_)));
         let mut queues = vec![Queue::Election(name.clone()), Queue::Lock(name.clone())];
+        let service = Queue::Election([b"service/", &name[..]].concat().into());
+        queues.extend(service.places(client).await.is_ok().then_some(service));
         queues.extend(is_job.then_some(Queue::Lock(job)));
         let was_held = holder(client, &queues).await?.is_some();
         let address = Bytes::from([ADDRESS_PREFIX.as_bytes(), &name].concat());
@@ -61,7 +63,7 @@ impl Pause {
         let response = client.put(pause_key(&name), note).await?;
         let name = escaped(&name);
         if !was_held && !is_job {
-            print_note(&format!("nobody held \"{name}\": `quorumctl top` shows the names in use"));
+            print_note(&format!("nobody held \"{name}\": `quorumctl services` shows the names"));
         }
         if self.wait.is_zero() || !(was_held || is_job) {
             session.output.print(&response, format!("\"{name}\" is paused"))?;

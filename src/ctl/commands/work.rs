@@ -83,10 +83,10 @@ struct UnitOptions {
 }
 
 #[derive(Args, Clone, Debug)]
-struct NotesOption {
+pub(super) struct NotesOption {
     /// Directory for the note that `unit-stop` reads; it must be emptied when the host boots
     #[arg(long, value_name = "DIR", env = "RUNTIME_DIRECTORY", hide_env = true)]
-    notes: Option<PathBuf>,
+    pub(super) notes: Option<PathBuf>,
 }
 
 /// The options of `unit-stop`, which systemd runs as `ExecStopPost=`.

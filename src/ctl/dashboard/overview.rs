@@ -11,8 +11,9 @@ use serde::Serialize;
 
 use crate::client::{
     ElectionsAnswer, Error, LeaseView, LeasesAnswer, LocksAnswer, MemberRole, MemberView, Mode,
-    Place, StatusAnswer, WatchEvent, WatchEventKind,
+    Place, ServicesAnswer, StatusAnswer, WatchEvent, WatchEventKind,
 };
+use crate::ctl::commands::services::list::{OUT_OF_DATE, ServiceRow, drained_line};
 use crate::ctl::session::ADDRESS_PREFIX;
 use crate::support::terminal::escaped;
 
@@ -27,6 +28,8 @@ pub struct Responses {
     pub locks: Result<LocksAnswer, Error>,
     pub elections: Result<ElectionsAnswer, Error>,
     pub leases: Result<LeasesAnswer, Error>,
+    /// `None` if the daemon is of an older version, or refuses.
+    pub services: Option<ServicesAnswer>,
 }
 
 /// The state of the cluster, as the daemon of this host sees it. All texts are on one line and
@@ -42,6 +45,11 @@ pub struct Overview {
     pub leader: Option<String>,
     pub term: u64,
     pub revision: u64,
+    /// Says that the lists may be out of date, if they may.
+    pub outdated: Option<&'static str>,
+    pub services: Vec<ServiceRow>,
+    /// What is unusual but intended: pauses and drained hosts.
+    pub notes: Vec<String>,
     pub members: Vec<MemberRow>,
     /// Locks first, then elections.
     pub queues: Vec<QueueRow>,
@@ -159,6 +167,12 @@ impl Observations {
         let locks = responses.locks.map_err(|error| problem("locks", error));
         let elections = responses.elections.map_err(|error| problem("elections", error));
         let leases = responses.leases.map_err(|error| problem("leases", error));
+        if let Some(all) = &responses.services {
+            overview.services = all.services.iter().map(ServiceRow::of).collect();
+            // Problems come first, because a screen has room for only a few rows.
+            overview.services.sort_by_key(|row| !row.has_problem);
+            overview.notes.extend(drained_line(all));
+        }
         let mut holders = BTreeMap::new();
         let clock = (now, responses.status.time_ms);
         for lock in locks.iter().flat_map(|answer| &answer.locks) {
@@ -283,6 +297,7 @@ fn status_overview(status: &StatusAnswer) -> Overview {
         leader: status.leader.clone(),
         term: status.term,
         revision: status.revision,
+        outdated: (!status.ready).then_some(OUT_OF_DATE),
         members,
         problems: status.health.iter().map(|note| note.detail.clone()).collect(),
         ..Overview::default()

@@ -10,7 +10,8 @@ use tokio::time::{sleep_until, timeout};
 
 use super::overview::{Observations, Overview, Responses};
 use crate::client::{
-    Client, Code, Error, Target, Watch, WatchEvent, WatchMessage, WatchOptions, WatchStep,
+    Client, Code, Error, ReadOptions, Target, Watch, WatchEvent, WatchMessage, WatchOptions,
+    WatchStep,
 };
 use crate::supervisor::candidate::pause::Paused;
 use crate::supervisor::exit::{Failure, UNAVAILABLE};
@@ -76,7 +77,7 @@ impl OverviewReader {
         let refused = self.keys.failure.as_ref().filter(|it| it.code() == Some(Code::Forbidden));
         let problem = refused.map(|error| format!("changes of keys cannot be shown: {error}"));
         overview.problems.extend(problem);
-        overview.problems.extend(paused.iter().flatten().flatten().map(Paused::line));
+        overview.notes.extend(paused.iter().flatten().flatten().map(Paused::line));
         overview
     }
 
@@ -103,17 +104,20 @@ impl OverviewReader {
 /// Asks the daemon for everything that an overview shows. Fails if the daemon does not answer, but
 /// not if it refuses to return a list.
 async fn ask(client: &Client) -> Result<Responses, Error> {
-    let (status, locks, elections, leases) = tokio::join!(
+    let local = ReadOptions::local();
+    let (status, locks, elections, leases, services) = tokio::join!(
         client.status(),
         client.first_locks(LIST_MAX),
         client.first_elections(LIST_MAX),
         client.first_leases(LIST_MAX),
+        client.services(&local),
     );
     Ok(Responses {
         status: status?,
         locks: unless_unavailable(locks)?,
         elections: unless_unavailable(elections)?,
         leases: unless_unavailable(leases)?,
+        services: unless_unavailable(services)?.ok(),
     })
 }
 

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 use super::overview::{HolderRow, MemberRow, Overview, QueueRow};
 use super::overview_reader::OverviewReader;
 use super::screen::{Line, Screen, Style};
+use crate::ctl::commands::services::list::ServiceRow;
 use crate::ctl::output::{Output, table};
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{Failure, SUCCESS};
@@ -49,7 +50,9 @@ fn lines(overview: &Overview, rows_max: usize) -> Vec<Line> {
     let mut lines = vec![line(Style::Heading, head)];
     let unavailable = overview.unavailable.iter().map(|reason| format!("no answer: {reason}"));
     let problems = overview.problems.iter().map(|problem| format!("problem: {problem}"));
-    lines.extend(unavailable.chain(problems).map(|text| line(Style::Alert, text)));
+    let alerts = unavailable.chain(overview.outdated.map(str::to_owned)).chain(problems);
+    lines.extend(alerts.map(|text| line(Style::Alert, text)));
+    lines.extend(overview.notes.iter().map(|note| line(Style::Plain, format!("note: {note}"))));
 
     let mut list = |head: &[&str], rows: Vec<(Style, Vec<String>)>, empty: &str| {
         lines.push(line(Style::Plain, String::new()));
@@ -69,6 +72,11 @@ fn lines(overview: &Overview, rows_max: usize) -> Vec<Line> {
             lines.push(line(Style::Plain, format!("and {more} more")));
         }
     };
+    if !overview.services.is_empty() {
+        let style = |row: &ServiceRow| if row.has_problem { Style::Alert } else { Style::Plain };
+        let services = overview.services.iter().map(|row| (style(row), row.cells()));
+        list(&ServiceRow::HEAD, services.collect(), "");
+    }
     let members = overview.members.iter().map(|member| member_cells(node, member)).collect();
     list(&["MEMBER", "ROLE", "CONNECTION", "LAG", "ADDRESS"], members, "no members");
     let queues = overview.queues.iter().flat_map(queue_cells).collect();

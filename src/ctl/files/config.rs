@@ -15,7 +15,7 @@ use super::variables::{self, Variables};
 use crate::base::{Span, limits};
 use crate::support::os::script_fault;
 use crate::support::yaml::{
-    self, Node, NodeIndex, Report, Section, Setting, Value, found, invalid, path, read_text,
+    self, Node, NodeIndex, Report, Section, Setting, Value, invalid, path, read_text,
 };
 
 /// Longest name of an entry, which becomes part of a file name.
@@ -238,7 +238,9 @@ fn read_content(
     if template == Setting::Absent && has_inputs {
         refuse(node.at, "` has `keys` or `prefixes`, which are for templates");
     }
-    if template != Setting::Absent && !has_inputs {
+    let reads_services =
+        |(_, path): (_, &String)| super::template::reads_services(&config_directory.join(path));
+    if template != Setting::Absent && !has_inputs && !template.given().is_some_and(reads_services) {
         refuse(node.at, "` needs `keys` or `prefixes`: what the template may read");
     }
     if let (Some((at, _)), Setting::Absent) = (format.given(), &prefix) {
@@ -358,28 +360,7 @@ fn texts<T>(
     report: &mut Report,
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Option<Vec<T>> {
-    let node = node?;
-    let most = limits::FILE_KEYS_MAX;
-    let items = match &node.value {
-        Value::List(items) if (1..=most).contains(&items.len()) => items,
-        Value::List(items) => {
-            let text = format!("`{name}` has {} texts; it may have 1 to {most}", items.len());
-            report.errors.push((node.at, text));
-            return None;
-        }
-        other => {
-            let text = format!("`{name}` must be a list of texts; found {}", found(other));
-            report.errors.push((node.at, text));
-            return None;
-        }
-    };
-    let item = format!("each of {name}");
-    let parsed = items.iter().map(|node| match read_text(&item, node, report, &parse) {
-        Setting::Given(_, value) => Some(value),
-        Setting::Absent | Setting::Bad => None,
-    });
-    // All items are read, so that one run reports all mistakes.
-    parsed.collect::<Vec<_>>().into_iter().collect()
+    yaml::read_texts(name, node?, report, limits::FILE_KEYS_MAX, parse)
 }
 
 fn one_of<T: Clone>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {

@@ -95,6 +95,7 @@ impl Entry {
             tokio::select! {
                 () = keys.changed.notified() => {}
                 () = files.notified() => {}
+                () = self.services_changed() => {}
                 () = sleep(pause) => {}
             }
             sleep_until(begun + if is_disputed { pause } else { self.min_interval }).await;
@@ -133,6 +134,13 @@ impl Entry {
             Work::Publish(publisher) => publisher.failure(),
             Work::Render(_) => None,
         })
+    }
+
+    async fn services_changed(&self) {
+        match &self.work {
+            Work::Publish(_) => std::future::pending().await,
+            Work::Render(file) => file.services_changed().await,
+        }
     }
 
     fn targets(&self) -> Vec<Target> {

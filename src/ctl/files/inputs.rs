@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::options::{ContentOptions, FileOptions};
 use crate::client::{
-    Client, HexId, Record, StatusAnswer, Target, TxnOperation, TxnRequest, TxnResult, WriteOptions,
+    Client, HexId, Record, ServiceView, StatusAnswer, Target, TxnOperation, TxnRequest, TxnResult,
+    WriteOptions,
 };
 
 /// A state of the store. Revisions can be compared only within one cluster.
@@ -33,6 +34,8 @@ pub(super) struct Inputs {
     pub(super) position: Position,
     targets: Vec<Target>,
     records: BTreeMap<Bytes, Record>,
+    /// The list of services, if the file is made from it.
+    pub(super) services: Vec<ServiceView>,
 }
 
 /// Returns the status of a daemon that has started. A starting daemon does not know its cluster.
@@ -71,6 +74,7 @@ impl Inputs {
             position: Position { cluster, epoch, revision: response.revision },
             targets: targets.to_vec(),
             records: records.map(|record| (record.key.clone(), record)).collect(),
+            services: Vec::new(),
         })
     }
 
@@ -152,6 +156,7 @@ impl Inputs {
             position: Position::default(),
             targets: targets.collect(),
             records: records.iter().map(record).map(|it| (it.key.clone(), it)).collect(),
+            services: Vec::new(),
         }
     }
 }

@@ -40,4 +40,4 @@ mod template;
 mod variables;
 
 pub use config::{check, load};
-pub use run::{run, run_once};
+pub use run::{run, run_once, service_id};

@@ -6,14 +6,19 @@
 //! - The note about the next content is on disk before the file changes. After a crash, the note
 //!   shows whether the reload command must run again.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::inputs::{Inputs, Position, targets};
-use super::options::FileOptions;
+use super::options::{ContentOptions, FileOptions};
 use super::state_file::StateFile;
 use super::target_file::{Found, Location, Ownership, Staged, fingerprint};
-use super::{command, content};
-use crate::client::{Client, Target};
+use super::{command, content, template};
+use crate::client::{Client, ReadOptions, ServiceView, Target};
+
+/// The list of services also depends on the time, so no watch reports all its changes.
+const SERVICES_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct RenderedFile {
     client: Client,
@@ -23,6 +28,8 @@ pub(super) struct RenderedFile {
     note: Option<Note>,
     /// True after the remains of a killed process were removed.
     swept: bool,
+    /// The list of services in the last turn. `None` if the file is not made from it.
+    services: Option<Vec<ServiceView>>,
 }
 
 /// The note that survives a restart.
@@ -38,7 +45,7 @@ struct Note {
 impl RenderedFile {
     pub(super) fn new(client: Client, entry: FileOptions, state_file: StateFile) -> Self {
         let (targets, note) = (targets(&entry), state_file.load());
-        Self { client, entry, targets, state_file, note, swept: false }
+        Self { client, entry, targets, state_file, note, swept: false, services: None }
     }
 
     /// Returns the keys and prefixes that the file is rendered from.
@@ -46,10 +53,35 @@ impl RenderedFile {
         self.targets.clone()
     }
 
+    /// Waits until the list of services differs from the one in the file, if it has one.
+    pub(super) async fn services_changed(&self) {
+        let Some(known) = &self.services else { return std::future::pending().await };
+        loop {
+            tokio::time::sleep(SERVICES_INTERVAL).await;
+            if self
+                .client
+                .services(&ReadOptions::local())
+                .await
+                .is_ok_and(|it| it.services != *known)
+            {
+                return;
+            }
+        }
+    }
+
     /// Reads the keys, and replaces and reloads the file if needed. An error leaves the last good
     /// file in place. Dropping the future has the effect of a crash, which the next turn repairs.
     pub(super) async fn turn(&mut self) -> Result<(), String> {
-        let inputs = std::sync::Arc::new(Inputs::read(&self.client, &self.targets).await?);
+        let mut inputs = Inputs::read(&self.client, &self.targets).await?;
+        self.services = None;
+        if let ContentOptions::Template { path, .. } = &self.entry.content
+            && template::reads_services(path)
+        {
+            let all = self.client.services(&ReadOptions::default()).await;
+            inputs.services = all.map_err(|error| error.to_string())?.services;
+            self.services = Some(inputs.services.clone());
+        }
+        let inputs = std::sync::Arc::new(inputs);
         let position = inputs.position;
         if let Some(note) = self.note.as_ref().filter(|it| it.position.is_newer_than(&position)) {
             return Err(format!(

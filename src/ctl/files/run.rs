@@ -14,7 +14,7 @@ use super::follow::Entry;
 use super::options::{EntryOptions, Options};
 use super::state_file::StateFile;
 use super::status::Status;
-use crate::client::Client;
+use crate::client::{Client, ServiceId, ServiceKind};
 use crate::server::telemetry::{LogOptions, init_logging};
 use crate::support::file_watch::FileWatch;
 use crate::support::systemd::{NotifyState, notify};
@@ -27,6 +27,7 @@ pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut running =
         Running { client, status: Status::default(), tasks: BTreeMap::new(), files: None };
+    let publisher = running.status.listing.publish(&running.client, service_id(path));
     running.set(options).await;
     notify(&[NotifyState::Ready]);
     loop {
@@ -47,7 +48,14 @@ pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()
         }
     }
     notify(&[NotifyState::Stopping]);
+    publisher.withdraw().await;
     Ok(())
+}
+
+/// Returns the entry in the list of services, which has the name of the configuration file.
+pub fn service_id(path: &Path) -> ServiceId {
+    let name = path.file_stem().unwrap_or("files".as_ref()).to_string_lossy().into_owned();
+    ServiceId { kind: ServiceKind::Files, name }
 }
 
 /// Brings all entries up to date once. Returns the line that describes the result, as an error if

@@ -1,8 +1,10 @@
-//! The state of all entries, as one line for `systemctl status` and as lines in the log.
+//! The state of all entries, for `systemctl status`, `quorumctl services` and the log.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::client::CandidateState;
+use crate::supervisor::listing::Listing;
 use crate::support::systemd::{NotifyState, notify};
 
 /// The last result of each entry. Clones share the results.
@@ -10,6 +12,7 @@ use crate::support::systemd::{NotifyState, notify};
 pub(super) struct Status {
     /// The failure of each entry, `None` if the entry is up to date.
     entries: Arc<Mutex<BTreeMap<String, Option<String>>>>,
+    pub(super) listing: Listing,
 }
 
 impl Status {
@@ -24,13 +27,22 @@ impl Status {
             (None, Some(Some(_))) => tracing::info!("{entry}: up to date again"),
             (None, _) => tracing::debug!("{entry}: up to date"),
         }
-        notify(&[NotifyState::Status(&self.line())]);
+        self.show();
     }
 
     /// Forgets an entry that is no longer in the configuration.
     pub(super) fn remove(&self, entry: &str) {
         self.lock().remove(entry);
-        notify(&[NotifyState::Status(&self.line())]);
+        self.show();
+    }
+
+    fn show(&self) {
+        let line = self.line();
+        notify(&[NotifyState::Status(&line)]);
+        match self.has_failures() {
+            true => self.listing.set(CandidateState::Unfit, &line),
+            false => self.listing.set(CandidateState::Standby, ""),
+        }
     }
 
     /// Returns true if the last turn of an entry has failed.

@@ -1,7 +1,7 @@
 //! Renders a template from keys.
 //!
-//! A template can read the keys of its entry and nothing else: no file, no program, no other
-//! template. The values of keys are data and are never run as templates.
+//! A template can read the keys of its entry and the list of services, and nothing else: no file,
+//! no program, no other template. The values of keys are data and are never run as templates.
 
 use std::fs;
 use std::io::{self, Read as _, Write};
@@ -44,6 +44,13 @@ pub(super) fn check(text: &str) -> Result<(), String> {
     environment().template_from_named_str(NAME, text).map(|_| ()).map_err(|error| message(&error))
 }
 
+/// Returns true if the template at `path` calls `services()`.
+pub(super) fn reads_services(path: &Path) -> bool {
+    let (environment, text) = (environment(), read(path).unwrap_or_default());
+    let template = environment.template_from_named_str(NAME, &text);
+    template.is_ok_and(|template| template.undeclared_variables(false).contains("services"))
+}
+
 /// Renders the template `text`.
 pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String> {
     let mut environment = environment();
@@ -63,6 +70,10 @@ pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String
             context! { key => it.key, name => it.name, value => it.value, revision => it.revision }
         };
         Ok(Value::from(found.into_iter().map(object).collect::<Vec<Value>>()))
+    });
+    let of = Arc::clone(inputs);
+    environment.add_function("services", move || {
+        serde_json::to_value(&of.services).map(from_json).map_err(|it| refused(it.to_string()))
     });
     let mut output = Bounded(Vec::new());
     let template =

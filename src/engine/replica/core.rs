@@ -371,7 +371,9 @@ impl Replica {
         // The others would apply the write, and this node would not learn its outcome. A holder
         // may release all the same, because its successor waits for that.
         let submitted = match (self.falls_behind(), &operation) {
-            (None, _) | (_, Operation::Release { .. } | Operation::RevokeLeases { .. }) => {
+            (None, _)
+            | (_, Operation::Release { .. } | Operation::RevokeLeases { .. })
+            | (_, Operation::RevokeWithCause { .. }) => {
                 self.requests.submit(ticket, operation, idempotency, uid, now)
             }
             (Some(reason), _) => Err(RequestError::Unavailable(reason)),

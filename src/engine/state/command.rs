@@ -224,6 +224,18 @@ pub enum Operation {
         /// ended.
         by: Option<u32>,
     },
+    /// End one lease as `RevokeLeases` does, and keep the cause in the history of its locks, if
+    /// their holder asks for it. Format 3.
+    RevokeWithCause {
+        /// The lease to end.
+        lease: LeaseId,
+        /// The user who asked for this.
+        by: u32,
+        /// Why the work under the lease has ended.
+        cause: String,
+        /// True if the work has failed.
+        has_failed: bool,
+    },
     /// Start the next epoch, because other nodes may have shown changes that this history lacks.
     /// Written only offline, when a cluster continues without its quorum.
     StartEpoch {

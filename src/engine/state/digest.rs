@@ -239,6 +239,7 @@ pub(super) fn hold_hash(hold: &Hold) -> u64 {
         .word(hold.since.0);
     let Some(end) = hold.end else { return hash.end() };
     let hash = hash.word(end.at.0).optional(1, end.log_time.unwrap_or_default().0);
+    let hash = if hold.cause.is_empty() { hash } else { hash.word(8).bytes(hold.cause.as_bytes()) };
     match end.reason {
         EndReason::Revoked { node, uid } => hash.word(1).word(node.get()).word(u64::from(uid)),
         EndReason::Exited => hash.word(2),
@@ -246,6 +247,7 @@ pub(super) fn hold_hash(hold: &Hold) -> u64 {
         EndReason::NodeLost => hash.word(4),
         EndReason::NodeRestarted => hash.word(5),
         EndReason::Released => hash.word(6),
+        EndReason::Failed => hash.word(7),
     }
     .end()
 }

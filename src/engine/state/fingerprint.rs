@@ -38,6 +38,7 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         Operation::Release { queue, token, .. } => kind(7).queue(queue).word(token.get()),
         // Callers revoke one lease at a time.
         Operation::RevokeLeases { leases, .. } => kind(8).lease(leases.last().copied()),
+        Operation::RevokeWithCause { lease, .. } => kind(8).lease(Some(*lease)),
         Operation::Txn(txn) => transaction(kind(9), txn),
         Operation::FinishRestore { keys, .. } => kind(10).word(*keys),
         // These never carry an idempotency key.

@@ -15,7 +15,7 @@ use super::keys::query::RevisionTimes;
 use super::keys::trail::Trails;
 use super::lease::Leases;
 use super::queue::Queue;
-use super::queue::history::{EndCause, Holds};
+use super::queue::history::{EndCause, EndReason, Holds};
 use super::{
     Applied, Author, Command, Event, LeaseChange, Meta, Operation, Outcome, QueueName, Refusal,
     RevisionEvents, Stamp, UnsavedRows,
@@ -83,6 +83,8 @@ pub(crate) struct Effects {
     pub(super) author: Option<Author>,
     /// What ends the holds that end in this entry.
     pub(super) cause: EndCause,
+    /// What the holder says about the end of its holds.
+    pub(super) stated_end: Option<(EndReason, String)>,
     /// The holds that began in this entry.
     pub(super) holds: BTreeSet<Token>,
     pub(super) compacted: Option<Revision>,
@@ -253,6 +255,11 @@ impl StateMachine {
             Operation::Release { queue, token, .. } => self.release(queue, *token, effects),
             Operation::RestoreKeys { id, records } => self.restore_keys(*id, records, effects),
             Operation::RevokeLeases { leases, by } => self.revoke(leases, *by, effects),
+            Operation::RevokeWithCause { lease, by, cause, has_failed } => {
+                let reason = if *has_failed { EndReason::Failed } else { EndReason::Released };
+                effects.stated_end = Some((reason, cause.clone()));
+                self.revoke(&[*lease], Some(*by), effects)
+            }
             Operation::StartEpoch { start } => self.start_epoch(*start, effects),
             Operation::Txn(txn) => self.txn(txn, effects),
             Operation::Withdraw { queue, token } => self.withdraw(request, queue, *token, effects),

@@ -126,6 +126,7 @@ one_of! {
         32 Forget { 1 selection },
         33 GrantChosenLease { 1 id, 2 lease },
         40 Withdraw { 1 queue, 2 token },
+        41 RevokeWithCause { 1 lease, 2 by, 3 cause: 0..=limits::INFO_BYTES_MAX, 4 has_failed },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {

@@ -172,6 +172,7 @@ one_of! {
         4 NodeLost {},
         5 NodeRestarted {},
         6 Revoked { 1 node, 2 uid },
+        7 Failed {},
     }
 }
 
@@ -190,6 +191,7 @@ message! {
         5 info: 0..=limits::INFO_BYTES_MAX,
         6 since,
         7 end,
+        8 cause: 0..=limits::INFO_BYTES_MAX,
     }
     HoldEnd { 1 at, 2 reason, 3 log_time }
     Lease {

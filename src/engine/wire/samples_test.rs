@@ -469,6 +469,7 @@ pub(crate) fn hold(rng: &mut Rng) -> Hold {
         _ => EndReason::Revoked { node: NodeId(number(rng)), uid: rng.next_u64() as u32 },
     };
     Hold {
+        cause: String::new(),
         token: Token(number(rng)),
         queue: queue(rng),
         node: NodeId(number(rng)),

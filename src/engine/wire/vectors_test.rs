@@ -238,6 +238,13 @@ fn of_leases(line: &mut impl FnMut(&str, &[u8])) {
     let (start, epoch) = (LogStart { index: Index(9), term, membership }, Epoch(1));
     let offer = SnapshotOffer { term, id: 3, start, digest: 4, epoch, rows: 5, is_needed: true };
     line("frame", &encode_frame(&PeerMessage::Snapshot(SnapshotMessage::Offer(offer))));
+    let (lease, cause) = (LeaseId(5), "crash".to_owned());
+    let end = Some(HoldEnd { at: WallMillis(9), reason: EndReason::Failed, log_time: None });
+    let hold = Hold { end, cause: cause.clone(), ..samples::hold(&mut Rng::new(1)) };
+    let key = encode_row_key(&RowKey::Hold(hold.token));
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Hold(hold)));
+    let operation = Operation::RevokeWithCause { lease, by: 6, cause, has_failed: true };
+    line("command-v1", &encode_command(&Command { operation, ..command }));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

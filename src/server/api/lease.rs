@@ -125,8 +125,12 @@ pub(super) async fn keepalive(context: &Context, request: ApiRequest) -> ApiResu
 
 /// `DELETE /v1/leases/{id}`
 pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
-    let lease = request.lease()?;
-    let timeout = request.params(&[])?.timeout()?;
+    let (lease, params) = (request.lease()?, request.params(&["cause", "failed"])?);
+    let (timeout, has_failed) = (params.timeout()?, params.flag("failed")?);
+    let cause = String::from_utf8_lossy(&params.bytes("cause").unwrap_or_default()).into_owned();
+    if cause.len() > limits::INFO_BYTES_MAX {
+        return Err(ApiError::too_large("the cause", limits::INFO_BYTES_MAX, "bytes"));
+    }
     let idempotency = request.idempotency()?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     let requester =
@@ -137,8 +141,12 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         let detail = "this is the lease of a whole host, and ends with its daemon";
         return Err(ApiError::forbidden(detail));
     }
-    let operation =
-        Operation::RevokeLeases { leases: vec![lease], by: Some(request.subject.uid()) };
+    let (by, has_cause) = (request.subject.uid(), has_failed || !cause.is_empty());
+    let operation = if has_cause && context.node.view().machine.format() >= 3 {
+        Operation::RevokeWithCause { lease, by, cause, has_failed }
+    } else {
+        Operation::RevokeLeases { leases: vec![lease], by: Some(by) }
+    };
     let outcome = context.node.submit(operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Revoked { revoked: 0, .. } => Err(ApiError::lease_not_found()),

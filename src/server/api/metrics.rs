@@ -6,6 +6,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use super::http::answer::text;
 use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
+use super::services;
 use super::shared::context::Context;
 use super::shared::reboots::RebootReport;
 use crate::server::telemetry::{METRICS_CONTENT_TYPE, render};
@@ -17,6 +18,7 @@ pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
     let body = render(&node.status(), node.timings(), |registry| {
         context.metrics.register(registry);
         RebootReport::of(node).register(registry);
+        services::register_metrics(node, registry);
         for (name, help, value) in [
             (
                 "bound_processes",

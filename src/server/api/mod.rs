@@ -43,6 +43,7 @@ mod metrics;
 mod openapi_test;
 #[cfg(test)]
 mod permit_test;
+mod services;
 mod shared;
 #[cfg(test)]
 mod socket_test;

@@ -286,6 +286,7 @@ enum ResolvedRight {
     Campaign(KeyRange),
     Lease,
     Lock(KeyRange),
+    ReadDrained,
     ReadElections(KeyRange),
     ReadKeys(KeyRange),
     ReadLocks(KeyRange),
@@ -302,6 +303,7 @@ impl ResolvedRight {
             RequiredRight::Lease => Self::Lease,
             RequiredRight::Lock(name) => Self::Lock(KeyRange::Key(name.clone())),
             RequiredRight::Read(range) => match Resource::of(range) {
+                Resource::Drained => Self::ReadDrained,
                 Resource::Elections(names) => Self::ReadElections(names),
                 Resource::Internal => Self::Admin,
                 Resource::Keys(keys) => Self::ReadKeys(keys),
@@ -361,6 +363,9 @@ impl Rule {
                 lists.iter().any(|list| !list.is_empty())
             }
             ResolvedRight::Lock(name) => covers(&self.lock, name),
+            ResolvedRight::ReadDrained => {
+                [&self.read, &self.lock, &self.campaign].iter().any(|list| !list.is_empty())
+            }
             ResolvedRight::ReadElections(names) => {
                 covers(&self.read, names) || covers(&self.campaign, names)
             }

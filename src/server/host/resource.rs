@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use percent_encoding::percent_decode;
 
-use crate::base::KeyRange;
+use crate::base::{DRAINED_KEY, KeyRange, MOVE_PREFIX, PAUSE_PREFIX};
 
 /// The names to which one or more keys belong.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,8 +18,10 @@ pub(super) enum Resource {
     Locks(KeyRange),
     /// Places of elections with these names.
     Elections(KeyRange),
-    /// Pauses of the services under locks and elections with these names.
+    /// Pauses and moves of the services under locks and elections with these names.
     Pauses(KeyRange),
+    /// The list of the drained hosts.
+    Drained,
     /// Reservations of names for nodes.
     Reservations,
     /// Other keys in the reserved namespace, or keys of more than one kind.
@@ -29,7 +31,6 @@ pub(super) enum Resource {
 /// Namespaces in which rights depend on the name of the lock or barrier.
 const LOCKS: [&[u8]; 2] = [b"_locks/", b"_barriers/"];
 const ELECTIONS: &[u8] = b"_elections/";
-const PAUSES: &[u8] = b"_paused/";
 const RESERVATIONS: &[u8] = b"_access/";
 
 impl Resource {
@@ -41,8 +42,12 @@ impl Resource {
         if bytes.starts_with(RESERVATIONS) {
             return Self::Reservations;
         }
-        if bytes.starts_with(PAUSES) {
-            let name = bytes.slice(PAUSES.len()..);
+        if matches!(range, KeyRange::Key(key) if key == DRAINED_KEY) {
+            return Self::Drained;
+        }
+        let prefixes = [PAUSE_PREFIX, MOVE_PREFIX].into_iter();
+        if let Some(name) = prefixes.filter_map(|it| bytes.strip_prefix(it.as_bytes())).next() {
+            let name = bytes.slice_ref(name);
             return Self::Pauses(match range {
                 KeyRange::Key(_) => KeyRange::Key(name),
                 KeyRange::Prefix(_) => KeyRange::Prefix(name),

@@ -2,7 +2,8 @@
 //!
 //! Nothing is counted here. Every number is read at the moment of the scrape: from a
 //! [`NodeStatus`], from the [`Timings`] of the node, or from what the caller adds. No label
-//! contains a key of the store, so the number of members limits the number of series.
+//! contains a key of the store, so the numbers of members and of services limit the number of
+//! series.
 
 use std::time::{Duration, SystemTime};
 

@@ -8,7 +8,7 @@ use nix::libc;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, SockaddrStorage};
 
-use super::file::Address;
+use super::ip::Address;
 
 /// An interface that is up and has a carrier.
 #[derive(Clone, Debug)]

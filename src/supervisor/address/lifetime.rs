@@ -20,7 +20,7 @@ use crate::base::Span;
 
 /// The default, and the least: with a shorter lease, an address would vanish while the cluster
 /// elects a leader.
-pub(super) const TTL_MIN: Span = Span::from_millis(2_800);
+pub(crate) const TTL_MIN: Span = Span::from_millis(2_800);
 /// How long a new holder waits before it adds the address.
 pub(crate) const SUCCESSOR_WAITS: Duration = Duration::from_millis(100);
 /// How long after the validity of its hold an address may remain. A lease of [`TTL_MIN`] leaves

@@ -1,17 +1,17 @@
-//! A virtual IP as the work under an election.
+//! Virtual IPs as the work under an election.
 //!
-//! `work.rs` adds and removes the address, and `lifetime.rs` explains why it is gone before another
-//! host has it. The other files read its configuration, and talk to the kernel and the neighbours.
+//! `work.rs` adds and removes the addresses, and `lifetime.rs` explains why they are gone before
+//! another host has them. The other files talk to the kernel and the neighbours.
 
 mod announce;
-mod file;
 mod interface;
+mod ip;
 mod lifetime;
 mod netlink;
 pub(super) mod work;
 
 pub(crate) use announce::Announcer;
-pub(crate) use file::{AddressOptions, Followed, load};
 pub(crate) use interface::{Interface, interface_name, interface_with, removal_warning};
-pub(crate) use lifetime::{Renewal, SUCCESSOR_WAITS};
+pub(crate) use ip::{Address, address};
+pub(crate) use lifetime::{Renewal, SUCCESSOR_WAITS, TTL_MIN};
 pub(crate) use netlink::{Assignment, LinkChanges};

@@ -10,8 +10,7 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::file::Address;
-use super::interface::Interface;
+use super::ip::Address;
 
 // From linux/netlink.h, linux/rtnetlink.h and linux/if_addr.h.
 const HEAD_BYTES: usize = 16;
@@ -39,14 +38,14 @@ pub(crate) struct Assignment {
 
 impl Assignment {
     /// Adds nothing yet.
-    pub(crate) fn new(address: Address, interface: &Interface) -> io::Result<Self> {
+    pub(crate) fn new(address: Address, interface_index: u32) -> io::Result<Self> {
         let (family, octets) = match address.ip {
             IpAddr::V4(ip) => (AddressFamily::INET, ip.octets().to_vec()),
             IpAddr::V6(ip) => (AddressFamily::INET6, ip.octets().to_vec()),
         };
         let family = u8::try_from(family.as_raw()).expect("the families of addresses are small");
         let mut subject = vec![family, address.prefix_length, 0, 0];
-        subject.extend(interface.index.to_ne_bytes());
+        subject.extend(interface_index.to_ne_bytes());
         subject.extend(attribute(IFA_LOCAL, &octets));
         Ok(Self { socket: socket()?, subject, ip: address.ip, was_added: false })
     }
@@ -69,9 +68,11 @@ impl Assignment {
 
     /// Removes the address, unless it or its interface is gone already.
     pub(crate) fn remove(self) -> io::Result<()> {
-        if !self.was_added {
-            return Ok(());
-        }
+        if self.was_added { self.remove_leftover() } else { Ok(()) }
+    }
+
+    /// The same for an address that another process has added.
+    pub(crate) fn remove_leftover(self) -> io::Result<()> {
         match self.request(RTM_DELADDR, 0, &[]) {
             Ok(()) | Err(Errno::ADDRNOTAVAIL | Errno::NODEV | Errno::NXIO) => Ok(()),
             Err(error) => Err(error.into()),

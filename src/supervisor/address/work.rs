@@ -1,92 +1,116 @@
-//! An IP address as the work under a hold.
+//! The virtual IPs of a service as the work under a lease. A service may have none.
 //!
 //! Whatever an address follows only decides which hosts are candidates. It always has an election
-//! and a lease of its own, because a host that is cut off never learns that a key has changed.
+//! and a lease of its own, because a partitioned host never learns that a key has changed.
 
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{AddressOptions, Announcer, Assignment, Followed, Interface, Renewal, SUCCESSOR_WAITS};
-use crate::client::{BootInstant, CampaignOptions, Client, Hold, Place};
-use crate::supervisor::candidate::Candidate;
-use crate::supervisor::candidate::preference::Preference;
-use crate::supervisor::candidate::queue::{Queue, RETRY_PAUSE};
-use crate::supervisor::candidate::request::HoldRequest;
-use crate::supervisor::candidate::requirement::Requirement;
+use super::{Address, Announcer, Assignment, Interface, Renewal, SUCCESSOR_WAITS};
+use crate::client::{BootInstant, CandidateState, Hold, Place, StopCause};
+use crate::supervisor::candidate::queue::RETRY_PAUSE;
 use crate::supervisor::exit::{FAILED, Failure, SUCCESS, UNAVAILABLE};
+use crate::supervisor::listing::Listing;
 use crate::supervisor::machine::{Cause, Outcome};
 use crate::supervisor::reporter::Reporter;
 use crate::supervisor::rounds::{Next, Task};
-use crate::supervisor::runner::{Runner, Work};
+use crate::supervisor::runner::Work;
 use crate::supervisor::timing::WorkKind;
-use crate::supervisor::watchdog::{Watchdog, report};
-use crate::support::systemd::{NotifyState, notify};
+use crate::supervisor::watchdog::report;
+use crate::support::os::replace_file;
 
-/// How long the other hosts go first after the kernel has refused the address.
+/// How long the other hosts go first after the kernel has refused an address.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// An announcement can be lost, and a neighbour can be away. The pause between two of them doubles
 /// up to this.
 const ANNOUNCE_EVERY_MAX: Duration = Duration::from_secs(10);
+/// The file in the runtime directory that names the addresses while this host has them.
+const NOTE: &str = "addresses.json";
 
-/// Gives this host the address whenever it leads `election`, until a signal asks for the end.
-pub(crate) async fn serve_address(
-    client: &Client,
-    election: &str,
-    options: &AddressOptions,
-) -> Result<u8, Failure> {
-    let announcer = Announcer::open().map_err(|error| {
-        let remedy = "run this as root, or with CAP_NET_ADMIN and CAP_NET_RAW";
-        Failure::new(FAILED, format!("cannot announce addresses: {error}; {remedy}"))
-    })?;
-    let reporter = &Reporter::start();
-    let mut runner = Runner::new(client, reporter)?;
-    runner.watchdog = Watchdog::start(None);
-    notify(&[NotifyState::Ready]);
-    let mut task = AddressTask { options, reporter, announcer, held: None, status: String::new() };
-    runner.run_rounds(candidate(election, options), &mut task).await
-}
-
-fn candidate(election: &str, options: &AddressOptions) -> Candidate {
-    let request = HoldRequest::Election(CampaignOptions {
-        value: format!("{} dev {}", options.address, options.interface).into(),
-        ttl: Some(options.ttl),
-        ..CampaignOptions::default()
-    });
-    let mut candidate = Candidate::new(request, election.as_bytes());
-    *candidate.make_service() =
-        Preference { priority: options.priority, preempts: options.preempts };
-    candidate.requirements.push(Requirement::Carrier(options.interface.clone()));
-    candidate.requirements.push(Requirement::AddressAbsent(options.address.ip));
-    candidate.requirements.extend(options.follows.clone().map(|followed| match followed {
-        Followed::Election(name) => Requirement::HeldHere(Queue::Election(name.into())),
-        Followed::Key { key, value } => Requirement::KeyIs { key: key.into(), value },
-        Followed::Lock(name) => Requirement::HeldHere(Queue::Lock(name.into())),
-    }));
-    candidate
-}
-
-struct AddressTask<'a> {
-    options: &'a AddressOptions,
+pub(crate) struct AddressTask<'a> {
+    addresses: &'a [Address],
+    interface: &'a str,
+    /// What messages call the addresses.
+    label: String,
     reporter: &'a Reporter,
-    announcer: Announcer,
+    /// Learns when the addresses are up. The default is not published.
+    pub(crate) listing: Listing,
+    /// Where the guard finds the addresses.
+    note: Option<PathBuf>,
+    /// `None` without addresses, because it needs a privilege.
+    announcer: Option<Announcer>,
     held: Option<Held>,
+    /// Why the kernel has refused an address under the last lease.
+    refusal: Option<String>,
     /// The last line that was reported.
     status: String,
 }
 
-/// The address under one hold.
+/// The addresses under one lease.
 struct Held {
-    assignment: Assignment,
+    assignments: Vec<Assignment>,
     since: BootInstant,
     valid_until: BootInstant,
-    /// `None`: the hold is too short for a renewal, until it is confirmed again.
+    /// `None`: the lease is too short for a renewal, until it is confirmed again.
     renew_at: Option<BootInstant>,
     announce_at: BootInstant,
 }
 
-impl AddressTask<'_> {
+/// Removes the addresses of a supervisor that has died. The kernel would do that only when the
+/// lease expires, but the guard releases the lease earlier.
+pub(crate) fn remove_leftovers(notes: &Path) -> io::Result<()> {
+    let note = match std::fs::read(notes.join(NOTE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        note => note?,
+    };
+    let (interface, addresses): (u32, Vec<Address>) = serde_json::from_slice(&note)?;
+    for address in addresses {
+        Assignment::new(address, interface)?.remove_leftover()?;
+    }
+    std::fs::remove_file(notes.join(NOTE))
+}
+
+impl<'a> AddressTask<'a> {
+    pub(crate) fn new(
+        name: &str,
+        (addresses, interface): (&'a [Address], &'a str),
+        notes: Option<&Path>,
+        reporter: &'a Reporter,
+    ) -> Result<Self, Failure> {
+        let announcer = addresses.first().map(|_| Announcer::open()).transpose();
+        let announcer = announcer.map_err(|error| {
+            let remedy = "run this as root, or with CAP_NET_ADMIN and CAP_NET_RAW";
+            Failure::new(FAILED, format!("cannot announce addresses: {error}; {remedy}"))
+        })?;
+        let label = match addresses {
+            [] => format!("the service {name}"),
+            [one] => one.to_string(),
+            [first, rest @ ..] => format!("{first} with {} more", rest.len()),
+        };
+        let note = notes.map(|directory| directory.join(NOTE));
+        let (listing, held, refusal, status) = Default::default();
+        Ok(Self {
+            addresses,
+            interface,
+            label,
+            reporter,
+            listing,
+            note,
+            announcer,
+            held,
+            refusal,
+            status,
+        })
+    }
+
+    /// Returns true from the start until the addresses were removed.
+    pub(crate) fn is_held(&self) -> bool {
+        self.held.is_some()
+    }
+
     fn set_status(&mut self, status: String) {
         if self.status != status {
             report(self.reporter, &status);
@@ -95,36 +119,61 @@ impl AddressTask<'_> {
     }
 
     fn renew(&mut self) -> io::Result<()> {
-        let AddressOptions { address, interface, .. } = self.options;
+        let (label, interface) = (self.label.clone(), self.interface);
         let Some(held) = &mut self.held else { return Ok(()) };
         let now = BootInstant::now();
         let Some(renewal) = Renewal::within(held.valid_until.since(now)) else {
             held.renew_at = None;
-            self.set_status(format!("{address} vanishes unless its lease is confirmed within 1s"));
+            self.set_status(format!("{label} vanishes unless its lease is confirmed within 1s"));
             return Ok(());
         };
-        held.assignment.renew(renewal.seconds)?;
+        held.assignments.iter_mut().try_for_each(|it| it.renew(renewal.seconds))?;
         held.renew_at = Some(now + renewal.again_after);
         // The interface is looked up each time, because a bond may change its hardware address.
         if now >= held.announce_at
+            && let Some(announcer) = &self.announcer
             && let Ok(interface) = Interface::working(interface)
             && !held.valid_until.remaining().is_zero()
         {
             held.announce_at = now + now.since(held.since).min(ANNOUNCE_EVERY_MAX);
-            if let Err(error) = self.announcer.announce(address.ip, &interface) {
-                self.reporter.print_note(&format!("cannot announce {address}: {error}"));
+            for address in self.addresses {
+                if let Err(error) = announcer.announce(address.ip, &interface) {
+                    self.reporter.print_note(&format!("cannot announce {address}: {error}"));
+                }
             }
         }
-        self.set_status(format!("{address} is on this host, on {interface}"));
+        let on =
+            if self.addresses.is_empty() { String::new() } else { format!(", on {interface}") };
+        self.set_status(format!("{label} is on this host{on}"));
+        self.listing.set(CandidateState::Running, "");
         Ok(())
     }
 
-    fn remove(&mut self, reason: &str) -> io::Result<()> {
+    pub(crate) fn remove(&mut self, reason: &str) -> io::Result<()> {
         if let Some(held) = self.held.take() {
-            held.assignment.remove()?;
-            self.set_status(format!("gave up {}: {reason}", self.options.address));
+            held.assignments.into_iter().try_for_each(Assignment::remove)?;
+            if let Some(note) = &self.note {
+                // Without addresses there is no note.
+                let _ = std::fs::remove_file(note);
+            }
+            self.set_status(format!("gave up {}: {reason}", self.label));
         }
         Ok(())
+    }
+
+    fn assignments(&self) -> Result<Vec<Assignment>, Failure> {
+        if self.addresses.is_empty() {
+            return Ok(Vec::new());
+        }
+        let interface = Interface::working(self.interface);
+        let index = interface.map_err(|reason| Failure::new(UNAVAILABLE, reason))?.index;
+        let all = self.addresses.iter().map(|address| Assignment::new(*address, index));
+        let all = all.collect::<io::Result<_>>()?;
+        if let Some(note) = &self.note {
+            let content = serde_json::to_vec(&(index, self.addresses)).map_err(io::Error::from)?;
+            replace_file(note, 0o600, &content)?;
+        }
+        Ok(all)
     }
 }
 
@@ -154,6 +203,7 @@ impl Work for AddressTask<'_> {
             let Some(renew_at) = held.renew_at else { return pending().await };
             renew_at.reached().await;
             if let Err(error) = self.renew() {
+                self.refusal = Some(format!("the kernel refuses {}: {error}", self.label));
                 self.remove(&format!("the kernel refuses it: {error}"))?;
                 return Ok(FAILED);
             }
@@ -169,7 +219,7 @@ impl Task for AddressTask<'_> {
 
     fn report_waiting(&mut self, _: u64, holders: &[Place]) {
         let host = holders.first().and_then(|it| it.node.as_deref()).unwrap_or("another host");
-        self.set_status(format!("waiting; {} is on {host}", self.options.address));
+        self.set_status(format!("waiting; {} is on {host}", self.label));
     }
 
     fn report_unmet(&mut self, reason: &str) {
@@ -177,17 +227,19 @@ impl Task for AddressTask<'_> {
     }
 
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
-        let interface = Interface::working(&self.options.interface)
-            .map_err(|reason| Failure::new(UNAVAILABLE, reason))?;
-        let since = BootInstant::now();
+        let (assignments, since) = (self.assignments()?, BootInstant::now());
         self.held = Some(Held {
-            assignment: Assignment::new(self.options.address, &interface)?,
+            assignments,
             since,
             valid_until: hold.valid_until(),
             renew_at: Some(since + SUCCESSOR_WAITS),
             announce_at: since,
         });
         Ok(())
+    }
+
+    fn own_end(&mut self, _: Outcome) -> Option<StopCause> {
+        self.refusal.take().map(|text| StopCause { text, has_failed: true })
     }
 
     fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure> {

@@ -4,11 +4,13 @@
 //! the options here, and an address. Any other command under a lock is a job that runs once.
 
 pub(crate) mod pause;
+pub(crate) mod placement;
 pub(crate) mod preference;
 pub(crate) mod queue;
 pub(crate) mod request;
 pub(crate) mod requirement;
 
+use std::cell::Cell;
 use std::future::{pending, poll_fn};
 use std::task::Poll;
 
@@ -17,9 +19,11 @@ use bytes::Bytes;
 use self::preference::{Preference, better_behind, preempting};
 use self::queue::{Queue, QueueEntries};
 use self::request::HoldRequest;
-use self::requirement::Requirement;
+use self::requirement::{Requirement, move_key, read_order};
 use super::reporter::Reporter;
-use crate::client::{Acquiring, Client, Error, HexId, Place, Turn};
+use crate::client::{
+    Acquiring, CandidateState, Client, Error, HexId, Place, ServiceId, ServiceKind, StopCause, Turn,
+};
 
 /// A request for a hold, with the conditions under which this host wants it.
 pub(crate) struct Candidate {
@@ -28,23 +32,37 @@ pub(crate) struct Candidate {
     /// `None` unless this is a service.
     pub(crate) preference: Option<Preference>,
     pub(crate) requirements: Vec<Requirement>,
+    /// Its entry in the list of services, which has only names in UTF-8.
+    pub(crate) id: Option<ServiceId>,
+    /// Further queues that the work needs under the same lease, each with its value.
+    pub(crate) claims: Vec<(Queue, String)>,
+    /// True if an operator has moved the running work to this host, so that nobody preempts it.
+    was_moved_here: Cell<bool>,
 }
 
 impl Candidate {
     /// Returns a candidate that never gives way.
     pub(crate) fn new(request: HoldRequest, name: &[u8]) -> Self {
         let name = Bytes::copy_from_slice(name);
-        let queue = match request {
-            HoldRequest::Election(_) => Queue::Election(name),
-            HoldRequest::Lock(_) => Queue::Lock(name),
+        let (kind, queue) = match request {
+            HoldRequest::Election(_) => (ServiceKind::Election, Queue::Election(name.clone())),
+            HoldRequest::Lock(_) => (ServiceKind::Lock, Queue::Lock(name.clone())),
         };
-        Self { request, queue, preference: None, requirements: Vec::new() }
+        let id = String::from_utf8(name.into()).ok().map(|name| ServiceId { kind, name });
+        let (requirements, claims, was_moved_here) = Default::default();
+        Self { request, queue, preference: None, requirements, id, claims, was_moved_here }
     }
 
-    /// Lets this candidate obey pauses and priorities.
+    /// Lets this candidate obey pauses, drains, moves and priorities.
     pub(crate) fn make_service(&mut self) -> &mut Preference {
         if self.preference.is_none() {
-            self.requirements.push(Requirement::NotPaused(self.queue.name().clone()));
+            let names = match &self.id {
+                Some(id) => id.pause_names().into_iter().map(Bytes::from).collect(),
+                None => vec![self.queue.name().clone()],
+            };
+            self.requirements.extend(names.into_iter().map(Requirement::NotPaused));
+            self.requirements.push(Requirement::NotDrained);
+            self.requirements.extend(self.id.clone().map(Requirement::NotMovedAway));
         }
         self.preference.get_or_insert_default()
     }
@@ -68,8 +86,24 @@ impl Candidate {
         if self.preference.is_none() {
             return Ok(true);
         }
-        let (unmet, places) = tokio::try_join!(self.unmet(client), self.queue.places(client))?;
-        Ok(unmet.is_none() && better_behind(&places, lease).is_none())
+        let moving = async {
+            let Some(id) = &self.id else { return Ok(None) };
+            read_order(client, &move_key(id)).await
+        };
+        let (unmet, places, moving) =
+            tokio::try_join!(self.unmet(client), self.queue.places(client), moving)?;
+        // A move to another host would be an unmet requirement.
+        self.was_moved_here.set(moving.is_some());
+        if unmet.is_some() || better_behind(&places, lease).is_some() {
+            return Ok(false);
+        }
+        // All or nothing: waiting for one queue while holding another could stop both their users.
+        for (queue, text) in &self.claims {
+            if !queue.claim(client, lease, text).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Waits until the place of `lease`, under which nothing runs, should be left.
@@ -78,31 +112,33 @@ impl Candidate {
     }
 
     /// Waits until the work under `lease` should stop, and returns the reason.
-    pub(crate) async fn must_stop(&self, client: &Client, lease: HexId) -> String {
-        self.must_give_way(client, |places| preempting(places, lease)).await
+    pub(crate) async fn must_stop(&self, client: &Client, lease: HexId) -> StopCause {
+        let stays = self.was_moved_here.get();
+        self.must_give_way(client, |places| preempting(places, lease).filter(|_| !stays)).await
     }
 
     async fn must_give_way(
         &self,
         client: &Client,
         rival: impl Fn(&QueueEntries) -> Option<&Place>,
-    ) -> String {
+    ) -> StopCause {
         if self.preference.is_none() {
             return pending().await;
         }
-        let mut changes: Vec<_> = self
-            .requirements
-            .iter()
-            .map(|requirement| Box::pin(requirement.changed(client, None)))
-            .collect();
+        let unmet = async |requirement: &Requirement| StopCause {
+            text: requirement.changed(client, None).await.expect("it differs from no obstacle"),
+            has_failed: requirement.state_if_unmet() == CandidateState::Unfit,
+        };
+        let mut changes: Vec<_> = self.requirements.iter().map(|it| Box::pin(unmet(it))).collect();
         let unmet = poll_fn(|context| {
             let mut polled = changes.iter_mut().map(|change| change.as_mut().poll(context));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
         });
         tokio::select! {
-            unmet = unmet => unmet.expect("it differs from no obstacle"),
+            unmet = unmet => unmet,
             node = self.queue.until(client, |places| Some(rival(places)?.node.clone())) => {
-                format!("{} has a higher priority", node.as_deref().unwrap_or("another host"))
+                let host = node.as_deref().unwrap_or("another host");
+                StopCause { text: format!("{host} has a higher priority"), has_failed: false }
             }
         }
     }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::client::{Client, Error, ListOptions, ReadOptions, Record};
 use crate::support::terminal::escaped;
 
-const PREFIX: &[u8] = b"_paused/";
+const PREFIX: &[u8] = crate::base::PAUSE_PREFIX.as_bytes();
 
 pub(crate) fn pause_key(name: &[u8]) -> Bytes {
     [PREFIX, name].concat().into()

@@ -1,6 +1,6 @@
 //! A lock or an election from the outside: its places, and waiting until they are as wanted.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +8,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::time::sleep;
 
 use crate::client::{
-    Client, Code, Error, Mode, Place, Target, WatchMessage, WatchOptions, WatchStep,
+    AcquireRequest, CampaignRequest, Client, Code, DurationText, Error, HexId, Mode, Place, Target,
+    WatchMessage, WatchOptions, WatchStep,
 };
 use crate::support::terminal::escaped;
 
@@ -19,7 +20,7 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 
 /// The name of a lock or an election.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Queue {
     Election(Bytes),
     Lock(Bytes),
@@ -31,7 +32,43 @@ pub(crate) struct QueueEntries {
     pub(crate) waiters: Vec<Place>,
 }
 
+impl fmt::Display for Queue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if let Self::Election(_) = self { "election" } else { "lock" };
+        write!(f, "the {kind} \"{}\"", escaped(self.name()))
+    }
+}
+
 impl Queue {
+    /// Acquires this queue under an existing lease, without waiting. Returns false if it is held.
+    /// `text` is the value of an election, or the description of a lock.
+    pub(crate) async fn claim(
+        &self,
+        client: &Client,
+        lease: HexId,
+        text: &str,
+    ) -> Result<bool, Error> {
+        let (lease, wait) = (Some(lease), Some(DurationText(Duration::ZERO)));
+        let response = match self {
+            Self::Election(name) => {
+                let value = text.to_owned().into();
+                let request = CampaignRequest { value, lease, wait, ..Default::default() };
+                client.lead_under_lease(name, &request).await
+            }
+            Self::Lock(name) => {
+                let info = Some(text.to_owned());
+                let request = AcquireRequest { info, lease, wait, ..Default::default() };
+                client.lock_under_lease(name, &request).await
+            }
+        };
+        match response.map(drop) {
+            Err(error) if matches!(error.code(), Some(Code::LockHeld | Code::LeaseNotFound)) => {
+                Ok(false)
+            }
+            response => response.map(|()| true),
+        }
+    }
+
     pub(crate) fn name(&self) -> &Bytes {
         let (Self::Election(name) | Self::Lock(name)) = self;
         name

@@ -3,11 +3,14 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::pause::{Paused, pause_key};
+use super::placement::Placement;
 use super::queue::{Queue, RETRY_PAUSE, watch_until};
-use crate::client::{Client, Code, Error, Target};
+use crate::base::{DRAINED_KEY, MOVE_PREFIX};
+use crate::client::{CandidateState, Client, Code, Error, Record, ServiceId, ServiceKind, Target};
 use crate::supervisor::address::{Interface, LinkChanges, interface_with};
 use crate::support::terminal::escaped;
 
@@ -19,15 +22,50 @@ pub(crate) enum Requirement {
     AddressAbsent(IpAddr),
     /// This interface is up and has a carrier.
     Carrier(String),
+    /// A health check passes. The value says why it does not.
+    Healthy(watch::Receiver<Option<String>>),
     /// A process on this node holds.
     HeldHere(Queue),
     /// The key has this value. `None`: the name of this node.
     KeyIs { key: Bytes, value: Option<String> },
     /// Nobody has paused this name.
     NotPaused(Bytes),
+    /// This host is not drained.
+    NotDrained,
+    /// Nobody moves this service to another host.
+    NotMovedAway(ServiceId),
+    /// Nobody holds this queue, except under a lease whose description ends with this text.
+    OnlyHeldBy(Queue, String),
+}
+
+/// Returns the key that exists while a service is moved.
+pub(crate) fn move_key(id: &ServiceId) -> Bytes {
+    format!("{MOVE_PREFIX}{}", id.queue_name().unwrap_or_default()).into()
+}
+
+/// Reads a key with an order of an operator. An older daemon shows it only to administrators, and a
+/// key that is too long cannot exist.
+pub(super) async fn read_order(client: &Client, key: &[u8]) -> Result<Option<Record>, Error> {
+    match client.get(key).await {
+        Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::TooLarge)) => Ok(None),
+        record => record,
+    }
 }
 
 impl Requirement {
+    /// Returns how the list of services shows a host that does not meet this requirement.
+    pub(crate) fn state_if_unmet(&self) -> CandidateState {
+        match self {
+            Self::NotPaused(_) | Self::NotDrained | Self::NotMovedAway(_) => {
+                CandidateState::Standby
+            }
+            Self::HeldHere(_) | Self::KeyIs { .. } => CandidateState::Following,
+            Self::AddressAbsent(_) | Self::Carrier(_) | Self::Healthy(_) | Self::OnlyHeldBy(..) => {
+                CandidateState::Unfit
+            }
+        }
+    }
+
     /// Returns why the need is not met, or `None` if it is.
     pub(crate) async fn unmet(&self, client: &Client) -> Result<Option<String>, Error> {
         Ok(match self {
@@ -36,6 +74,7 @@ impl Requirement {
                 Err(error) => Some(format!("cannot list the addresses of this host: {error}")),
             },
             Self::Carrier(name) => Interface::working(name).err(),
+            Self::Healthy(verdict) => verdict.borrow().clone(),
             Self::HeldHere(queue) => {
                 let node = Some(client.status().await?.node);
                 let is_here = queue.places(client).await?.holders.iter().any(|it| it.node == node);
@@ -50,14 +89,31 @@ impl Requirement {
                 let is_own = found.is_some_and(|it| it.trim_ascii() == own.as_bytes().trim_ascii());
                 (!is_own).then(|| format!("the key {} does not say {own:?}", escaped(key)))
             }
-            Self::NotPaused(name) => match client.get(pause_key(name)).await {
-                // A daemon of the first release shows this key only to administrators, and a key
-                // that is too long cannot exist.
-                Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::TooLarge)) => {
-                    None
+            Self::NotPaused(name) => {
+                read_order(client, &pause_key(name)).await?.map(|it| Paused::of(&it).line())
+            }
+            Self::NotDrained => match read_order(client, DRAINED_KEY.as_bytes()).await? {
+                Some(Record { value, .. }) => {
+                    let placement = Placement::read(ServiceKind::Unknown, value.as_deref(), None);
+                    placement.obstacle(&client.status().await?.node)
                 }
-                record => record?.map(|record| Paused::of(&record).line()),
+                None => None,
             },
+            Self::NotMovedAway(id) => match read_order(client, &move_key(id)).await? {
+                Some(Record { value, .. }) => {
+                    let placement = Placement::read(id.kind, None, value.as_deref());
+                    placement.obstacle(&client.status().await?.node)
+                }
+                None => None,
+            },
+            Self::OnlyHeldBy(queue, own) => {
+                let holders = queue.places(client).await?.holders;
+                let other = holders.into_iter().find(|place| !place.info.ends_with(own));
+                other.map(|place| {
+                    let host = place.node.as_deref().unwrap_or("another host");
+                    format!("{queue}, which this service replaces, is still held on {host}")
+                })
+            }
         })
     }
 
@@ -84,7 +140,14 @@ impl Requirement {
                     _ => sleep(RETRY_PAUSE).await,
                 }
             },
-            Self::HeldHere(queue) => queue.keys(),
+            Self::Healthy(verdict) => {
+                let mut verdict = verdict.clone();
+                let changed = verdict.wait_for(|unmet| unmet.as_deref() != known).await;
+                return changed.expect("the check runs as long as its service").clone();
+            }
+            Self::HeldHere(queue) | Self::OnlyHeldBy(queue, _) => queue.keys(),
+            Self::NotDrained => Target::Key(DRAINED_KEY.into()),
+            Self::NotMovedAway(id) => Target::Key(move_key(id)),
             Self::KeyIs { key, .. } => Target::Key(key.clone()),
             Self::NotPaused(name) => Target::Key(pause_key(name)),
         };

@@ -41,14 +41,15 @@ use rustix::process::Signal;
 use self::guarded::{GuardedCommand, OwnProgram};
 use super::candidate::Candidate;
 use super::candidate::queue::waiting_line;
-use super::exit::{CANNOT_RUN, Failure, HOLD_LOST};
+use super::exit::{CANNOT_RUN, Failure, HOLD_LOST, SUCCESS};
+use super::listing::Listing;
 use super::machine::{Cause, Outcome};
 use super::reporter::Reporter;
 use super::rounds::{Next, Task};
 use super::runner::{Runner, Work};
 use super::signals::{asks_to_end, status_of};
 use super::timing::{COMMAND_TTL, WorkKind};
-use crate::client::{BootInstant, Client, HexId, Hold, Place};
+use crate::client::{BootInstant, CandidateState, Client, HexId, Hold, Place, StopCause};
 use crate::support::os::Backoff;
 use crate::support::terminal::escaped;
 
@@ -86,6 +87,7 @@ pub(crate) async fn run_command(
 pub(super) struct CommandTask<'a> {
     client: &'a Client,
     reporter: &'a Reporter,
+    listing: Listing,
     /// The name of the lock or election.
     name: &'a [u8],
     command: &'a [OsString],
@@ -107,6 +109,7 @@ impl<'a> CommandTask<'a> {
         Ok(Self {
             client: runner.client,
             reporter: runner.reporter,
+            listing: runner.listing.clone(),
             name,
             command,
             variables: Vec::new(),
@@ -187,7 +190,19 @@ impl Task for CommandTask<'_> {
         environment.extend(self.variables.iter().map(|(name, value)| (*name, &**value)));
         self.guarded
             .start(self.command, &environment, io::stdin().as_fd(), Some(hold))
-            .map_err(cannot_start)
+            .map_err(cannot_start)?;
+        self.listing.set(CandidateState::Running, "");
+        Ok(())
+    }
+
+    fn own_end(&mut self, outcome: Outcome) -> Option<StopCause> {
+        let Outcome { status, is_lost, has_yielded, signal } = outcome;
+        let was_stopped =
+            is_lost || has_yielded || signal.is_some_and(|it| has_ended_by(it, status));
+        (status != SUCCESS && !was_stopped).then(|| StopCause {
+            text: format!("the command exited with status {status}"),
+            has_failed: true,
+        })
     }
 
     fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure> {

@@ -5,19 +5,26 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::changes::{LOOK_OFTEN, UnitChanges};
+use super::fence::Fence;
+use super::killer::kill_users;
 use super::state::UnitState;
 use super::systemctl::{self, Order};
+use crate::client::StopCause;
+use crate::supervisor::timing::WorkKind;
 
 /// Pause before a unit that does not stop is stopped again.
 const STOP_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// How long a mount of a service file may stay busy after all other units have stopped. Then its
+/// users are killed even if the lease is valid, because a forgotten shell must not block a move.
+const BUSY_MOUNT_GRACE: Duration = Duration::from_secs(2);
 /// How often systemd may restart a unit under one hold (`Restart=`), before another host gets it.
 /// The unit may fail only on this host.
 const RESTARTS_MAX: u32 = 3;
 
-/// The unit that the command line names.
+/// The units that the command line or the service file names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Job {
@@ -25,9 +32,11 @@ pub(crate) enum Job {
     Is(String),
     /// `quorumctl` starts and stops this unit.
     Runs(String),
+    /// `quorumctl` starts these units in their order, and stops them in the reverse one.
+    Service { units: Vec<String>, fence: Fence },
 }
 
-/// The unit of a [`Job`], its followers, and their followers, without the unit of this process.
+/// The units of a [`Job`], their followers, and their followers, without the unit of this process.
 pub(crate) struct UnitGroup {
     pub(crate) job: Job,
     /// The last answer of systemd, for decisions that cannot wait for another one.
@@ -40,9 +49,38 @@ impl UnitGroup {
         Self { job, seen: RefCell::default(), default_stop_timeout: Cell::default() }
     }
 
-    pub(crate) fn name(&self) -> &str {
-        let (Job::Is(name) | Job::Runs(name)) = &self.job;
-        name
+    fn named(&self) -> &[String] {
+        match &self.job {
+            Job::Is(name) | Job::Runs(name) => std::slice::from_ref(name),
+            Job::Service { units, .. } => units,
+        }
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.named().join(", ")
+    }
+
+    /// Returns how operators begin the line that sets the time to live of these units.
+    pub(crate) fn ttl_setting(&self) -> &'static str {
+        if let Job::Service { .. } = self.job { "ttl: " } else { "TTL=" }
+    }
+
+    pub(crate) fn fence(&self) -> Fence {
+        if let Job::Service { fence, .. } = self.job { fence } else { Fence::None }
+    }
+
+    pub(crate) fn kind(&self) -> WorkKind {
+        match self.fence() {
+            Fence::None => WorkKind::Units(self.stop_time()),
+            Fence::Reboot => WorkKind::FencedUnits(self.stop_time()),
+        }
+    }
+
+    /// Returns the names of the units that have not stopped yet, as far as that is known.
+    pub(crate) fn running_names(&self) -> String {
+        let seen = self.seen.borrow();
+        let running: Vec<&str> = seen.iter().filter(|it| it.runs()).map(|it| &*it.id).collect();
+        if running.is_empty() { self.name() } else { running.join(", ") }
     }
 
     /// Returns how long the units may take to stop one after the other. The default of systemd does
@@ -79,38 +117,55 @@ impl UnitGroup {
         mounts.map(|unit| unit.mount_point.clone()).collect()
     }
 
-    /// Starts the unit of [`Job::Runs`], reports its states, and returns the reason when it has
-    /// ended or fails. If this future is dropped, the units keep running.
-    pub(crate) async fn run(&self, report: impl Fn(&str)) -> String {
-        let mut changes = UnitChanges::new();
-        let failed_before: Vec<String> = essential(&self.seen.borrow())
+    /// Starts the named units, calls `started`, reports their states, and returns when one of them
+    /// has ended or failed. If this future is dropped, the units keep running.
+    pub(crate) async fn run(&self, started: impl Fn(), report: impl Fn(&str)) -> StopCause {
+        let (mut changes, count) = (UnitChanges::new(), self.named().len());
+        let failed_before: Vec<String> = essential(&self.seen.borrow(), count)
             .filter(|unit| unit.has_failed() || unit.restarts > 0)
             .map(|unit| unit.id.clone())
             .collect();
         if !failed_before.is_empty() {
             systemctl::reset_failed(&failed_before).await;
         }
-        let has_started = match systemctl::start(self.name()).await {
-            Ok(has_started) => has_started,
-            Err(error) => return format!("cannot run systemctl: {error}"),
-        };
+        // The last unit whose start was ordered, and whether that has succeeded.
+        let (mut last, mut has_started) = (0, None);
         let mut reported = String::new();
         loop {
+            if has_started.is_none() {
+                has_started = match systemctl::start(&self.named()[last]).await {
+                    Ok(has_started) => Some(has_started),
+                    Err(error) => return failed(format!("cannot run systemctl: {error}")),
+                };
+            }
             let units = self.read_states().await.unwrap_or_default();
-            if let Some(first) = units.first().filter(|first| first.is_at_rest()) {
-                return first.end(has_started);
+            let ordered = &units[..units.len().min(last + 1)];
+            if let Some(at) = ordered.iter().position(UnitState::is_at_rest) {
+                let has_started = at < last || has_started == Some(true);
+                let has_failed = !has_started || !units[at].has_succeeded();
+                return StopCause { text: units[at].end(has_started), has_failed };
             }
-            if let Some(reason) = essential(&units).find_map(failure) {
-                return reason;
+            if let Some(reason) = essential(&units, ordered.len()).find_map(failure) {
+                return failed(reason);
             }
-            let line = units.first().map_or("systemd does not answer".to_owned(), UnitState::line);
+            if units.get(last).is_some_and(UnitState::is_active) {
+                if last + 1 < count {
+                    (last, has_started) = (last + 1, None);
+                    continue;
+                }
+                started();
+            }
+            let lines: Vec<String> = ordered.iter().map(UnitState::line).collect();
+            let line =
+                if lines.is_empty() { "systemd does not answer".into() } else { lines.join(", ") };
             if line != reported {
                 report(&line);
                 reported = line;
             }
-            match units.first() {
-                Some(first) if !first.has_job => changes.next().await,
-                _ => timeout(LOOK_OFTEN, changes.next()).await.unwrap_or(()),
+            if !ordered.is_empty() && ordered.iter().all(|unit| !unit.has_job) {
+                changes.next().await;
+            } else {
+                timeout(LOOK_OFTEN, changes.next()).await.unwrap_or(());
             }
         }
     }
@@ -143,24 +198,34 @@ impl UnitGroup {
     /// to systemd would not do: it would leave the service of a timer running, and would also stop
     /// the unit of this process, if that is a part of the first one.
     pub(crate) async fn stop(&self) {
+        let mut busy_since = None;
         loop {
             if let Some(units) = self.read_states().await {
                 let next = next_to_stop(&units);
                 if next.is_empty() {
                     return;
                 }
+                let has_only_mounts = next.iter().all(|unit| unit.kind() == "mount");
+                let points = next.iter().map(|unit| unit.mount_point.clone()).collect();
                 if stop_some(next).await {
                     continue;
+                }
+                if has_only_mounts
+                    && matches!(self.job, Job::Service { .. })
+                    && busy_since.get_or_insert_with(Instant::now).elapsed() >= BUSY_MOUNT_GRACE
+                {
+                    // If the search has panicked, the next one follows.
+                    let _ = kill_users(points).await;
                 }
             }
             sleep(STOP_AGAIN_AFTER).await;
         }
     }
 
-    /// Returns the present states, with that of [`Job::Runs`] first. Returns `None` if systemd does
+    /// Returns the present states, with those of the named units first. Returns `None` if systemd does
     /// not answer.
     async fn read_states(&self) -> Option<Vec<UnitState>> {
-        let mut asked = vec![self.name().to_owned()];
+        let mut asked = self.named().to_vec();
         let mut found: Vec<UnitState> = Vec::new();
         while found.len() < asked.len() {
             let states = systemctl::show(&asked[found.len()..]).await?;
@@ -174,6 +239,10 @@ impl UnitGroup {
             }
             found.extend(states);
         }
+        for at in 1..self.named().len() {
+            let earlier: Vec<String> = found[..at].iter().map(|unit| unit.id.clone()).collect();
+            found[at].after.extend(earlier);
+        }
         if let Job::Is(_) = self.job {
             found.remove(0);
         }
@@ -183,10 +252,16 @@ impl UnitGroup {
     }
 }
 
-/// Returns the units whose failure moves all to another host: the first one, and those that start
-/// and stop with it.
-fn essential(units: &[UnitState]) -> impl Iterator<Item = &UnitState> {
-    units.iter().filter(|unit| unit.id == units[0].id || units[0].wants.contains(&unit.id))
+/// Returns the units whose failure moves all to another host: the first `named` ones, and those
+/// that start and stop with them.
+fn essential(units: &[UnitState], named: usize) -> impl Iterator<Item = &UnitState> {
+    units.iter().filter(move |unit| {
+        units.iter().take(named).any(|it| it.id == unit.id || it.wants.contains(&unit.id))
+    })
+}
+
+pub(super) fn failed(text: String) -> StopCause {
+    StopCause { text, has_failed: true }
 }
 
 fn failure(unit: &UnitState) -> Option<String> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 
+use super::fence::{Fence, PendingReset};
 use super::group::UnitGroup;
 use super::{mounts, systemctl};
 use crate::support::terminal::print_note;
@@ -19,21 +20,30 @@ pub(super) struct Killer {
     last: Option<Instant>,
     /// The search for the users of mounts. They may fork, so each search is followed by the next.
     search: Option<JoinHandle<()>>,
+    reset: Option<PendingReset>,
 }
 
 impl Killer {
     /// Sends SIGKILL to the processes of the units, and to those that use one of their mounts.
     pub(super) fn kill(&mut self, units: &UnitGroup) {
+        if units.fence() == Fence::Reboot {
+            self.reset.get_or_insert_with(|| PendingReset::begin(&units.running_names()));
+        }
         let (services, points) = (units.with_processes(), units.mount_points());
         if !services.is_empty() && self.last.is_none_or(|at| at.elapsed() >= KILL_AGAIN_AFTER) {
             self.last = Some(Instant::now());
             tokio::spawn(systemctl::kill(services));
         }
         if !points.is_empty() && self.search.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.search = Some(spawn_blocking(move || {
-                let reports: Vec<_> = points.iter().flat_map(|it| mounts::kill_users(it)).collect();
-                reports.iter().for_each(|line| print_note(line));
-            }));
+            self.search = Some(kill_users(points));
         }
     }
+}
+
+/// Kills the processes that use these mounts, in the background.
+pub(super) fn kill_users(points: Vec<String>) -> JoinHandle<()> {
+    spawn_blocking(move || {
+        let reports: Vec<_> = points.iter().flat_map(|it| mounts::kill_users(it)).collect();
+        reports.iter().for_each(|line| print_note(line));
+    })
 }

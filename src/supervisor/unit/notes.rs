@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,10 @@ pub(crate) struct RuntimeDir(Option<PathBuf>);
 impl RuntimeDir {
     pub(crate) fn new(directory: Option<PathBuf>) -> Self {
         Self(directory)
+    }
+
+    pub(crate) fn path(&self) -> Option<&Path> {
+        self.0.as_deref()
     }
 
     pub(crate) fn read(&self) -> io::Result<Option<UnitNote>> {

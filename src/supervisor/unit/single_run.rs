@@ -49,7 +49,7 @@ impl<'a> UnitRun<'a> {
 
 impl Work for UnitRun<'_> {
     fn kind(&self) -> WorkKind {
-        WorkKind::Units(self.units.stop_time())
+        self.units.kind()
     }
 
     fn inform_guard(&mut self, hold: &Hold) {
@@ -82,9 +82,9 @@ async fn run_to_end(units: &UnitGroup, reporter: &Reporter) -> io::Result<u8> {
         reporter.print_note(&line);
     }
     let mut changes = UnitChanges::new();
-    let has_started = systemctl::start(units.name()).await?;
+    let has_started = systemctl::start(&units.name()).await?;
     let state = loop {
-        let states = systemctl::show(&[units.name().to_owned()]).await.unwrap_or_default();
+        let states = systemctl::show(&[units.name()]).await.unwrap_or_default();
         match states.into_iter().next() {
             // With `RemainAfterExit=`, a service stays active.
             Some(state) if state.is_at_rest() || state.sub_state == "exited" => break state,

@@ -80,6 +80,15 @@ impl UnitState {
         !matches!(&*self.active_state, "inactive" | "failed")
     }
 
+    pub(crate) fn is_active(&self) -> bool {
+        matches!(&*self.active_state, "active" | "reloading")
+    }
+
+    /// Returns true if a unit that was started has ended without an error.
+    pub(crate) fn has_succeeded(&self) -> bool {
+        self.result == "success" && self.load_error.is_none()
+    }
+
     pub(crate) fn has_failed(&self) -> bool {
         !self.has_job && self.active_state == "failed"
     }

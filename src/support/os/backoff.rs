@@ -17,7 +17,7 @@ impl Backoff {
 
     /// Returns the pause before the next attempt.
     pub fn pause(&mut self) -> Duration {
-        let doubled = (self.next * 2).min(self.longest);
+        let doubled = self.next.saturating_mul(2).min(self.longest);
         std::mem::replace(&mut self.next, doubled)
     }
 }

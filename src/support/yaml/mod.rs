@@ -14,5 +14,5 @@ pub mod values;
 
 pub use document::{load, parse};
 pub use report::{ConfigError, Finding};
-pub use section::{Report, Section, Setting, found, invalid, path, read_text};
+pub use section::{Report, Section, Setting, found, invalid, path, read_text, read_texts};
 pub use source::{Node, NodeIndex, Value};

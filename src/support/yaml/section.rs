@@ -239,6 +239,36 @@ pub fn read_text<T>(
     }
 }
 
+/// Reads a list of one to `most` texts.
+pub fn read_texts<T>(
+    name: &str,
+    node: &Node,
+    report: &mut Report,
+    most: usize,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Option<Vec<T>> {
+    let items = match &node.value {
+        Value::List(items) if (1..=most).contains(&items.len()) => items,
+        Value::List(items) => {
+            let text = format!("`{name}` has {} texts; it may have 1 to {most}", items.len());
+            report.errors.push((node.at, text));
+            return None;
+        }
+        other => {
+            let text = format!("`{name}` must be a list of texts; found {}", found(other));
+            report.errors.push((node.at, text));
+            return None;
+        }
+    };
+    let item = format!("each of {name}");
+    let parsed = items.iter().map(|node| match read_text(&item, node, report, &parse) {
+        Setting::Given(_, value) => Some(value),
+        Setting::Absent | Setting::Bad => None,
+    });
+    // All items are read, so that one run reports all mistakes.
+    parsed.collect::<Vec<_>>().into_iter().collect()
+}
+
 pub fn invalid<T>(path: &str, node: &Node, expected: &str, report: &mut Report) -> Setting<T> {
     let found = found(&node.value);
     report.errors.push((node.at, format!("`{path}` must be {expected}; found {found}")));

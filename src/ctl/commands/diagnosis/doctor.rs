@@ -14,7 +14,8 @@ use tokio::time::timeout;
 
 use super::findings::{Check, Facts, Finding, findings};
 use crate::client::{
-    Client, ClusterAnswer, ClusterMemberView, Code, Error, MemberRole, NodeState, StatusAnswer,
+    Client, ClusterAnswer, ClusterMemberView, Code, Error, MemberRole, NodeState, ReadOptions,
+    StatusAnswer,
 };
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
@@ -93,7 +94,12 @@ pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Fail
         Err(error) => return Err(error.into()),
     };
     let check = if cluster.is_err() { Some(check(&config.path).await) } else { None };
-    Ok(Facts { cluster, check })
+    // A daemon that starts, or is of an older version, has no list.
+    let services = match &cluster {
+        Ok(_) => client.services(&ReadOptions::local()).await.ok(),
+        Err(_) => None,
+    };
+    Ok(Facts { cluster, check, services: services.map(|all| all.services).unwrap_or_default() })
 }
 
 /// Returns the answer of a cluster of which only one member is known.

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::client::{ClusterAnswer, ClusterMemberView, DurationText, MemberRole, StatusAnswer};
+use crate::client::{
+    ClusterAnswer, ClusterMemberView, DurationText, MemberRole, ServiceProblemCode, ServiceView,
+    StatusAnswer,
+};
 use crate::support::terminal::escaped;
 
 /// Clocks that differ by less than this are not reported. A member has three seconds to answer, so
@@ -29,6 +32,8 @@ pub(crate) struct Facts {
     pub(crate) cluster: Result<ClusterAnswer, String>,
     /// The result of `quorumd check`, which runs only while the daemon does not answer.
     pub(crate) check: Option<Check>,
+    /// Everything that should run, as far as the daemon of this host knows.
+    pub(crate) services: Vec<ServiceView>,
 }
 
 /// The result of `quorumd check`.
@@ -78,6 +83,7 @@ const RULES: &[Rule] = &[
     versions,
     slow_disks,
     health,
+    services,
 ];
 
 /// Returns all problems in the facts. A healthy cluster has none.
@@ -228,6 +234,26 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
     cluster.members.iter().filter_map(finding).collect()
 }
 
+fn services(facts: &Facts) -> Vec<Finding> {
+    let finding = |view: &ServiceView| {
+        let (problem, id) = (view.problem.as_ref()?, escaped(view.id().to_string().as_bytes()));
+        let why = match problem.code {
+            ServiceProblemCode::Down => "this is an outage",
+            ServiceProblemCode::NoStandby => "if its host fails, it will run nowhere",
+            _ => "its work is not being done",
+        };
+        let is_plain = id.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_./@".contains(&it));
+        let word = if is_plain { id.clone() } else { format!("'{}'", id.replace('\'', r"'\''")) };
+        Some(Finding {
+            what: format!("{id}: {}", escaped(problem.detail.as_bytes())),
+            why: format!("{why}, unless it is gone for good (`quorumctl services remove`)"),
+            command: format!("quorumctl services {word}"),
+            hosts: Vec::new(),
+        })
+    };
+    facts.services.iter().filter_map(finding).collect()
+}
+
 /// Reports daemons that have just started and still lack connections. A daemon that fails again and
 /// again always looks like this.
 fn restarts(facts: &Facts) -> Vec<Finding> {
@@ -369,7 +395,7 @@ mod tests {
     fn after(change: impl FnOnce(&mut [ClusterMemberView])) -> Vec<Finding> {
         let mut cluster = healthy();
         change(&mut cluster.members);
-        findings(&Facts { cluster: Ok(cluster), check: None })
+        findings(&Facts { cluster: Ok(cluster), check: None, services: Vec::new() })
     }
 
     fn status(member: &mut ClusterMemberView) -> &mut StatusAnswer {
@@ -501,7 +527,11 @@ mod tests {
         let check = |can_start, lines: &[&str]| {
             let lines = lines.iter().map(|line| (*line).to_owned()).collect();
             let check = Check { command: "quorumd check".to_owned(), can_start, lines };
-            findings(&Facts { cluster: Err("refused".to_owned()), check: Some(check) })
+            findings(&Facts {
+                cluster: Err("refused".to_owned()),
+                check: Some(check),
+                services: Vec::new(),
+            })
         };
         only(
             &check(true, &[]),

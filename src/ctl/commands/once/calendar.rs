@@ -28,7 +28,7 @@ type Values = BTreeSet<i16>;
 
 /// A set of dates and times on a wall clock.
 #[derive(Clone, Debug)]
-pub(super) struct Calendar {
+pub(crate) struct Calendar {
     /// Monday is 0.
     weekdays: Values,
     years: Values,

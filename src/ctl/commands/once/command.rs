@@ -123,7 +123,7 @@ fn interval(text: &str) -> Result<Duration, String> {
     Ok(interval)
 }
 
-async fn calendars_of(timer: &str) -> Result<Vec<Calendar>, Failure> {
+pub(crate) async fn calendars_of(timer: &str) -> Result<Vec<Calendar>, Failure> {
     let failed = |why: &str| Failure::new(FAILED, format!("cannot ask systemd for {timer}: {why}"));
     let question = ["systemctl", "show", "--value", "--property=TimersCalendar", "--", timer];
     let response = output_of(&question).await.map_err(|error| failed(&error.to_string()))?;

@@ -8,6 +8,7 @@ use jiff::tz::TimeZone;
 use tokio::time::sleep;
 
 use super::calendar::time_zone;
+use super::listed::ListedRun;
 use super::runs::{CLOCK_DIFFERENCE_MAX, Decision, Guarantee, Moment, Run, Runs, State, Store};
 use super::schedule::Schedule;
 use crate::base::JOB_KEY_PREFIX;
@@ -55,26 +56,34 @@ impl Job<'_> {
         let started = Timestamp::now();
         let begin =
             retry_unavailable(self.retry_for, async || self.begin(&hold, called, started).await);
-        let result = match (single.unless_signalled(begin).await, &self.program) {
+        let (begun, listed) = match single.unless_signalled(begin).await {
+            Ok(Some((run, runs))) => (Ok(Some(run)), Some(ListedRun::begin(self, runs))),
+            other => (other.map(|_| None), None),
+        };
+        let mut state = State::Skipped;
+        let result = match (begun, &self.program) {
             (Ok(Some(run)), Some(program)) if run.state == State::Running => {
                 let since = Instant::now();
                 let due = run.due.to_string();
                 let end;
                 (hold, end) = single.run(hold, program, ("QUORUMD_DUE", due)).await?;
-                let state = match end.is_interrupted {
+                state = match end.is_interrupted {
                     true => State::Interrupted,
                     false => State::Exited { status: end.status },
                 };
                 let duration_ms = since.elapsed().as_millis().try_into().ok();
                 self.finish(Run { state, duration_ms, ..run }).await.map(|()| end.status)
             }
-            (Ok(Some(Run { due, .. })), Some(_)) => Err(Failure::new(
-                FAILED,
-                format!(
-                    "skipped {due}: after a restored backup or a wrong clock, nobody knows whether \
+            (Ok(Some(Run { due, .. })), Some(_)) => {
+                state = State::Interrupted;
+                Err(Failure::new(
+                    FAILED,
+                    format!(
+                        "skipped {due}: after a restored backup or a wrong clock, nobody knows whether \
                      the job has run for this time; if not, run its command by hand"
-                ),
-            )),
+                    ),
+                ))
+            }
             (Ok(run), _) => {
                 let skipped = run.map(|run| format!("skipped {}", run.due));
                 note_on_terminal(
@@ -84,7 +93,11 @@ impl Job<'_> {
             }
             (Err(failure), _) => Err(failure),
         };
-        single.release(hold).await;
+        let cause = match listed {
+            Some(listed) => listed.end(state).await,
+            None => None,
+        };
+        single.release(hold, cause).await;
         result
     }
 
@@ -112,25 +125,26 @@ impl Job<'_> {
         Ok(None)
     }
 
-    /// Returns the description of the pause that keeps the job from running, if there is one. A
-    /// pause may name the job or its lock.
+    /// Returns the description of the pause or the drain that keeps the job from running here, if
+    /// there is one. A pause may name the job or its lock.
     async fn pause(&self) -> Result<Option<String>, Failure> {
         let names = [self.key.name.slice(JOB_KEY_PREFIX.len()..), self.key.name.clone()];
-        for name in names.into_iter().filter(|_| self.program.is_some()) {
-            if let Some(pause) = Requirement::NotPaused(name).unmet(&self.session.client).await? {
-                return Ok(Some(pause));
+        let all = names.into_iter().map(Requirement::NotPaused).chain([Requirement::NotDrained]);
+        for requirement in all.filter(|_| self.program.is_some()) {
+            if let Some(reason) = requirement.unmet(&self.session.client).await? {
+                return Ok(Some(reason));
             }
         }
         Ok(None)
     }
 
-    /// Records the run that is due, and returns it. `started` is when `hold` began.
+    /// Records the run that is due, and returns it with all runs. `started` is when `hold` began.
     async fn begin(
         &self,
         hold: &Hold,
         called: Timestamp,
         started: Timestamp,
-    ) -> Result<Option<Run>, Failure> {
+    ) -> Result<Option<(Run, Runs)>, Failure> {
         // The job may have been paused while this start waited for the lock.
         if self.pause().await?.is_some() {
             return Ok(None);
@@ -147,7 +161,7 @@ impl Job<'_> {
             if let Some(own) =
                 runs.runs.iter().find(|it| (it.token, it.started) == (token, started))
             {
-                return Ok(Some(own.clone()));
+                return Ok(Some((own.clone(), runs.clone())));
             }
             let zone = self.zone(runs)?;
             // `called` is the later one if the clock was corrected during the wait.
@@ -165,7 +179,7 @@ impl Job<'_> {
             let run = Run { due, node, token, started, duration_ms: None, state };
             runs.record(run.clone());
             (runs.store, runs.time_zone) = (Some(store), zone.iana_name().map(str::to_owned));
-            Ok(Some(run))
+            Ok(Some((run, runs.clone())))
         };
         self.key.update(change).await?
     }
@@ -197,7 +211,7 @@ impl Job<'_> {
         }
     }
 
-    fn zone(&self, runs: &Runs) -> Result<TimeZone, Failure> {
+    pub(super) fn zone(&self, runs: &Runs) -> Result<TimeZone, Failure> {
         match (&self.time_zone, &runs.time_zone) {
             (Some(zone), _) => Ok(zone.clone()),
             (None, Some(name)) => time_zone(name).map_err(|why| Failure::new(FAILED, why)),

@@ -10,6 +10,7 @@ mod calendar;
 mod command;
 mod history;
 mod job;
+mod listed;
 mod runs;
 mod schedule;
 
@@ -18,4 +19,5 @@ mod calendar_test;
 #[cfg(test)]
 mod model_test;
 
-pub(crate) use command::Once;
+pub(crate) use command::{Once, calendars_of};
+pub(crate) use schedule::Schedule;

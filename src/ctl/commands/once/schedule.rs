@@ -14,10 +14,13 @@ use super::calendar::Calendar;
 /// Intervals count from here. It is a Monday, so that `7d` is a week of the calendar.
 const ORIGIN: DateTime = date(1970, 1, 5).at(0, 0, 0, 0);
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
+/// A job may be one interval late before it is overdue, within these bounds.
+const SLACK_MIN: SignedDuration = SignedDuration::from_secs(5);
+const SLACK_MAX: SignedDuration = SignedDuration::from_mins(15);
 
 /// The times at which a job is due.
 #[derive(Clone, Debug)]
-pub(super) enum Schedule {
+pub(crate) enum Schedule {
     Calendars(Vec<Calendar>),
     Every(Duration),
 }
@@ -41,6 +44,35 @@ impl Schedule {
                 first_reached(round_down(highest_shown(now, zone)?, *interval)?, zone)
             }
         }
+    }
+
+    /// Returns the first due time after `now`, to the second, unless it is years away.
+    fn next_due(&self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+        let is_due_by = |second| {
+            let last = Timestamp::from_second(second).ok().and_then(|at| self.last_due(at, zone));
+            last.is_some_and(|last| last > now)
+        };
+        let mut before = now.as_second();
+        let mut after = (0..29).map(|power| before + (1 << power)).find(|at| is_due_by(*at))?;
+        while after - before > 1 {
+            let middle = before.midpoint(after);
+            *(if is_due_by(middle) { &mut after } else { &mut before }) = middle;
+        }
+        Timestamp::from_second(after).ok()
+    }
+
+    /// Returns when a job that has run at `now` is overdue, in milliseconds since 1970. Its starts
+    /// may come `late` after its due times, as when cron starts a daily job at three.
+    pub(crate) fn overdue_at_ms(
+        &self,
+        now: Timestamp,
+        late: SignedDuration,
+        zone: &TimeZone,
+    ) -> Option<u64> {
+        let next = self.next_due(now, zone)?;
+        let interval = self.last_due(now, zone).map_or(SLACK_MAX, |last| next.duration_since(last));
+        let slack = late.max(SignedDuration::ZERO) + interval.clamp(SLACK_MIN, SLACK_MAX);
+        next.checked_add(slack).ok()?.as_millisecond().try_into().ok()
     }
 }
 
@@ -68,5 +100,29 @@ fn first_reached(time: DateTime, zone: &TimeZone) -> Option<Timestamp> {
     match moments.offset() {
         AmbiguousOffset::Gap { .. } => Some(zone.following(earlier).next()?.timestamp()),
         _ => Some(earlier),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_is_overdue_a_little_after_its_next_usual_start() {
+        let weekdays = || Schedule::Calendars(vec!["Mon..Fri 02:30".parse().unwrap()]);
+        for (schedule, late_hours, wanted) in [
+            (Schedule::Every(Duration::from_mins(1)), 0, "2026-12-25T10:02:00Z"),
+            (Schedule::Every(Duration::from_hours(24)), 3, "2026-12-26T03:15:00Z"),
+            (weekdays(), 0, "2026-12-28T02:45:00Z"),
+        ] {
+            let friday = "2026-12-25T10:00:20.5Z".parse().unwrap();
+            let at = schedule.overdue_at_ms(
+                friday,
+                SignedDuration::from_hours(late_hours),
+                &TimeZone::UTC,
+            );
+            let at = Timestamp::from_millisecond(at.unwrap().cast_signed()).unwrap();
+            assert_eq!(at.to_string(), wanted);
+        }
     }
 }

@@ -269,6 +269,7 @@ fn adds_data(operation: &Operation, counts: fn(&[u8]) -> bool) -> bool {
         | Operation::RaiseFormat { .. }
         | Operation::Release { .. }
         | Operation::RevokeLeases { .. }
+        | Operation::RevokeWithCause { .. }
         | Operation::StartEpoch { .. }
         | Operation::Withdraw { .. } => false,
     }

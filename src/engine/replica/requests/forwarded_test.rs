@@ -71,6 +71,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
             named.extend([lease, lease]);
         }
         Operation::BindLease { lease: named, .. }
+        | Operation::RevokeWithCause { lease: named, .. }
         | Operation::GrantChosenLease { id: named, .. } => *named = lease,
         Operation::ExpireLeases { term, leases: named } => {
             *term = machine.applied_term();

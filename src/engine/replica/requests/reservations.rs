@@ -5,7 +5,7 @@
 //!
 //! - Only the state machine writes the keys of places in queues.
 //! - Only voters administer the cluster. Learners run on many hosts that are less protected.
-//! - Each node may report on its own certificate.
+//! - Each node may report on its own certificate and its own services.
 //!
 //! A reservation *reserves* names for nodes: other nodes may not change them. Names without a
 //! reservation are free for all nodes, so an incomplete reservation locks nobody out. A node is
@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 
-use crate::base::{KeyRange, NamePattern, NodeId, Term, limits};
+use crate::base::{KeyRange, LeaseId, NamePattern, NodeId, SERVICE_REPORT_PREFIX, Term, limits};
 use crate::engine::state::{
     Bind, Lease, Operation, QueueKind, QueueName, RangeContent, RangeQuery, Selection,
     StateMachine, Txn, TxnOperation, parse_queue_key,
@@ -69,6 +69,8 @@ enum Permission {
     Never,
     /// Writing the record that the node of this name keeps about itself.
     Report(Bytes),
+    /// Writing what the node of this name reports on a service. Administrators remove such reports.
+    ServiceReport(Bytes),
     Write(KeyRange),
 }
 
@@ -130,6 +132,10 @@ impl Reservations {
             Permission::Lock(name) => self.is_free(origin, &one(name), |it| &it.lock),
             Permission::Never => false,
             Permission::Report(name) => origin.name.is_some_and(|own| own.as_bytes() == name),
+            Permission::ServiceReport(name) => {
+                self.allows(origin, &Permission::Report(name.clone()))
+                    || self.allow_administration(origin)
+            }
             Permission::Write(range) => self.is_free(origin, range, |it| &it.write),
         }
     }
@@ -190,19 +196,23 @@ fn needed_permissions(
         | Operation::Withdraw { queue: name, .. } => {
             vec![queue(name)]
         }
-        Operation::RevokeLeases { leases, .. } => {
-            let all = leases.iter().filter_map(|&lease| machine.lease(lease));
-            let others = all.filter(|lease| lease.node != origin.node);
-            let ended = |lease: &Lease| match lease.bind {
-                // Revoking a host lease revokes all leases of that host. Only a leader does that,
-                // after the host was removed.
-                Bind::Node | Bind::Restart if !origin.leads => vec![Permission::Never],
-                _ => lease.keys.iter().map(ended).collect(),
-            };
-            others.flat_map(ended).collect()
-        }
+        Operation::RevokeLeases { leases, .. } => revoked(origin, leases, machine),
+        Operation::RevokeWithCause { lease, .. } => revoked(origin, &[*lease], machine),
         Operation::Txn(txn) => written(txn),
     }
+}
+
+/// Returns the permissions for everything that ends with the leases of other nodes.
+fn revoked(origin: Origin<'_>, leases: &[LeaseId], machine: &StateMachine) -> Vec<Permission> {
+    let all = leases.iter().filter_map(|&lease| machine.lease(lease));
+    let others = all.filter(|lease| lease.node != origin.node);
+    let ended = |lease: &Lease| match lease.bind {
+        // Revoking a host lease revokes all leases of that host. Only a leader does that, after the
+        // host was removed.
+        Bind::Node | Bind::Restart if !origin.leads => vec![Permission::Never],
+        _ => lease.keys.iter().map(ended).collect(),
+    };
+    others.flat_map(ended).collect()
 }
 
 /// Returns the permissions for the writes of both lists.
@@ -256,6 +266,12 @@ fn write(range: &KeyRange) -> Permission {
         && let Some(node) = REPORTS.iter().find_map(|prefix| key.strip_prefix(*prefix))
     {
         return Permission::Report(key.slice_ref(node));
+    }
+    if let KeyRange::Key(key) = range
+        && let Some(rest) = key.strip_prefix(SERVICE_REPORT_PREFIX.as_bytes())
+        && let Some(end) = rest.iter().position(|byte| *byte == b'/')
+    {
+        return Permission::ServiceReport(key.slice_ref(&rest[..end]));
     }
     if range.has_reserved() { Permission::Admin } else { Permission::Write(range.clone()) }
 }

@@ -39,6 +39,7 @@ impl Author {
             Operation::Release { by, .. } | Operation::RevokeLeases { by, .. } => {
                 (Cause::LeaseEnded, by)
             }
+            Operation::RevokeWithCause { by, .. } => (Cause::LeaseEnded, Some(by)),
             Operation::AdoptLeases { .. }
             | Operation::CancelWait { .. }
             | Operation::NodeBooted

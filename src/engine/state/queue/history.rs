@@ -30,6 +30,8 @@ pub struct Hold {
     pub since: WallMillis,
     /// The end. `None` while the place holds.
     pub end: Option<HoldEnd>,
+    /// Why the holder has released it, in the holder's words. Format 3.
+    pub cause: String,
 }
 
 /// The end of a hold.
@@ -58,6 +60,8 @@ pub enum EndReason {
     Exited,
     /// The caller has not sent keepalives for its lease.
     Expired,
+    /// The holder has released the place because its work has failed. Format 3.
+    Failed,
     /// The node of the holder has not kept its leases alive: it was down or disconnected.
     NodeLost,
     /// The daemon was restarted, and the lease was bound to a connection.
@@ -85,7 +89,8 @@ impl EndCause {
             Operation::ExpireLeases { .. } => Self::Expiry,
             Operation::NodeBooted => Self::Boot,
             Operation::Release { by: Some(uid), .. }
-            | Operation::RevokeLeases { by: Some(uid), .. } => {
+            | Operation::RevokeLeases { by: Some(uid), .. }
+            | Operation::RevokeWithCause { by: uid, .. } => {
                 Self::Request { node: command.request.node, uid: *uid }
             }
             _ => Self::Exit,
@@ -187,6 +192,7 @@ impl StateMachine {
             info: lease.info.clone(),
             since: effects.wall.unwrap_or(self.wall),
             end: None,
+            cause: String::new(),
         };
         effects.holds.insert(token);
         self.store_hold(hold);
@@ -212,6 +218,13 @@ impl StateMachine {
             }
             reason => reason,
         });
+        let reason = match (reason, &effects.stated_end) {
+            (EndReason::Released, Some((stated, cause))) => {
+                hold.cause.clone_from(cause);
+                *stated
+            }
+            _ => reason,
+        };
         let (at, log_time) = (effects.wall.unwrap_or(self.wall), effects.wall.map(|_| self.wall));
         hold.end = Some(HoldEnd { at, reason, log_time });
         let queue = hold.queue.clone();

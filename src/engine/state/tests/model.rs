@@ -212,7 +212,9 @@ impl Model {
                 }
             }
             Operation::Release { queue, token, .. } => self.release(queue, *token)?,
-            Operation::Withdraw { .. } => unreachable!("scripts and the simulator cover it"),
+            Operation::RevokeWithCause { .. } | Operation::Withdraw { .. } => {
+                unreachable!("scripts and the simulator cover it")
+            }
             Operation::RevokeLeases { leases, .. } => self.revoke(leases)?,
             Operation::Txn(txn) => self.txn(txn)?,
         })

@@ -154,6 +154,11 @@ impl Runner {
             "txn" => Operation::Txn(self.txn(args)?),
             "grant" => Operation::GrantLease(new_lease(args)?),
             "revoke" => Operation::RevokeLeases { by: take(args, "by")?, leases: leases(args)? },
+            "fail" | "finish" => {
+                let (by, has_failed) = (take(args, "by")?.unwrap_or(0), name == "fail");
+                let lease = lease_id(&next::<String>(args)?)?;
+                Operation::RevokeWithCause { lease, by, cause: next(args)?, has_failed }
+            }
             "expire" => {
                 let term = take(args, "term")?.map_or(self.term, Term);
                 let mut leases = Vec::new();
@@ -390,7 +395,8 @@ impl Runner {
                     write!(text, "token {token} of user {uid} on node {node} since {}", since.0)?;
                     match hold.end {
                         Some(HoldEnd { at, reason, .. }) => {
-                            writeln!(text, " until {}: {reason:?}", at.0)?
+                            let end = format!("{reason:?} {}", hold.cause);
+                            writeln!(text, " until {}: {}", at.0, end.trim_end())?
                         }
                         None => writeln!(text)?,
                     }

@@ -15,7 +15,7 @@ use super::stream::Body;
 use crate::server::api::shared::context::Context;
 use crate::server::api::{
     access, backup, barrier, ca, cluster, election, health, help, key_log, kv, lease, lock,
-    members, metrics, status, tokens, txn, watch,
+    members, metrics, services, status, tokens, txn, watch,
 };
 use crate::server::host::RequiredRight;
 
@@ -86,6 +86,10 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/barriers/{*rest}"          Rules         barrier::get;
     POST   "/v1/barriers/{*rest}"          Rules         barrier::enter;
     DELETE "/v1/barriers/{*rest}"          Rules         barrier::remove_place;
+    GET    "/v1/services"                  Rules         services::list;
+    DELETE "/v1/services/{*rest}"          Administrator services::remove;
+    PUT    "/v1/reports/{*rest}"           Rules         services::put_report;
+    DELETE "/v1/reports/{*rest}"           Rules         services::delete_report;
     GET    "/v1/status"                    Anyone        status::status;
     GET    "/v1/cluster"                   Administrator cluster::cluster;
     GET    "/v1/members"                   Anyone        members::list;

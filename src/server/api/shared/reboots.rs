@@ -29,6 +29,12 @@ impl RebootReport {
         Self { overdue: overdue.cloned().collect(), reboots }
     }
 
+    /// Returns the hosts that have a slot, and are not overdue.
+    pub(crate) fn rebooting(&self) -> impl Iterator<Item = &str> {
+        let in_time = self.reboots.rebooting.iter().filter(|host| !self.overdue.contains(host));
+        in_time.map(|host| host.node.as_str())
+    }
+
     pub(crate) fn add_to(&self, status: &mut StatusAnswer) {
         let Reboots { rebooting, waiting, .. } = &self.reboots;
         status.notes.extend(note("rebooting", "rebooting", rebooting));

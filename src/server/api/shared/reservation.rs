@@ -6,7 +6,10 @@
 use bytes::Bytes;
 
 use super::context::Context;
-use crate::base::{KeyRange, NamePattern, Token, is_reserved_prefix, limits};
+use crate::base::{
+    DRAINED_KEY, KeyRange, MOVE_PREFIX, NamePattern, PAUSE_PREFIX, Token, is_reserved_prefix,
+    limits,
+};
 use crate::client::messages::Reservation;
 use crate::engine::replica::{Origin, Reservations};
 use crate::engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
@@ -21,9 +24,10 @@ pub fn name(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(PREFIX)
 }
 
-/// Refuses keys that callers must not write. Reservations and pauses are allowed.
+/// Refuses keys that callers must not write. Reservations, pauses, moves and drains are allowed.
 pub fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
-    if key.strip_prefix(b"_paused/").is_some_and(|name| !name.is_empty()) {
+    let is_below = |prefix: &str| key.len() > prefix.len() && key.starts_with(prefix.as_bytes());
+    if is_below(PAUSE_PREFIX) || is_below(MOVE_PREFIX) || key == DRAINED_KEY.as_bytes() {
         return context.check_key(key);
     }
     let Some(name) = name(key) else { return context.check_written_key(key) };

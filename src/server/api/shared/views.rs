@@ -73,11 +73,13 @@ pub fn past_holders(view: &View, status: &NodeStatus, queue: &QueueName) -> Vec<
             end: match reason {
                 EndReason::Exited => EndReasonView::Exited,
                 EndReason::Expired => EndReasonView::Expired,
+                EndReason::Failed => EndReasonView::Failed,
                 EndReason::NodeLost => EndReasonView::NodeLost,
                 EndReason::NodeRestarted => EndReasonView::NodeRestarted,
                 EndReason::Released => EndReasonView::Released,
                 EndReason::Revoked { .. } => EndReasonView::Revoked,
             },
+            cause: Some(hold.cause.clone()).filter(|cause| !cause.is_empty()),
             revoked_by: match reason {
                 EndReason::Revoked { node, uid } => {
                     Some(Revoker { node: node_name(status, node), uid })

@@ -1,0 +1,25 @@
+//! The values of the keys that move services and drain hosts. `quorumctl` writes them, supervisors
+//! obey them, and the daemon reads them for the list of services.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::ServiceKind;
+
+/// The hosts that may run no services and jobs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Drained {
+    /// When each of them was drained, in milliseconds since 1970. All hosts share one key, so that
+    /// two drains cannot each rely on the other's host.
+    pub(crate) hosts: BTreeMap<String, u64>,
+}
+
+/// A move in progress. Its key has the lease of `quorumctl move`, and so cannot be left behind.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Move {
+    /// A lock and an election can have the same name.
+    pub(crate) kind: ServiceKind,
+    /// The only host that may run the service meanwhile.
+    pub(crate) to: String,
+}

@@ -1,0 +1,300 @@
+//! The JSON of the list of everything that should run, and of the reports from which it is made.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::PastHolder;
+
+/// Everything that should run in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ServicesAnswer {
+    /// The entries that the caller may read, ordered by kind and name.
+    pub services: Vec<ServiceView>,
+    /// The hosts that are drained.
+    pub drained: Vec<String>,
+    /// True if this node has no leader or has not caught up, so that the list may be out of date.
+    pub stale: bool,
+}
+
+/// A service, a virtual IP, a job, a set of rendered files, or the nightly backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ServiceView {
+    /// How it is set up.
+    pub kind: ServiceKind,
+    /// Its name, which is unique within its kind.
+    pub name: String,
+    /// What it does now.
+    pub state: ServiceState,
+    /// The hosts on which it runs. For a job: the host of its last run.
+    pub hosts: Vec<String>,
+    /// Since when it has this state, in milliseconds since 1970. Null if unknown.
+    pub since_ms: Option<u64>,
+    /// The hosts that can take it over, the next one first.
+    pub standbys: Vec<String>,
+    /// What an operator must attend to. Null if all is well.
+    pub problem: Option<ServiceProblem>,
+    /// What is unusual but intended, such as a pause or a drained standby.
+    pub note: Option<String>,
+    /// All hosts that are set up to run it.
+    pub candidates: Vec<CandidateView>,
+    /// The hosts that ran it before, the newest first.
+    pub history: Vec<PastHolder>,
+}
+
+/// How an entry of the list is set up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ServiceKind {
+    /// With a service file.
+    Service,
+    /// With an address file.
+    Address,
+    /// With `quorumctl elect` or `quorumd-elect@`.
+    Election,
+    /// With `quorumctl lock` or `quorumd-lock@`.
+    Lock,
+    /// With `quorumctl once` or `quorumd-once@`.
+    Job,
+    /// With `quorumd-backup.timer`.
+    Backup,
+    /// With `quorumctl files`.
+    Files,
+    /// A value that this program does not know.
+    #[serde(other)]
+    Unknown,
+}
+
+/// What an entry of the list does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ServiceState {
+    /// It runs, and passes its check if it has one.
+    Running,
+    /// A host starts it.
+    Starting,
+    /// Its host stops it.
+    Stopping,
+    /// It runs on no host.
+    Down,
+    /// It runs on no host because it is paused.
+    Paused,
+    /// The last run of a job has succeeded, or all files are up to date.
+    Ok,
+    /// The last run of a job has failed, or a file cannot be rendered.
+    Failed,
+    /// The last run of a job was stopped, or its host has failed.
+    Interrupted,
+    /// A job should have run again by now.
+    Overdue,
+    /// A value that this program does not know.
+    #[serde(other)]
+    Unknown,
+}
+
+/// Something about a service that an operator must attend to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ServiceProblem {
+    /// The kind of problem.
+    pub code: ServiceProblemCode,
+    /// A description for people.
+    pub detail: String,
+}
+
+/// The kind of a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ServiceProblemCode {
+    /// A service works on no host, and is not paused.
+    Down,
+    /// A service has several candidates, but none of them could take it over.
+    NoStandby,
+    /// A job has failed, or a file cannot be rendered.
+    Failed,
+    /// A job was interrupted.
+    Interrupted,
+    /// A job is overdue.
+    Overdue,
+    /// A value that this program does not know.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A host that is set up to run a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct CandidateView {
+    /// The name of its node.
+    pub host: String,
+    /// What it does about the service.
+    pub state: CandidateState,
+    /// The reason for that, such as the output of a check. May be empty.
+    pub detail: String,
+    /// The last failure of the service on this host. Null if there was none.
+    pub failure: Option<ServiceFailure>,
+}
+
+/// What a host does about a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum CandidateState {
+    /// It runs the service or the job.
+    Running,
+    /// It starts the service.
+    Starting,
+    /// It stops the service.
+    Stopping,
+    /// It is ready to run the service. For jobs and files: its last run has succeeded.
+    Standby,
+    /// It will run the service when it has what the service `follows`.
+    Following,
+    /// It cannot run the service. For jobs and files: its last run has failed.
+    Unfit,
+    /// Its last run of a job was stopped.
+    Interrupted,
+    /// It has shut down a moment ago, or has a reboot slot.
+    Rebooting,
+    /// It is drained.
+    Drained,
+    /// It should be a standby, but is not in the queue: the host or its supervisor is down.
+    Absent,
+    /// A value that this program does not know.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A failure of a service on one host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ServiceFailure {
+    /// When it happened, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// A description for people.
+    pub detail: String,
+}
+
+/// What a supervisor says about its service on this host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ServiceReport {
+    /// What this host does.
+    pub state: CandidateState,
+    /// Since when, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// The reason for the state.
+    #[serde(default)]
+    pub detail: String,
+    /// The last failure. If it is missing, that of the previous report is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<ServiceFailure>,
+    /// The lock or election that the service follows, and whose pause therefore stops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follows: Option<String>,
+    /// When a job is overdue unless it has run again, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overdue_at_ms: Option<u64>,
+}
+
+/// The result of a change of reports.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ReportAnswer {
+    /// The hosts whose reports were changed or removed.
+    pub hosts: Vec<String>,
+}
+
+/// Names an entry of the list. It is written as `KIND/NAME`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ServiceId {
+    /// How the entry is set up.
+    pub kind: ServiceKind,
+    /// Its name.
+    pub name: String,
+}
+
+impl ServiceKind {
+    const ALL: [Self; 7] = [
+        Self::Service,
+        Self::Address,
+        Self::Election,
+        Self::Lock,
+        Self::Job,
+        Self::Backup,
+        Self::Files,
+    ];
+
+    /// Returns true if the entry runs on one host at a time, and fails over.
+    pub fn fails_over(self) -> bool {
+        matches!(self, Self::Service | Self::Address | Self::Election | Self::Lock)
+    }
+
+    /// Returns true if it runs under a lock, and not under an election.
+    pub fn has_lock(self) -> bool {
+        matches!(self, Self::Lock | Self::Job)
+    }
+}
+
+impl ServiceId {
+    /// Parses `KIND/NAME`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (kind, name) = text.split_once('/').filter(|(_, name)| !name.is_empty())?;
+        let kind = ServiceKind::ALL.into_iter().find(|it| it.to_string() == kind)?;
+        Some(Self { kind, name: name.to_owned() })
+    }
+
+    /// Returns the name of the lock or election under which it runs, if there is one.
+    pub fn queue_name(&self) -> Option<String> {
+        match self.kind {
+            ServiceKind::Service | ServiceKind::Address => Some(self.to_string()),
+            ServiceKind::Election | ServiceKind::Lock => Some(self.name.clone()),
+            ServiceKind::Job => Some(format!("{}{}", crate::base::JOB_KEY_PREFIX, self.name)),
+            ServiceKind::Backup | ServiceKind::Files | ServiceKind::Unknown => None,
+        }
+    }
+
+    /// Returns the names by which `quorumctl pause` stops it.
+    pub fn pause_names(&self) -> Vec<String> {
+        let has_short_name = matches!(self.kind, ServiceKind::Service | ServiceKind::Job);
+        has_short_name.then(|| self.name.clone()).into_iter().chain(self.queue_name()).collect()
+    }
+}
+
+impl ServiceView {
+    /// Returns its kind and its name.
+    pub fn id(&self) -> ServiceId {
+        ServiceId { kind: self.kind, name: self.name.clone() }
+    }
+
+    /// Returns the newest failure on any host, and that host.
+    pub fn last_failure(&self) -> Option<(&str, &ServiceFailure)> {
+        let all = self.candidates.iter().filter_map(|it| Some((&*it.host, it.failure.as_ref()?)));
+        all.max_by_key(|(_, failure)| failure.at_ms)
+    }
+}
+
+impl fmt::Display for ServiceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.kind, self.name)
+    }
+}
+
+/// Displays each enum as the word that its JSON has.
+macro_rules! display_as_json {
+    ($($name:ident)*) => {$(
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.serialize(f)
+            }
+        }
+    )*};
+}
+
+display_as_json!(CandidateState ServiceKind ServiceProblemCode ServiceState);

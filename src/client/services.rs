@@ -1,0 +1,37 @@
+//! Requests about the list of everything that should run.
+
+use hyper::Method;
+
+use super::call::{Call, Client, ReadOptions};
+use super::error::Error;
+use super::messages::{ReportAnswer, ServiceId, ServiceReport, ServicesAnswer};
+
+impl Client {
+    /// Returns all services, virtual IPs, jobs and file sets that this user may read.
+    pub async fn services(&self, options: &ReadOptions) -> Result<ServicesAnswer, Error> {
+        self.json(&Call::new(Method::GET, "/v1/services").read(options)).await
+    }
+
+    /// Forgets the hosts that neither run a service nor wait for it. For administrators.
+    pub async fn remove_service(&self, id: &ServiceId) -> Result<ReportAnswer, Error> {
+        self.json(&call(Method::DELETE, "/v1/services/", id)).await
+    }
+
+    /// Says what this host does about a service. An unchanged report costs no write.
+    pub async fn put_report(
+        &self,
+        id: &ServiceId,
+        report: &ServiceReport,
+    ) -> Result<ReportAnswer, Error> {
+        self.json(&call(Method::PUT, "/v1/reports/", id).json(report)?).await
+    }
+
+    /// Says that this host is no longer meant to run a service.
+    pub async fn delete_report(&self, id: &ServiceId) -> Result<ReportAnswer, Error> {
+        self.json(&call(Method::DELETE, "/v1/reports/", id)).await
+    }
+}
+
+fn call(method: Method, path: &str, id: &ServiceId) -> Call {
+    Call::new(method, path).name(id.to_string().as_bytes())
+}

@@ -1,0 +1,172 @@
+//! `quorumctl drain` and `undrain`: empty a host for maintenance, and let it work again.
+
+use std::time::{Duration, SystemTime};
+
+use clap::Args;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::moving::until_standbys_return;
+use super::{LOOK_EVERY, read};
+use crate::base::DRAINED_KEY;
+use crate::client::messages::Drained;
+use crate::client::{Client, MemberRole, ServiceId, ServiceState, ServiceView};
+use crate::ctl::json_key::JsonKey;
+use crate::ctl::session::{Session, duration};
+use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
+use crate::support::os::millis_since_1970;
+use crate::support::terminal::{escaped, print_note};
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The host runs no services and jobs until `quorumctl undrain`, even after a reboot.
+
+Examples:
+  quorumctl drain web1")]
+pub(crate) struct Drain {
+    /// Name of the member
+    host: String,
+    /// How long to wait until its services run elsewhere and its jobs have ended
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "15m")]
+    wait: Duration,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  quorumctl undrain web1")]
+pub(crate) struct Undrain {
+    /// Name of the drained member
+    host: String,
+}
+
+fn key(client: &Client) -> JsonKey<'_> {
+    JsonKey { client, name: DRAINED_KEY.into() }
+}
+
+impl Drain {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let (client, host, begun) = (&session.client, &self.host, Instant::now());
+        let all = read(client).await?.services;
+        if !client.status().await?.members.iter().any(|member| member.name == *host) {
+            let message = format!("{host:?} is not a member: `quorumctl members` lists them");
+            return Err(Failure::new(NOT_FOUND, message));
+        }
+        let now_ms = millis_since_1970(SystemTime::now());
+        let change = |drained: &mut Drained| {
+            let stranded = all.iter().filter(|view| is_stranded(view, host, drained));
+            let stranded: Vec<String> = stranded.map(|view| shown(&view.id())).collect();
+            if stranded.is_empty() {
+                drained.hosts.entry(host.clone()).or_insert(now_ms);
+            }
+            stranded
+        };
+        let stranded = key(client).update(change).await?;
+        if !stranded.is_empty() {
+            let message = format!(
+                "{host} was not drained, because no other host can run {}: repair or undrain a \
+                 standby, or stop the service with `quorumctl pause`",
+                stranded.join(", ")
+            );
+            return Err(Failure::new(CONDITION_FAILED, message));
+        }
+        let (mut moved, mut printed) = (Vec::new(), String::new());
+        note_services_on(host, &all, &mut moved);
+        loop {
+            let reason = match obstacle(client, host, &mut moved).await {
+                Ok(None) => break,
+                Ok(Some(reason)) => reason,
+                Err(failure) if failure.is_transient() => failure.message,
+                Err(failure) => return Err(failure),
+            };
+            if begun.elapsed() >= self.wait {
+                let message = format!("{host} stays drained, but {reason}");
+                return Err(Failure::new(CONDITION_FAILED, message));
+            }
+            if reason != printed {
+                print_note(&format!("waiting: {reason}"));
+                printed = reason;
+            }
+            sleep(LOOK_EVERY).await;
+        }
+        let line = format!("{host} is drained, until `quorumctl undrain {host}`");
+        session.output.print(&json!({ "host": host, "drained": true }), line)?;
+        Ok(SUCCESS)
+    }
+}
+
+/// Returns true if a service runs on `host`, and no host that is not drained could run it instead.
+fn is_stranded(view: &ServiceView, host: &str, drained: &Drained) -> bool {
+    let mut others = view.hosts.iter().chain(&view.standbys).filter(|it| *it != host);
+    view.kind.fails_over()
+        && view.hosts.iter().any(|it| it == host)
+        && !others.any(|it| !drained.hosts.contains_key(it))
+}
+
+fn note_services_on(host: &str, all: &[ServiceView], moved: &mut Vec<ServiceId>) {
+    for view in all.iter().filter(|it| it.kind.fails_over() && it.hosts.iter().any(|it| it == host))
+    {
+        if !moved.contains(&view.id()) {
+            moved.push(view.id());
+        }
+    }
+}
+
+/// Returns what the drain still waits for. Transfers the leadership last, because an election
+/// would delay the services.
+async fn obstacle(
+    client: &Client,
+    host: &str,
+    moved: &mut Vec<ServiceId>,
+) -> Result<Option<String>, Failure> {
+    let all = read(client).await?;
+    if !all.drained.iter().any(|it| it == host) {
+        return Err(Failure::new(CONDITION_FAILED, format!("somebody has undrained {host}")));
+    }
+    note_services_on(host, &all.services, moved);
+    for view in all.services.iter().filter(|view| moved.contains(&view.id())) {
+        let name = shown(&view.id());
+        if view.hosts.iter().any(|it| it == host) {
+            return Ok(Some(format!("{name} has not stopped on {host} yet")));
+        }
+        if !matches!(view.state, ServiceState::Running | ServiceState::Paused) {
+            let failure = view.last_failure().filter(|_| view.problem.is_some());
+            let failure = failure.map(|(on, it)| format!(" (last on {on}: {})", it.detail));
+            let failure = escaped(failure.unwrap_or_default().as_bytes());
+            return Ok(Some(format!("{name} does not run elsewhere yet{failure}")));
+        }
+    }
+    // A job reports its start a moment after it has its lock.
+    for lock in client.locks().await?.locks {
+        if let Some(job) = lock.name.strip_prefix(crate::base::JOB_KEY_PREFIX.as_bytes())
+            && lock.holders.iter().any(|place| place.node.as_deref() == Some(host))
+        {
+            return Ok(Some(format!("job/{} still runs on {host}", escaped(job))));
+        }
+    }
+    let status = client.status().await?;
+    if status.leader.as_deref() == Some(host) {
+        let voters = status.members.iter().filter(|it| it.role == MemberRole::Voter);
+        if voters.count() > 1 {
+            let refused = client.move_leader(None).await.err();
+            return Ok(refused.map(|error| format!("it still leads the cluster: {error}")));
+        }
+    }
+    Ok(None)
+}
+
+fn shown(id: &ServiceId) -> String {
+    escaped(id.to_string().as_bytes())
+}
+
+impl Undrain {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let (client, host) = (&session.client, &self.host);
+        if key(client).update(|drained: &mut Drained| drained.hosts.remove(host)).await?.is_none() {
+            let message = format!("{host:?} is not drained: `quorumctl services` shows what is");
+            return Err(Failure::new(NOT_FOUND, message));
+        }
+        until_standbys_return(client, |_, absent| absent == host).await;
+        let line = format!("{host} may run services and jobs again");
+        session.output.print(&json!({ "host": host, "drained": false }), line)?;
+        Ok(SUCCESS)
+    }
+}

@@ -1,0 +1,187 @@
+//! `quorumctl services`: shows everything that should run, and forgets what is gone for good.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use super::{find, read};
+use crate::client::{ReadOptions, ServiceState, ServiceView, ServicesAnswer};
+use crate::ctl::commands::history::{host_of, reason};
+use crate::ctl::output::table;
+use crate::ctl::session::Session;
+use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use crate::support::os::time_text;
+use crate::support::terminal::escaped;
+
+/// Stands above the tables of a node that is not ready.
+pub(crate) const OUT_OF_DATE: &str =
+    "This node has no leader or has not caught up, so what follows may be out of date.";
+/// Longest list of hosts in one cell.
+const HOSTS_MAX: usize = 4;
+/// Maximum number of characters of a problem in the table. Its whole text is in the details.
+const PROBLEM_CHARS_MAX: usize = 100;
+
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "\
+Examples:
+  quorumctl services
+  quorumctl services db
+  quorumctl services remove job/report")]
+pub(crate) struct Services {
+    /// Show the hosts and the failovers of this entry: NAME, or KIND/NAME
+    name: Option<String>,
+    #[command(subcommand)]
+    command: Option<Remove>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Remove {
+    /// Forget a service or a job that is gone for good, or those of its hosts that are
+    #[command(after_help = "Examples:\n  quorumctl services remove db")]
+    Remove {
+        /// The entry: NAME, or KIND/NAME
+        name: String,
+    },
+}
+
+/// An entry as `services`, `status`, `top` and `ui` show it. All texts are harmless and on one line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct ServiceRow {
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    pub(crate) state: ServiceState,
+    pub(crate) hosts: String,
+    pub(crate) since: String,
+    pub(crate) standbys: String,
+    pub(crate) has_problem: bool,
+    /// The problem, or else a note, or else the last failure.
+    pub(crate) remark: String,
+    /// When the service has left a host, which one, and why. The newest is the first.
+    pub(crate) failovers: Vec<[String; 3]>,
+}
+
+impl ServiceRow {
+    pub(crate) const HEAD: [&str; 7] =
+        ["SERVICE", "KIND", "STATE", "HOST", "SINCE", "STANDBYS", "LAST PROBLEM"];
+
+    pub(crate) fn of(view: &ServiceView) -> Self {
+        let problem = view.problem.as_ref().map(|problem| problem.detail.clone());
+        let note = view.note.as_ref().map(|note| format!("note: {note}"));
+        let failure = view.last_failure();
+        let failure =
+            failure.map(|(host, it)| format!("{} on {host}: {}", time(it.at_ms), it.detail));
+        let ends = view.history.iter().filter(|_| view.kind.fails_over());
+        Self {
+            name: text(&view.name),
+            kind: view.kind.to_string(),
+            state: view.state,
+            hosts: hosts(&view.hosts),
+            since: view.since_ms.map(time).unwrap_or_default(),
+            standbys: hosts(&view.standbys),
+            has_problem: problem.is_some(),
+            remark: text(&problem.or(note).or(failure).unwrap_or_default()),
+            failovers: ends.map(|it| [time(it.until_ms), host_of(it).into(), reason(it)]).collect(),
+        }
+    }
+
+    pub(crate) fn cells(&self) -> Vec<String> {
+        let mut remark: String = self.remark.chars().take(PROBLEM_CHARS_MAX).collect();
+        if remark.len() < self.remark.len() {
+            remark.push_str("...");
+        }
+        let Self { name, kind, state, hosts, since, standbys, .. } = self;
+        [name, kind, &state.to_string(), hosts, since, standbys, &remark].map(Clone::clone).to_vec()
+    }
+}
+
+impl Services {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        if let Some(Remove::Remove { name }) = self.command {
+            return remove(session, &name).await;
+        }
+        let response = session.client.services(&ReadOptions::local()).await;
+        let response = response.map_err(|error| Failure::from(error).into_read_failure())?;
+        let warning = if response.stale { format!("{OUT_OF_DATE}\n\n") } else { String::new() };
+        match self.name {
+            Some(name) => {
+                let view = find(&response.services, &name)?;
+                session.output.print(view, warning + &details(view))?;
+            }
+            None => {
+                let page = services_table(&response).unwrap_or_else(|| "no services".to_owned());
+                session.output.print(&response, warning + &page)?;
+            }
+        }
+        Ok(SUCCESS)
+    }
+}
+
+async fn remove(session: &Session, name: &str) -> Result<u8, Failure> {
+    let all = read(&session.client).await?;
+    let id = find(&all.services, name)?.id();
+    let (response, shown) = (session.client.remove_service(&id).await?, text(&id.to_string()));
+    if response.hosts.is_empty() {
+        let message = format!("all hosts of {shown} run it or wait for it: stop it there instead");
+        return Err(Failure::new(CONDITION_FAILED, message));
+    }
+    let line = format!("forgot {shown} on {}", response.hosts.join(", "));
+    session.output.print(&response, line)?;
+    Ok(SUCCESS)
+}
+
+/// Returns the table and the drained hosts, or `None` if there is neither.
+pub(crate) fn services_table(all: &ServicesAnswer) -> Option<String> {
+    let mut rows = vec![ServiceRow::HEAD.map(str::to_owned).to_vec()];
+    rows.extend(all.services.iter().map(|view| ServiceRow::of(view).cells()));
+    let parts = (rows.len() > 1).then(|| table(&rows)).into_iter().chain(drained_line(all));
+    parts.reduce(|table, drained| format!("{table}\n{drained}"))
+}
+
+pub(crate) fn drained_line(all: &ServicesAnswer) -> Option<String> {
+    let hosts = text(&all.drained.join(", "));
+    (!hosts.is_empty()).then(|| format!("drained, until `quorumctl undrain`: {hosts}"))
+}
+
+fn details(view: &ServiceView) -> String {
+    let row = ServiceRow::of(view);
+    let since = if row.since.is_empty() { String::new() } else { format!(" since {}", row.since) };
+    let mut page = format!("{}/{}: {}{since}", row.kind, row.name, row.state);
+    if row.has_problem {
+        page += &format!("\nproblem: {}", row.remark);
+    }
+    page.extend(view.note.iter().map(|note| format!("\nnote: {}", text(note))));
+    let mut hosts = vec![["HOST", "STATE", "LAST FAILURE"].map(str::to_owned).to_vec()];
+    hosts.extend(view.candidates.iter().map(|it| {
+        let is_new =
+            !it.detail.is_empty() && it.failure.as_ref().is_none_or(|f| f.detail != it.detail);
+        let state =
+            if is_new { format!("{}: {}", it.state, it.detail) } else { it.state.to_string() };
+        let failure = it.failure.as_ref().map(|it| format!("{} {}", time(it.at_ms), it.detail));
+        vec![text(&it.host), text(&state), text(&failure.unwrap_or_default())]
+    }));
+    page += &format!("\n\n{}", table(&hosts));
+    if !row.failovers.is_empty() {
+        let head = ["UNTIL", "RAN ON", "CAUSE"].map(str::to_owned);
+        let rows: Vec<_> = [head].into_iter().chain(row.failovers).map(Vec::from).collect();
+        page += &format!("\n\n{}", table(&rows));
+    }
+    page
+}
+
+fn hosts(names: &[String]) -> String {
+    let shown = text(&names[..names.len().min(HOSTS_MAX)].join(", "));
+    match names.len().saturating_sub(HOSTS_MAX) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
+
+fn time(since_1970_ms: u64) -> String {
+    time_text(Duration::from_millis(since_1970_ms))
+}
+
+fn text(text: &str) -> String {
+    escaped(text.as_bytes())
+}

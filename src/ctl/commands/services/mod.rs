@@ -1,0 +1,39 @@
+//! The commands about services: `service` runs one, `services` lists all, and `move`, `drain` and
+//! `undrain` decide where they run.
+
+pub(crate) mod drain;
+pub(crate) mod list;
+pub(crate) mod moving;
+pub(crate) mod run;
+
+use std::time::Duration;
+
+use crate::client::{Client, ReadOptions, ServiceView, ServicesAnswer};
+use crate::supervisor::exit::{Failure, NOT_FOUND, USAGE};
+
+/// Pause between two looks at the list while a command waits for a change.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Returns the current list of the cluster.
+async fn read(client: &Client) -> Result<ServicesAnswer, Failure> {
+    let response = client.services(&ReadOptions::default()).await;
+    response.map_err(|error| Failure::from(error).into_read_failure())
+}
+
+/// Returns the entry that is named by NAME or KIND/NAME.
+fn find<'a>(all: &'a [ServiceView], name: &str) -> Result<&'a ServiceView, Failure> {
+    let exact = all.iter().find(|it| it.id().to_string() == name);
+    let found: Vec<&ServiceView> = all.iter().filter(|it| it.name == name).collect();
+    match (exact, &found[..]) {
+        (Some(one), _) | (None, &[one]) => Ok(one),
+        (None, []) => {
+            let message = format!("there is no service {name:?}: `quorumctl services` lists all");
+            Err(Failure::new(NOT_FOUND, message))
+        }
+        (None, several) => {
+            let ids: Vec<String> =
+                several.iter().map(|it| format!("{:?}", it.id().to_string())).collect();
+            Err(Failure::new(USAGE, format!("{name:?} is ambiguous: write {}", ids.join(" or "))))
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! `quorumctl move`: stops a service on its host, and returns when it runs on another one.
+//!
+//! While this command runs, a key under its lease makes all hosts but one leave the queue. So a move
+//! that is interrupted leaves nothing behind.
+
+use std::time::Duration;
+
+use clap::Args;
+use tokio::time::{Instant, interval, sleep, timeout};
+
+use super::{LOOK_EVERY, find, read};
+use crate::client::messages::Move as MoveValue;
+use crate::client::{
+    Bind, CandidateState, CandidateView, Client, Code, DurationText, GrantLeaseRequest, HexId,
+    PutCondition, PutOptions, ServiceId, ServiceState, ServiceView, WriteOptions,
+};
+use crate::ctl::session::{Session, duration};
+use crate::supervisor::candidate::requirement::move_key;
+use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use crate::supervisor::retry::unless_signalled;
+use crate::supervisor::signals::Signals;
+use crate::support::terminal::escaped;
+
+/// How long the other hosts stay away after this command was killed.
+const TTL: Duration = Duration::from_secs(6);
+/// A host may be out of the queue for this long, as when it goes to the end of it.
+const ABSENCE_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The service stays on its new host until it stops there: `preempt` does not bring it back.
+
+Examples:
+  quorumctl move db
+  quorumctl move db --to web2")]
+pub(crate) struct Move {
+    /// The service: NAME, or KIND/NAME
+    name: String,
+    /// The host to move it to [default: its first standby]
+    #[arg(long, value_name = "HOST")]
+    to: Option<String>,
+    /// How long to wait until it runs there
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "5m")]
+    wait: Duration,
+}
+
+impl Move {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let (client, mut signals) = (&session.client, Signals::listen()?);
+        let mut all = read(client).await?.services;
+        all.retain(|view| view.kind.fails_over());
+        let mut view = find(&all, &self.name)?.clone();
+        let name = escaped(view.name.as_bytes());
+        let cannot = |why: String| {
+            Failure::new(
+                CONDITION_FAILED,
+                format!("cannot move {name}: {}", escaped(why.as_bytes())),
+            )
+        };
+        let to = target(&view, self.to.as_deref()).map_err(cannot)?;
+        if view.hosts != [to.clone()] || view.state != ServiceState::Running {
+            let (ttl, info) = (Some(DurationText(TTL)), Some("quorumctl move".to_owned()));
+            let request =
+                GrantLeaseRequest { ttl, info, bind: Some(Bind::None), ..Default::default() };
+            let lease = client.grant_lease(&request, &WriteOptions::default()).await?.answer.lease;
+            let moved = async {
+                order(client, &view.id(), &to, lease).await?;
+                tokio::select! {
+                    arrived = timeout(self.wait, until_arrived(client, &view, &to)) => {
+                        arrived.unwrap_or_else(|_| Err(format!("it does not run on {to} in time")))
+                    }
+                    () = keep_alive(client, lease) => Err("this host was away for too long".into()),
+                }
+                .map_err(cannot)
+            };
+            let moved = unless_signalled(&mut signals, moved).await;
+            // If this fails, the lease expires.
+            let _ = client.revoke_lease(lease, &WriteOptions::default()).await;
+            view = moved?;
+            until_standbys_return(client, |it, _| it.id() == view.id()).await;
+        }
+        session.output.print(&view, format!("{name} runs on {to}"))?;
+        Ok(SUCCESS)
+    }
+}
+
+/// Returns the host to which the service can move.
+fn target(view: &ServiceView, wanted: Option<&str>) -> Result<String, String> {
+    use CandidateState::*;
+    if view.state == ServiceState::Paused {
+        return Err("it is paused: run `quorumctl resume` first".to_owned());
+    }
+    if view.hosts.len() > 1 {
+        return Err("it runs on several hosts at once: drain one of them instead".to_owned());
+    }
+    let in_state = |state| view.candidates.iter().find(|it| it.state == state);
+    let found = match wanted {
+        Some(host) => view.candidates.iter().find(|it| it.host == host),
+        None => in_state(Standby).or(in_state(Following)),
+    };
+    match (found, wanted) {
+        (Some(it), _) if matches!(it.state, Standby | Starting | Running) => Ok(it.host.clone()),
+        (Some(it), _) if it.state == Following => Err(format!(
+            "it goes where what it `follows` is, so move that ({}: {})",
+            it.host, it.detail
+        )),
+        (Some(it), _) => Err(state_line(it)),
+        (None, Some(host)) => Err(format!("it is not set up on a member named {host}")),
+        (None, None) => Err("it has no standby: see `quorumctl services NAME`".to_owned()),
+    }
+}
+
+fn state_line(CandidateView { host, state, detail, .. }: &CandidateView) -> String {
+    format!("{host} is {state}{}{detail}", if detail.is_empty() { "" } else { ": " })
+}
+
+async fn order(client: &Client, id: &ServiceId, to: &str, lease: HexId) -> Result<(), Failure> {
+    let value = MoveValue { kind: id.kind, to: to.to_owned() };
+    let value = serde_json::to_vec(&value).map_err(std::io::Error::from)?;
+    let write = WriteOptions::retrying(TTL);
+    let options = PutOptions { condition: PutCondition::Absent, lease: Some(lease), write };
+    match client.put_with(move_key(id), value, &options).await {
+        Err(error) if error.code() == Some(Code::PreconditionFailed) => Err(Failure::new(
+            CONDITION_FAILED,
+            "another `quorumctl move` of this service still runs",
+        )),
+        response => Ok(response.map(drop)?),
+    }
+}
+
+/// Returns when the lease has ended.
+async fn keep_alive(client: &Client, lease: HexId) {
+    let mut due = interval(TTL / 6);
+    loop {
+        due.tick().await;
+        if client.keep_alive(lease).await.is_err_and(|it| it.code() == Some(Code::LeaseNotFound)) {
+            return;
+        }
+    }
+}
+
+/// Waits until the service runs on `to`. Fails as soon as that host fails or leaves, so that the
+/// other hosts may run the service again.
+async fn until_arrived(
+    client: &Client,
+    before: &ServiceView,
+    to: &str,
+) -> Result<ServiceView, String> {
+    let on_target = |view: &ServiceView| view.candidates.iter().find(|it| it.host == to).cloned();
+    let (old_failure, mut seen_at) = (on_target(before).and_then(|it| it.failure), Instant::now());
+    loop {
+        sleep(LOOK_EVERY).await;
+        let Ok(all) = read(client).await else { continue };
+        let view = all.services.into_iter().find(|view| view.id() == before.id());
+        let Some((target, view)) = view.and_then(|view| Some((on_target(&view)?, view))) else {
+            return Err(format!("its supervisor on {to} was stopped"));
+        };
+        if let Some(failure) = target.failure.as_ref().filter(|_| target.failure != old_failure) {
+            return Err(format!("it has failed on {to}: {}", failure.detail));
+        }
+        match target.state {
+            CandidateState::Running => return Ok(view),
+            CandidateState::Standby | CandidateState::Starting if !view.hosts.is_empty() => {
+                seen_at = Instant::now();
+            }
+            _ if seen_at.elapsed() < ABSENCE_MAX => {}
+            CandidateState::Standby => return Err(format!("it is paused, or {to} is down")),
+            _ => return Err(state_line(&target)),
+        }
+    }
+}
+
+/// Gives the other hosts a moment to enter the queue again, so that the next command finds them.
+pub(super) async fn until_standbys_return(
+    client: &Client,
+    concerns: impl Fn(&ServiceView, &str) -> bool,
+) {
+    let waits = |view: &ServiceView| {
+        view.candidates
+            .iter()
+            .any(|it| it.state == CandidateState::Absent && concerns(view, &it.host))
+    };
+    let returned = async {
+        while read(client).await.is_ok_and(|all| all.services.iter().any(waits)) {
+            sleep(LOOK_EVERY).await;
+        }
+    };
+    // A host that is down does not return.
+    let _ = timeout(ABSENCE_MAX / 2, returned).await;
+}

@@ -1,0 +1,137 @@
+//! `quorumctl service`: runs the service of a file whenever this host is elected, or checks the file.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::base::{NODE_NAME_RULE, is_node_name};
+use crate::client::{DurationText, ServiceId, ServiceKind};
+use crate::ctl::commands::work::NotesOption;
+use crate::ctl::session::Session;
+use crate::supervisor::address::{Interface, removal_warning};
+use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
+use crate::supervisor::listing::report_invalid;
+use crate::supervisor::service::check::Check;
+use crate::supervisor::service::file::{Followed, ServiceOptions, load};
+use crate::supervisor::service::run_service;
+use crate::supervisor::unit::fence::Fence;
+use crate::support::terminal::print_note;
+
+const DIRECTORY: &str = "/etc/quorumd/services";
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The unit quorumd-service@NAME runs this command. Each line of the file is optional:
+
+  units: [srv-data.mount, postgresql@15-main]
+  addresses: [10.0.0.100]
+  interface: eth0
+  check: {command: [pg_isready, -q]}
+  fence: reboot
+
+Examples:
+  quorumctl service db --check
+  quorumctl service web --config web.yaml")]
+pub(crate) struct Service {
+    /// Name of the service, the same on all hosts
+    #[arg(value_parser = service_name)]
+    name: String,
+    /// The file of the service [default: /etc/quorumd/services/NAME.yaml]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Check the file and print what it says, then exit
+    #[arg(long)]
+    check: bool,
+    /// Print the units of the file, for quorumd-generator
+    #[arg(long, hide = true, conflicts_with = "check")]
+    units: bool,
+    #[command(flatten)]
+    notes: NotesOption,
+}
+
+impl Service {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let Self { name, config, .. } = self;
+        let path = config.unwrap_or_else(|| Path::new(DIRECTORY).join(format!("{name}.yaml")));
+        let id = ServiceId { kind: ServiceKind::Service, name };
+        if self.units {
+            let (options, _) =
+                load(&path, id.kind).map_err(|it| Failure::new(USAGE, it.to_string()))?;
+            session.output.print_pages(&options.units, options.units.iter().cloned())?;
+            Ok(SUCCESS)
+        } else if self.check {
+            check_file(session, id.kind, &path)
+        } else {
+            run_file(session, id, &path, self.notes.notes).await
+        }
+    }
+}
+
+/// Runs the file of a service or an address.
+pub(crate) async fn run_file(
+    session: &Session,
+    id: ServiceId,
+    path: &Path,
+    notes: Option<PathBuf>,
+) -> Result<u8, Failure> {
+    let result =
+        async { run_service(&session.client, &id, &read_file(id.kind, path)?, notes).await };
+    let result = result.await;
+    if let Err(Failure { status: USAGE, message, .. }) = &result {
+        report_invalid(&session.client, id, message).await;
+    }
+    result
+}
+
+/// Checks the file of a service or an address, and prints what it says.
+pub(crate) fn check_file(session: &Session, kind: ServiceKind, path: &Path) -> Result<u8, Failure> {
+    let options = read_file(kind, path)?;
+    let interface = options.interface.as_deref().and_then(|it| Interface::working(it).err());
+    let user = options.check.as_ref().and_then(|check| Check::new(check).err());
+    for warning in interface.into_iter().chain(user) {
+        print_note(&format!("{warning} (warning)"));
+    }
+    let line = summary(&options);
+    session.output.print(&line, &line)?;
+    Ok(SUCCESS)
+}
+
+fn read_file(kind: ServiceKind, path: &Path) -> Result<ServiceOptions, Failure> {
+    let (options, warnings) = load(path, kind).map_err(|it| Failure::new(USAGE, it.to_string()))?;
+    let interface = options.interface.as_deref().unwrap_or_default();
+    let removals = options.addresses.iter().filter_map(|it| removal_warning(*it, interface));
+    for warning in warnings.iter().map(ToString::to_string).chain(removals) {
+        print_note(&format!("{warning} (warning)"));
+    }
+    Ok(options)
+}
+
+fn summary(options: &ServiceOptions) -> String {
+    let interface = options.interface.as_deref().unwrap_or_default();
+    let addresses = options.addresses.iter().map(|address| format!("{address} on {interface}"));
+    let parts: Vec<String> = addresses.chain(options.units.iter().cloned()).collect();
+    let parts =
+        if parts.is_empty() { "only the election".to_owned() } else { parts.join(", then ") };
+    let host = match &options.follows {
+        None => "any one host".to_owned(),
+        Some(Followed::Election(name)) => format!("the host that leads {name:?}"),
+        Some(Followed::Lock(name)) => format!("the host that holds {name:?}"),
+        Some(Followed::Key { key, value: None }) => format!("the node that the key {key:?} names"),
+        Some(Followed::Key { key, value: Some(value) }) => {
+            format!("this host while the key {key:?} says {value:?}")
+        }
+    };
+    let time = |duration: Duration| DurationText(duration).to_string();
+    let (ttl, priority) = (options.ttl.map_or("auto".to_owned(), time), options.priority);
+    let of = if options.units.is_empty() && !options.addresses.is_empty() { "of" } else { "on" };
+    let mut line = format!("valid: {parts} {of} {host}; ttl {ttl}, priority {priority}");
+    line.extend(options.preempts.then_some(", preempts"));
+    line.extend(options.check.iter().map(|it| format!(", a check every {}", time(it.interval))));
+    line.extend((options.fence == Fence::Reboot).then_some(", fenced by a reboot"));
+    line
+}
+
+fn service_name(text: &str) -> Result<String, String> {
+    is_node_name(text).then(|| text.to_owned()).ok_or_else(|| format!("must have {NODE_NAME_RULE}"))
+}

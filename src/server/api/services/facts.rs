@@ -1,0 +1,166 @@
+//! Reads what the store knows about each service: its reports, its queue, its pause and its move.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+
+use crate::base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, limits};
+use crate::client::messages::{Drained, Move, PastHolder, ServiceId, ServiceReport};
+use crate::engine::replica::View;
+use crate::engine::state::{
+    QueueEntry, QueueKind, QueueName, RangeContent, RangeQuery, Record, Selection, StateMachine,
+};
+use crate::server::api::shared::reboots::RebootReport;
+use crate::server::api::shared::views::{entry_view, past_holders};
+use crate::server::node::{Node, NodeStatus};
+use crate::support::os::millis_since_1970;
+
+/// What is known about the hosts, whatever they run.
+#[derive(Debug, Default)]
+pub(super) struct Hosts {
+    pub(super) now_ms: u64,
+    pub(super) members: BTreeSet<String>,
+    pub(super) drained: BTreeSet<String>,
+    pub(super) rebooting: BTreeSet<String>,
+}
+
+/// What is known about one service.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) id: ServiceId,
+    pub(super) reports: Vec<HostReport>,
+    /// The hosts that hold its lock or lead its election, and since when.
+    pub(super) holders: Vec<(String, Option<u64>)>,
+    pub(super) waiters: Vec<String>,
+    pub(super) history: Vec<PastHolder>,
+    /// Since when and why it is paused.
+    pub(super) pause: Option<String>,
+    pub(super) moves_to: Option<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct HostReport {
+    pub(super) host: String,
+    /// Orders the reports of different hosts, whose clocks may differ.
+    pub(super) revision: u64,
+    pub(super) report: ServiceReport,
+}
+
+impl Entry {
+    /// Returns the entry of a service whose queue is empty.
+    pub(super) fn new(id: ServiceId, reports: Vec<HostReport>) -> Self {
+        let (holders, waiters, history) = Default::default();
+        Self { id, reports, holders, waiters, history, pause: None, moves_to: None }
+    }
+
+    pub(super) fn is_held_by(&self, host: &str) -> bool {
+        self.holders.iter().any(|(holder, _)| holder == host)
+    }
+
+    pub(super) fn is_in_queue(&self, host: &str) -> bool {
+        self.is_held_by(host) || self.waiters.iter().any(|waiter| waiter == host)
+    }
+
+    fn read(id: ServiceId, reports: Vec<HostReport>, view: &View, status: &NodeStatus) -> Self {
+        let (mut entry, machine) = (Self::new(id, reports), &view.machine);
+        let followed = entry.reports.iter().filter_map(|it| it.report.follows.as_deref());
+        // A service file is paused by its name, and followed by that of its election.
+        let followed = followed.flat_map(|it| [it, it.trim_start_matches("service/")]);
+        let names = entry.id.pause_names().into_iter().chain(followed.map(str::to_owned));
+        let pause = names.filter_map(|it| value(machine, &format!("{PAUSE_PREFIX}{it}"))).next();
+        entry.pause = pause.map(|note| String::from_utf8_lossy(&note).into_owned());
+        let Some(name) = queue_of(&entry.id) else { return entry };
+        let key = format!("{MOVE_PREFIX}{}", String::from_utf8_lossy(&name.name));
+        let moving = json::<Move>(machine, &key).filter(|it| it.kind == entry.id.kind);
+        entry.moves_to = moving.map(|it| it.to);
+        entry.history = past_holders(view, status, &name);
+        let Some(queue) = machine.queue(&name) else { return entry };
+        let host = |it: &QueueEntry| {
+            let place = entry_view(view, status, name.kind, it);
+            Some((place.node?, place.since_ms))
+        };
+        entry.holders = queue.holders.iter().filter_map(host).collect();
+        entry.waiters = queue.waiters.iter().filter_map(host).map(|(host, _)| host).collect();
+        entry
+    }
+}
+
+/// Returns all services on which a host reports, ordered by kind and name.
+pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
+    let rebooting = RebootReport::of(node).rebooting().map(str::to_owned).collect();
+    let status = node.status();
+    // The reports are parsed without the lock of the view, which would delay writes.
+    let records = records(&node.view().machine, SERVICE_REPORT_PREFIX.into());
+    let mut reports: BTreeMap<ServiceId, Vec<HostReport>> = BTreeMap::new();
+    for (id, report) in records.iter().filter_map(parse) {
+        reports.entry(id).or_default().push(report);
+    }
+    let drained: Drained = json(&node.view().machine, DRAINED_KEY).unwrap_or_default();
+    let hosts = Hosts {
+        now_ms: millis_since_1970(SystemTime::now()),
+        members: status.replica.members.iter().map(|member| member.name.clone()).collect(),
+        drained: drained.hosts.into_keys().collect(),
+        rebooting,
+    };
+    let entry = |(id, reports)| Entry::read(id, reports, &node.view(), &status);
+    (hosts, reports.into_iter().map(entry).collect())
+}
+
+pub(super) fn queue_of(id: &ServiceId) -> Option<QueueName> {
+    let kind = if id.kind.has_lock() { QueueKind::Lock } else { QueueKind::Election };
+    Some(QueueName { kind, name: id.queue_name()?.into() })
+}
+
+pub(super) fn report_key(host: &str, id: &ServiceId) -> Bytes {
+    format!("{SERVICE_REPORT_PREFIX}{host}/{id}").into()
+}
+
+pub(super) fn report_of(
+    machine: &StateMachine,
+    host: &str,
+    id: &ServiceId,
+) -> Option<ServiceReport> {
+    serde_json::from_slice(&machine.get(&report_key(host, id), None).ok()??.value).ok()
+}
+
+pub(super) fn reports_of_host(machine: &StateMachine, host: &str) -> usize {
+    records(machine, format!("{SERVICE_REPORT_PREFIX}{host}/").into()).len()
+}
+
+fn parse(record: &Record) -> Option<(ServiceId, HostReport)> {
+    let key = str::from_utf8(&record.key).ok()?.strip_prefix(SERVICE_REPORT_PREFIX)?;
+    let (host, id) = key.split_once('/')?;
+    let (revision, report) =
+        (record.mod_revision.get(), serde_json::from_slice(&record.value).ok()?);
+    Some((ServiceId::parse(id)?, HostReport { host: host.to_owned(), revision, report }))
+}
+
+fn value(machine: &StateMachine, key: &str) -> Option<Bytes> {
+    Some(machine.get(key.as_bytes(), None).ok()??.value.clone())
+}
+
+fn json<T: DeserializeOwned>(machine: &StateMachine, key: &str) -> Option<T> {
+    serde_json::from_slice(&value(machine, key)?).ok()
+}
+
+fn records(machine: &StateMachine, prefix: Bytes) -> Vec<Record> {
+    let mut all: Vec<Record> = Vec::new();
+    let mut query = RangeQuery {
+        selection: Selection::Prefix(prefix),
+        start_after: None,
+        limit: limits::LIST_KEYS_MAX,
+        bytes_max: limits::PAGE_BYTES_MAX,
+        at: None,
+        content: RangeContent::Records,
+    };
+    while let Ok(page) = machine.range(&query) {
+        all.extend(page.records);
+        if !page.more {
+            break;
+        }
+        query.start_after = all.last().map(|last| last.key.clone());
+    }
+    all
+}

@@ -1,0 +1,166 @@
+//! Handles `/v1/services` and `/v1/reports`: the list of everything that should run.
+//!
+//! Each supervisor reports on its own host. The reports are keys without a lease, so an entry stays
+//! while all its hosts are down. They only explain: who runs a service and who waits for it is read
+//! from its queue. `facts.rs` collects both from the store, and `verdict.rs` judges them.
+
+mod facts;
+mod verdict;
+#[cfg(test)]
+mod verdict_test;
+
+use bytes::Bytes;
+use http::StatusCode;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use self::facts::{queue_of, report_key, report_of, reports_of_host};
+use super::http::answer::{StoreVersion, json};
+use super::http::body;
+use super::http::params::path_bytes;
+use super::http::problem::{ApiError, ApiResult};
+use super::http::request::ApiRequest;
+use super::shared::context::Context;
+use super::shared::permit::{read_key, read_queue, use_queue};
+use crate::base::{DRAINED_KEY, Span, limits};
+use crate::client::messages::{
+    ReportAnswer, ServiceId, ServiceKind, ServiceReport, ServicesAnswer,
+};
+use crate::engine::state::{Condition, Operation, Selection};
+use crate::server::host::RequiredRight;
+use crate::server::node::Node;
+
+/// `GET /v1/services`
+pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+    let params = request.params(&["consistency", "min_revision"])?;
+    context.permit(&request.subject, vec![any_right()])?;
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let (hosts, mut entries) = facts::collect(&context.node);
+    entries.retain(|entry| {
+        queue_of(&entry.id).is_none_or(|queue| context.may(&request.subject, read_queue(&queue)))
+    });
+    let response = ServicesAnswer {
+        services: entries.into_iter().map(|entry| verdict::judge(entry, &hosts)).collect(),
+        drained: hosts.drained.into_iter().collect(),
+        stale: !context.node.status().replica.ready,
+    };
+    Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
+}
+
+/// `DELETE /v1/services/{kind}/{name}`
+pub(super) async fn remove(context: &Context, request: ApiRequest) -> ApiResult {
+    let (id, params) = (id_of(&request)?, request.params(&[])?);
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let mut hosts = Vec::new();
+    for entry in facts::collect(&context.node).1.into_iter().filter(|entry| entry.id == id) {
+        let gone = entry.reports.iter().map(|it| &it.host).filter(|it| !entry.is_in_queue(it));
+        hosts.extend(gone.cloned());
+    }
+    for host in &hosts {
+        write(context, delete(host, &id), params.timeout()?).await?;
+    }
+    Ok(changed(context, hosts))
+}
+
+/// `PUT /v1/reports/{kind}/{name}`
+pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiResult {
+    let (id, timeout) = permitted_report(context, &request)?;
+    let mut report: ServiceReport =
+        body::json(request.body, limits::SERVICE_REPORT_BYTES_MAX).await?;
+    let host = context.node.status().name.clone();
+    let before = report_of(&context.node.view().machine, &host, &id);
+    let max = limits::SERVICES_OF_HOST_MAX;
+    match before {
+        Some(before) => {
+            report.failure = report.failure.or(before.failure.clone());
+            if report == before {
+                return Ok(changed(context, Vec::new()));
+            }
+        }
+        None if reports_of_host(&context.node.view().machine, &host) >= max => {
+            let detail = format!("this host already reports on {max} services, which is the limit");
+            return Err(ApiError::too_many(detail));
+        }
+        None => {}
+    }
+    let value = serde_json::to_vec(&report).expect("the types of the API can be serialized").into();
+    let key = report_key(&host, &id);
+    write(context, Operation::Put { key, value, lease: None, condition: Condition::None }, timeout)
+        .await?;
+    Ok(changed(context, vec![host]))
+}
+
+/// `DELETE /v1/reports/{kind}/{name}`
+pub(super) async fn delete_report(context: &Context, request: ApiRequest) -> ApiResult {
+    let (id, timeout) = permitted_report(context, &request)?;
+    let host = context.node.status().name.clone();
+    write(context, delete(&host, &id), timeout).await?;
+    Ok(changed(context, vec![host]))
+}
+
+/// Adds the number of services in each state, and a series for each service that has a problem.
+pub(super) fn register_metrics(node: &Node, registry: &mut Registry) {
+    let states = Family::<[(&str, String); 2], Gauge>::default();
+    let problems = Family::<[(&str, String); 3], Gauge>::default();
+    let (hosts, entries) = facts::collect(node);
+    for view in entries.into_iter().map(|entry| verdict::judge(entry, &hosts)) {
+        let kind = ("kind", view.kind.to_string());
+        states.get_or_create(&[kind.clone(), ("state", view.state.to_string())]).inc();
+        if let Some(problem) = view.problem {
+            // The encoder writes values as they are.
+            let name = view.name.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
+            let labels = [kind, ("service", name), ("problem", problem.code.to_string())];
+            problems.get_or_create(&labels).set(1);
+        }
+    }
+    registry.register("services", "Services, jobs and file sets in each state", states);
+    registry.register("service_problem", "1 for each service that has a problem", problems);
+}
+
+/// Returns a right that everybody has who may read, lock or campaign for any name.
+fn any_right() -> RequiredRight {
+    read_key(&Bytes::from_static(DRAINED_KEY.as_bytes()))
+}
+
+fn id_of(request: &ApiRequest) -> Result<ServiceId, ApiError> {
+    let bytes = path_bytes(&request.rest, "name")?;
+    let id = str::from_utf8(&bytes).ok().and_then(ServiceId::parse);
+    id.ok_or_else(|| ApiError::invalid("a service is named by KIND/NAME, such as service/db"))
+}
+
+/// Whoever may run a service may report on it. Returns the service and the time limit.
+fn permitted_report(
+    context: &Context,
+    request: &ApiRequest,
+) -> Result<(ServiceId, Span), ApiError> {
+    let (id, timeout) = (id_of(request)?, request.params(&[])?.timeout()?);
+    let right = match queue_of(&id) {
+        Some(queue) => use_queue(&queue),
+        None if id.kind == ServiceKind::Files => any_right(),
+        None => RequiredRight::Admin,
+    };
+    context.permit(&request.subject, vec![right])?;
+    context.check_key(&report_key(&context.node.status().name, &id))?;
+    if context.node.view().machine.format() < 3 {
+        return Err(ApiError::precondition_unmet(
+            "services are listed once all members are upgraded",
+        ));
+    }
+    Ok((id, timeout))
+}
+
+fn delete(host: &str, id: &ServiceId) -> Operation {
+    Operation::Delete {
+        selection: Selection::Key(report_key(host, id)),
+        condition: Condition::None,
+    }
+}
+
+async fn write(context: &Context, operation: Operation, timeout: Span) -> Result<(), ApiError> {
+    context.accepted_outcome(context.node.submit(operation, None, timeout).await?).map(drop)
+}
+
+fn changed(context: &Context, hosts: Vec<String>) -> http::Response<super::http::stream::Body> {
+    json(StatusCode::OK, &ReportAnswer { hosts }, StoreVersion::of(&context.node.view()))
+}

@@ -1,0 +1,95 @@
+//! Tests which situations of a service or a job are problems.
+
+use super::facts::{Entry, HostReport, Hosts};
+use super::verdict::judge;
+use crate::client::messages::{ServiceFailure, ServiceId, ServiceReport};
+
+const NOW_MS: u64 = 100_000_000;
+
+/// Judges the hosts a, b and c, and returns the state and the problem.
+///
+/// `reports` has each host's state, followed by its marks: `holds`, `waits`, `drained`, `slot` (to
+/// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`.
+fn verdict(id: &str, reports: &str) -> String {
+    let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
+    let mut hosts = Hosts { now_ms: NOW_MS, ..Hosts::default() };
+    for (revision, (host, line)) in (1..).zip(["a", "b", "c"].into_iter().zip(reports.split(", ")))
+    {
+        let words: Vec<&str> = line.split(' ').collect();
+        let host_if = |mark| words.contains(&mark).then(|| host.to_owned());
+        let since_ms = NOW_MS - if words.contains(&"old") { 3_600_000 } else { 1_000 };
+        let report = ServiceReport {
+            state: serde_json::from_value(words[0].into()).unwrap(),
+            since_ms,
+            detail: "why".to_owned(),
+            failure: host_if("failed")
+                .map(|detail| ServiceFailure { at_ms: NOW_MS - 60_000, detail }),
+            follows: None,
+            overdue_at_ms: host_if("late").map(|_| NOW_MS - 1),
+        };
+        entry.reports.push(HostReport { host: host.to_owned(), revision, report });
+        entry.holders.extend(host_if("holds").map(|host| (host, Some(since_ms))));
+        entry.waiters.extend(host_if("waits"));
+        entry.pause = entry.pause.or(host_if("paused"));
+        entry.moves_to = entry.moves_to.or(host_if("target"));
+        hosts.drained.extend(host_if("drained"));
+        hosts.rebooting.extend(host_if("slot"));
+        hosts.members.extend(host_if("removed").is_none().then(|| host.to_owned()));
+    }
+    let view = judge(entry, &hosts);
+    let problem = view.problem.map(|problem| format!(" {}!", problem.code));
+    format!("{}{}", view.state, problem.unwrap_or_default())
+}
+
+#[test]
+fn an_outage_is_a_problem_and_maintenance_is_not() {
+    for (reports, wanted) in [
+        ("running holds", "running"),
+        ("running holds, standby waits, standby", "running"),
+        ("running holds, standby", "running no_standby!"),
+        ("running holds, unfit", "running no_standby!"),
+        ("running holds, following", "running"),
+        ("running holds, standby drained", "running"),
+        ("running holds, standby drained, standby", "running no_standby!"),
+        ("running holds, standby slot", "running"),
+        ("running holds, rebooting", "running"),
+        ("running holds, rebooting old", "running no_standby!"),
+        ("running holds, standby removed", "running"),
+        ("running, standby", "down down!"),
+        ("running removed", "down down!"),
+        ("standby drained", "down down!"),
+        ("standby paused, unfit", "paused"),
+        ("standby holds, standby waits", "starting"),
+        ("standby, standby waits target", "starting"),
+        ("stopping holds, standby waits", "stopping"),
+        ("stopping holds old, standby waits", "stopping down!"),
+        ("running holds, unfit failed, standby waits failed", "running"),
+        ("starting holds failed, unfit failed, standby waits", "starting"),
+        ("running holds failed, unfit failed, standby waits failed", "starting down!"),
+        ("running holds failed old, standby waits failed", "running"),
+    ] {
+        assert_eq!(verdict("service/db", reports), wanted, "{reports}");
+    }
+}
+
+#[test]
+fn the_last_run_of_a_job_counts() {
+    for (reports, wanted) in [
+        ("unfit, standby", "ok"),
+        ("standby, unfit", "failed failed!"),
+        ("unfit, running holds", "running"),
+        ("running", "interrupted interrupted!"),
+        ("interrupted", "interrupted interrupted!"),
+        ("standby late", "overdue overdue!"),
+        ("running holds late", "overdue overdue!"),
+        ("unfit late paused", "paused"),
+    ] {
+        assert_eq!(verdict("job/report", reports), wanted, "{reports}");
+    }
+}
+
+#[test]
+fn files_must_be_up_to_date_on_every_member() {
+    assert_eq!(verdict("files/files", "unfit, standby"), "failed failed!");
+    assert_eq!(verdict("files/files", "unfit removed, standby"), "ok");
+}

@@ -1,0 +1,34 @@
+//! Decides whether a drain or a move keeps a service from a host.
+//!
+//! Both only make hosts leave the queue. The lock still decides who runs the service, so a
+//! supervisor that learns of them late, or never, cannot cause a second holder.
+
+use crate::client::ServiceKind;
+use crate::client::messages::{Drained, Move};
+
+/// What operators have ordered about the hosts of one service.
+#[derive(Debug, Default)]
+pub struct Placement {
+    drained: Drained,
+    moves_to: Option<String>,
+}
+
+impl Placement {
+    /// Reads the values of the two keys. An invalid value orders nothing.
+    pub fn read(kind: ServiceKind, drained: Option<&[u8]>, moving: Option<&[u8]>) -> Self {
+        let moving = moving.and_then(|value| serde_json::from_slice::<Move>(value).ok());
+        Self {
+            drained: drained.and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default(),
+            moves_to: moving.filter(|it| it.kind == kind).map(|it| it.to),
+        }
+    }
+
+    /// Returns why the service may not run on `host`.
+    pub fn obstacle(&self, host: &str) -> Option<String> {
+        mutant!(PlacementIgnored, return None);
+        if self.drained.hosts.contains_key(host) {
+            return Some(format!("{host} is drained"));
+        }
+        self.moves_to.as_ref().filter(|to| *to != host).map(|to| format!("it is moved to {to}"))
+    }
+}

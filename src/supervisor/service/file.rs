@@ -1,0 +1,318 @@
+//! Reads the file of a service, or the few keys of it that an address file has. Every error is
+//! reported with its line.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::base::{Span, limits};
+use crate::client::ServiceKind;
+use crate::supervisor::Queue;
+use crate::supervisor::address::{Address, TTL_MIN, address, interface_name};
+use crate::supervisor::unit::fence::Fence;
+use crate::support::yaml::{
+    self, ConfigError, Finding, Node, NodeIndex, Report, Section, Setting, read_texts,
+};
+
+const HOUR_MS: u64 = 3_600_000;
+const UNIT_TYPES: [&str; 8] =
+    ["automount", "mount", "path", "service", "socket", "swap", "target", "timer"];
+
+/// The content of the file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ServiceOptions {
+    /// In the order of their start.
+    pub(crate) units: Vec<String>,
+    pub(crate) addresses: Vec<Address>,
+    /// Present if there are addresses.
+    pub(crate) interface: Option<String>,
+    /// `None`: any host may run the service.
+    pub(crate) follows: Option<Followed>,
+    pub(crate) check: Option<CheckOptions>,
+    pub(crate) fence: Fence,
+    /// The queues of the units `quorumd-elect@`, `-lock@` and `-address@` that the file names.
+    pub(crate) replaces: Vec<Queue>,
+    /// `None`: it depends on how long the units take to stop.
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) priority: u16,
+    pub(crate) preempts: bool,
+}
+
+/// A health check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CheckOptions {
+    pub(crate) command: Vec<String>,
+    pub(crate) user: Option<String>,
+    pub(crate) interval: Duration,
+    pub(crate) timeout: Duration,
+    /// How many failures in a row count as a failure of the service.
+    pub(crate) failures: u64,
+    /// How long after the start of the units failures do not count, until the first success.
+    pub(crate) grace: Duration,
+}
+
+/// What decides which host may run the service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Followed {
+    Election(String),
+    /// `value` stands for this host. `None`: the name of its node does.
+    Key {
+        key: String,
+        value: Option<String>,
+    },
+    Lock(String),
+}
+
+/// Returns the content of the file of a service or an address, and warnings.
+pub(crate) fn load(
+    path: &Path,
+    kind: ServiceKind,
+) -> Result<(ServiceOptions, Vec<Finding>), ConfigError> {
+    yaml::load(path, |root, _, report| Some(read(root, kind, report)))
+}
+
+fn read(root: &Node, kind: ServiceKind, report: &mut Report) -> ServiceOptions {
+    let mut top = Section::open("", Some(root), report);
+    let single = top.text("address", report, address);
+    let interface = top.text("interface", report, interface_name);
+    let ttl = top.duration("ttl", report, (TTL_MIN.as_millis(), HOUR_MS));
+    let priority = top.number("priority", report, (0, u16::MAX.into())).or(0);
+    let preempts = top.flag("preempt", report);
+    let mut options = ServiceOptions {
+        addresses: given(single.clone()).into_iter().collect(),
+        interface: given(interface.clone()),
+        follows: top.take("follows").and_then(|node| followed(node, report)),
+        ttl: given(ttl).map(Span::as_duration),
+        priority: u16::try_from(priority).expect("its limit was checked"),
+        preempts: preempts.clone().or(false),
+        ..ServiceOptions::default()
+    };
+    if kind == ServiceKind::Service {
+        read_service(&mut top, root.at, &mut options, report);
+    }
+    top.close(report);
+    if let (Setting::Given(at, true), 0, []) = (&preempts, priority, &report.errors[..]) {
+        report.errors.push((*at, "`preempt` needs a `priority` above 0".to_owned()));
+    }
+    let mut missing = |line| report.errors.push((root.at, format!("add a line like `{line}`")));
+    if kind == ServiceKind::Address && single == Setting::Absent {
+        missing("address: 10.0.0.100");
+    }
+    if (kind == ServiceKind::Address || !options.addresses.is_empty())
+        && interface == Setting::Absent
+    {
+        missing("interface: eth0");
+    }
+    if options.units.is_empty() {
+        options.ttl.get_or_insert(TTL_MIN.as_duration());
+    }
+    options
+}
+
+/// Reads the keys that an address file does not have.
+fn read_service(
+    top: &mut Section<'_>,
+    root: NodeIndex,
+    options: &mut ServiceOptions,
+    report: &mut Report,
+) {
+    let errors_before = report.errors.len();
+    options.units = list(top, "units", report, unit_name);
+    let has_valid_units = report.errors.len() == errors_before;
+    options.addresses.extend(list(top, "addresses", report, address));
+    options.replaces = list(top, "replaces", report, replaced_queue);
+    options.check = top.take("check").and_then(|node| check(node, report));
+    let fence = top.text("fence", report, |text| match text {
+        "none" => Ok(Fence::None),
+        "reboot" => Ok(Fence::Reboot),
+        _ => Err("reboot or none".to_owned()),
+    });
+    let mount = options.units.iter().find(|unit| unit.ends_with("mount"));
+    match (&fence, mount) {
+        (Setting::Absent, Some(mount)) => {
+            let text = format!(
+                "a service with {mount} needs `fence: reboot`, which resets this host if it cannot \
+                 unmount in time, or `fence: none`, which risks that two hosts write to the disk"
+            );
+            report.errors.push((root, text));
+        }
+        (Setting::Given(at, Fence::Reboot), _) if options.units.is_empty() && has_valid_units => {
+            report.errors.push((*at, "`fence: reboot` needs `units`".to_owned()));
+        }
+        _ => {}
+    }
+    options.fence = fence.or(Fence::None);
+    let ips = options.addresses.iter().map(|address| address.ip.to_string());
+    let parts: Vec<String> = options.units.iter().cloned().chain(ips).collect();
+    for (_, part) in parts.iter().enumerate().filter(|(at, part)| parts[..*at].contains(part)) {
+        report.errors.push((root, format!("{part} is listed twice")));
+    }
+}
+
+fn list<T>(
+    section: &mut Section<'_>,
+    key: &'static str,
+    report: &mut Report,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Vec<T> {
+    let (path, most) = (section.path_of(key), limits::SERVICE_PARTS_MAX);
+    section.take(key).and_then(|it| read_texts(&path, it, report, most, parse)).unwrap_or_default()
+}
+
+fn given<T: Clone>(setting: Setting<T>) -> Option<T> {
+    setting.given().map(|(_, value)| value.clone())
+}
+
+fn check(node: &Node, report: &mut Report) -> Option<CheckOptions> {
+    let errors_before = report.errors.len();
+    let mut section = Section::open("check", Some(node), report);
+    let word = |text: &str| match text.contains('\0') {
+        true => Err("text without a null character".to_owned()),
+        false => Ok(text.to_owned()),
+    };
+    let command = list(&mut section, "command", report, word);
+    let mut time = |key, least_ms, default_s| {
+        let found = section.duration(key, report, (least_ms, HOUR_MS));
+        found.or(Span::from_secs(default_s)).as_duration()
+    };
+    let (interval, timeout, grace) =
+        (time("interval", 100, 2), time("timeout", 100, 2), time("grace", 0, 30));
+    let failures = section.number("failures", report, (1, 1_000)).or(3);
+    let user = given(section.text("user", report, word));
+    section.close(report);
+    if command.is_empty() && report.errors.len() == errors_before {
+        let text = "`check` needs a line like `command: [curl, -fsS, http://localhost/]`";
+        report.errors.push((node.at, text.to_owned()));
+    }
+    (!command.is_empty()).then_some(CheckOptions {
+        command,
+        user,
+        interval,
+        timeout,
+        failures,
+        grace,
+    })
+}
+
+/// Parses the name of a unit. As for systemctl, a name without a type is that of a service.
+fn unit_name(text: &str) -> Result<String, String> {
+    let has_type = text.rsplit_once('.').is_some_and(|(_, it)| UNIT_TYPES.contains(&it));
+    let name = if has_type { text.to_owned() } else { format!("{text}.service") };
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || br":-_.\@".contains(&byte);
+    let is_name =
+        name.len() < 256 && name.bytes().all(is_allowed) && !name.starts_with(['.', '@', '-']);
+    if !is_name || name.contains("@.") {
+        return Err("the name of a unit, such as nginx.service or srv-data.mount".to_owned());
+    }
+    if name.starts_with("quorumd-") || name.starts_with("quorumd.") {
+        return Err("a unit that does the work, and none of quorumd's own".to_owned());
+    }
+    Ok(name)
+}
+
+fn replaced_queue(text: &str) -> Result<Queue, String> {
+    let unit = text.strip_suffix(".service").unwrap_or(text);
+    match unit.split_once('@').filter(|(_, name)| (1..256).contains(&name.len())) {
+        Some(("quorumd-address", name)) => Ok(Queue::Election(format!("address/{name}").into())),
+        Some(("quorumd-elect", name)) => Ok(Queue::Election(name.to_owned().into())),
+        Some(("quorumd-lock", name)) => Ok(Queue::Lock(name.to_owned().into())),
+        _ => Err("quorumd-address@NAME, quorumd-elect@NAME or quorumd-lock@NAME".to_owned()),
+    }
+}
+
+/// An empty section is an error, because the address would go to a host without the service.
+fn followed(node: &Node, report: &mut Report) -> Option<Followed> {
+    let before = report.errors.len();
+    let mut section = Section::open("follows", Some(node), report);
+    let name = |text: &str| match text {
+        "" => Err("text that is not empty".to_owned()),
+        _ => Ok(text.to_owned()),
+    };
+    let found =
+        ["election", "lock", "key", "value"].map(|it| given(section.text(it, report, name)));
+    section.close(report);
+    match found {
+        _ if report.errors.len() > before => None,
+        [Some(name), None, None, None] => Some(Followed::Election(name)),
+        [None, Some(name), None, None] => Some(Followed::Lock(name)),
+        [None, None, Some(key), value] => Some(Followed::Key { key, value }),
+        _ => {
+            let text =
+                "`follows` needs one of `election`, `lock` and `key`; `value` goes with `key`";
+            report.errors.push((node.at, text.to_owned()));
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(kind: ServiceKind, text: &str) -> Result<ServiceOptions, String> {
+        let path = Path::new("f");
+        let read = |root: &Node, _: &Path, report: &mut Report| Some(read(root, kind, report));
+        let parsed = yaml::parse(text.as_bytes(), path, path, read);
+        parsed.map(|(options, _)| options).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn an_address_file_is_a_service_file() {
+        let text = "\u{feff}address: FD00::0100\r\ninterface: bond0.7";
+        let options = parse(ServiceKind::Address, text).unwrap();
+        assert_eq!(options.addresses[0].to_string(), "fd00::100/128");
+        assert_eq!(options.ttl, Some(Duration::from_millis(2_800)));
+        assert_eq!(parse(ServiceKind::Service, text), Ok(options));
+    }
+
+    #[test]
+    fn every_part_of_a_service_is_optional() {
+        assert!(parse(ServiceKind::Service, "# nothing").is_ok());
+        let text = "units: [srv-data.mount, postgresql@15-main, php8.2-fpm]\nfence: none\n\
+                    check: {command: [sleep, 1]}";
+        let options = parse(ServiceKind::Service, text).unwrap();
+        let units = ["srv-data.mount", "postgresql@15-main.service", "php8.2-fpm.service"];
+        assert_eq!((options.units, options.ttl), (units.map(str::to_owned).to_vec(), None));
+        assert_eq!(options.check.unwrap().command, ["sleep", "1"]);
+    }
+
+    #[test]
+    fn errors_of_an_address_have_their_line() {
+        for (line, wanted) in [
+            ("follows: {}", "needs one of"),
+            ("follows: {lock: a, election: a}", "needs one of"),
+            ("follows: {lock: a, value: b}", "goes with `key`"),
+            ("follows: nginx", "must be a section"),
+            ("ttl: 2s", "between"),
+            ("preempt: true", "needs a `priority`"),
+            ("priority: -1", "between 0 and 65535"),
+            ("units: [nginx]", "units"),
+        ] {
+            let text = format!("address: 10.0.0.9\ninterface: e\n{line}");
+            let error = parse(ServiceKind::Address, &text).unwrap_err();
+            assert!(error.starts_with("f:3:") && error.contains(wanted), "{error}");
+        }
+        let error = parse(ServiceKind::Address, "# nothing").unwrap_err();
+        assert_eq!(error.matches("add a line").count(), 2);
+    }
+
+    #[test]
+    fn an_invalid_service_is_refused_with_the_reason() {
+        for (text, wanted) in [
+            ("units: [srv.mount]", "needs `fence: reboot`"),
+            ("fence: reboot", "needs `units`"),
+            ("units: nginx", "must be a list"),
+            ("units: ['ngin*']", "the name of a unit"),
+            ("units: [--all]", "the name of a unit"),
+            ("units: [getty@.service]", "the name of a unit"),
+            ("units: [quorumd]", "quorumd's own"),
+            ("units: [a, a.service]", "listed twice"),
+            ("addresses: [10.0.0.9]", "interface: eth0"),
+            ("check: {interval: 1s}", "needs a line like `command"),
+            ("check: {command: pg_isready -q}", "must be a list"),
+            ("replaces: [data]", "quorumd-lock@NAME"),
+        ] {
+            let error = parse(ServiceKind::Service, text).unwrap_err();
+            assert!(error.contains(wanted), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! A service: units, virtual IPs and a health check under one lease, in the election `service/NAME`.
+//!
+//! This folder only puts the parts together. An address file is a service with one virtual IP, in
+//! the election `address/NAME`.
+//!
+//! A service excludes the units `quorumd-elect@`, `quorumd-lock@` and `quorumd-address@` that it
+//! replaces. It is a candidate only while none of them runs, and acquires all their queues under its
+//! own lease before it starts anything.
+
+pub(crate) mod check;
+pub(crate) mod file;
+pub(super) mod health;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use self::check::Check;
+use self::file::{Followed, ServiceOptions};
+use super::Queue;
+use super::address::work::AddressTask;
+use super::candidate::Candidate;
+use super::candidate::preference::Preference;
+use super::candidate::request::HoldRequest;
+use super::candidate::requirement::Requirement;
+use super::exit::{Failure, SUCCESS, USAGE};
+use super::reporter::Reporter;
+use super::runner::Runner;
+use super::unit::fence::{self, Fence};
+use super::unit::group::Job;
+use super::unit::notes::RuntimeDir;
+use super::unit::{UnitOptions, run_units, stop_leftovers};
+use super::watchdog::Watchdog;
+use crate::client::{CampaignOptions, Client, ServiceId, ServiceKind};
+use crate::support::os::Backoff;
+use crate::support::systemd::{NotifyState, notify};
+
+/// How long the other hosts go first after the units have failed on this one.
+const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// Runs the service whenever this host leads its election, until a signal asks for the end.
+pub(crate) async fn run_service(
+    client: &Client,
+    id: &ServiceId,
+    options: &ServiceOptions,
+    notes: Option<PathBuf>,
+) -> Result<u8, Failure> {
+    let invalid = |reason| Failure::new(USAGE, reason);
+    let check = options.check.as_ref().map(Check::new).transpose().map_err(invalid)?;
+    if options.fence == Fence::Reboot {
+        fence::check_privilege().map_err(invalid)?;
+    }
+    let reporter = &Reporter::start();
+    let assigned = (&options.addresses[..], options.interface.as_deref().unwrap_or_default());
+    let mut addresses = AddressTask::new(&id.name, assigned, notes.as_deref(), reporter)?;
+    let mut runner = Runner::new(client, reporter)?;
+    if let Some(Followed::Election(name) | Followed::Lock(name)) = &options.follows {
+        runner.listing.update(|report| report.follows = Some(name.clone()));
+    }
+    let mut candidate = candidate(id, options);
+    if options.units.is_empty() {
+        runner.watchdog = Watchdog::start(None);
+        if stop_leftovers(&mut runner, &RuntimeDir::new(notes)).await?.is_some() {
+            return Ok(SUCCESS);
+        }
+        notify(&[NotifyState::Ready]);
+        candidate.requirements.extend(check.map(|it| Requirement::Healthy(it.watch_host())));
+        addresses.listing = runner.listing.clone();
+        return runner.run_rounds(candidate, &mut addresses).await;
+    }
+    if let Some(report) = fence::last_reset() {
+        reporter.print_note(&report.detail);
+        runner.listing.update(|listed| listed.failure = Some(report));
+    }
+    let job = Job::Service { units: options.units.clone(), fence: options.fence };
+    let addresses = options.addresses.first().map(|_| addresses);
+    run_units(runner, candidate, UnitOptions { job, notes, pauses: PAUSES, addresses, check }).await
+}
+
+fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let interface = options.interface.as_deref().unwrap_or_default();
+    // `quorumctl address --list` shows this value.
+    let address = options.addresses.first().map(|address| format!("{address} dev {interface}"));
+    let info = (id.kind == ServiceKind::Service).then(|| format!("service {}", id.name));
+    let request = HoldRequest::Election(CampaignOptions {
+        value: address.clone().filter(|_| info.is_none()).unwrap_or(host.clone()).into(),
+        ttl: options.ttl,
+        info: info.clone(),
+        ..CampaignOptions::default()
+    });
+    let mut candidate = Candidate::new(request, id.to_string().as_bytes());
+    candidate.id = Some(id.clone());
+    *candidate.make_service() =
+        Preference { priority: options.priority, preempts: options.preempts };
+    let requirements = &mut candidate.requirements;
+    requirements.extend(options.interface.clone().map(Requirement::Carrier));
+    requirements.extend(options.addresses.iter().map(|it| Requirement::AddressAbsent(it.ip)));
+    let follows = options.follows.clone().map(|followed| match followed {
+        Followed::Election(name) => Requirement::HeldHere(Queue::Election(name.into())),
+        Followed::Key { key, value } => Requirement::KeyIs { key: key.into(), value },
+        Followed::Lock(name) => Requirement::HeldHere(Queue::Lock(name.into())),
+    });
+    if let Some(info) = info {
+        let value = |queue: &Queue| match (queue, &address) {
+            (Queue::Lock(_), _) => info.clone(),
+            (Queue::Election(name), Some(address)) if name.starts_with(b"address/") => {
+                address.clone()
+            }
+            (Queue::Election(_), _) => host.clone(),
+        };
+        let is_followed =
+            |queue: &Queue| matches!(&follows, Some(Requirement::HeldHere(it)) if it == queue);
+        let replaced = replaced_queues(&id.name, options).filter(|queue| !is_followed(queue));
+        let claims: BTreeMap<Queue, String> = replaced.map(|it| (it.clone(), value(&it))).collect();
+        requirements
+            .extend(claims.keys().map(|it| Requirement::OnlyHeldBy(it.clone(), info.clone())));
+        candidate.claims = claims.into_iter().collect();
+    }
+    candidate.requirements.extend(follows);
+    candidate
+}
+
+/// Returns the queues of the released units that could run a part of this service.
+fn replaced_queues(name: &str, options: &ServiceOptions) -> impl Iterator<Item = Queue> {
+    let election = |name: &str| Queue::Election(name.to_owned().into());
+    let own = options.units.first().map(|_| [election(name), Queue::Lock(name.to_owned().into())]);
+    let of_units = options.units.iter().filter_map(|it| it.strip_suffix(".service")).map(election);
+    let address = options.addresses.first().map(|_| election(&format!("address/{name}")));
+    own.into_iter().flatten().chain(of_units).chain(address).chain(options.replaces.clone())
+}

@@ -1,0 +1,360 @@
+//! Starts and stops a group of units each time this host holds their lock, and says what it does.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::io;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use super::fence::{Fence, reset_host};
+use super::group::{Job, UnitGroup, failed};
+use super::killer::Killer;
+use super::notes::RuntimeDir;
+use super::{Activity, systemctl};
+use crate::client::{CandidateState, DurationText, Hold, Place, StopCause};
+use crate::supervisor::address::SUCCESSOR_WAITS;
+use crate::supervisor::address::work::AddressTask;
+use crate::supervisor::exit::{Failure, HOLD_LOST, SUCCESS};
+use crate::supervisor::listing::Listing;
+use crate::supervisor::machine::{Cause, Outcome};
+use crate::supervisor::reporter::Reporter;
+use crate::supervisor::rounds::{Next, Task};
+use crate::supervisor::runner::{Runner, Work};
+use crate::supervisor::service::check::Check;
+use crate::supervisor::timing::{WorkKind, units_ttl};
+use crate::supervisor::watchdog::report;
+use crate::support::os::Backoff;
+use crate::support::systemd::{NotifyState, notify};
+
+/// Pause before a daemon that does not answer is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The pauses after failures start over when the units have been healthy for this long.
+const RECOVERED_AFTER: Duration = Duration::from_secs(60);
+
+enum Phase<'a> {
+    /// Nothing is held. Ends with a report when it has stopped units that ran all the same.
+    Idle(Activity<'a, String>),
+    /// Ends with the reason why the units do not work on this host.
+    Running(Activity<'a, StopCause>),
+    /// Ends when no unit runs.
+    Stopping(Activity<'a, ()>),
+}
+
+pub(super) struct UnitTask<'a> {
+    units: &'a UnitGroup,
+    notes: &'a RuntimeDir,
+    reporter: &'a Reporter,
+    listing: Listing,
+    /// Added before the units start, and removed after they have stopped.
+    pub(super) addresses: Option<AddressTask<'a>>,
+    pub(super) check: Option<Check>,
+    /// How long the other hosts go first: at first, and the next time.
+    first_pauses: Backoff,
+    pauses: Backoff,
+    started_at: Instant,
+    phase: Phase<'a>,
+    killer: Killer,
+    /// Why the units have ended under this lease, unless they were stopped.
+    own_end: Option<StopCause>,
+    /// What this host does, and why the units last stopped here.
+    status: String,
+    last_stop: Option<String>,
+}
+
+impl<'a> UnitTask<'a> {
+    pub(super) fn new<'r: 'a>(
+        units: &'a UnitGroup,
+        notes: &'a RuntimeDir,
+        runner: &Runner<'r>,
+        pauses: Backoff,
+    ) -> Self {
+        Self {
+            units,
+            notes,
+            reporter: runner.reporter,
+            listing: runner.listing.clone(),
+            addresses: None,
+            check: None,
+            first_pauses: pauses.clone(),
+            pauses,
+            started_at: Instant::now(),
+            phase: Phase::Idle(Box::pin(units.keep_stopped())),
+            killer: Killer::default(),
+            own_end: None,
+            status: "waiting".to_owned(),
+            last_stop: None,
+        }
+    }
+
+    /// Returns the task of units that another process has started.
+    pub(super) fn already_running(self) -> Self {
+        Self { phase: Phase::Running(Box::pin(pending())), ..self }
+    }
+
+    fn end(&mut self, cause: StopCause) {
+        if let Phase::Running(_) = self.phase {
+            self.listing.set(CandidateState::Stopping, &cause.text);
+            self.stop(cause.text.clone());
+            self.own_end = Some(cause);
+        }
+    }
+
+    fn remove_addresses(&mut self) -> io::Result<()> {
+        let reason = self.last_stop.as_deref().unwrap_or_default();
+        self.addresses.as_mut().map_or(Ok(()), |addresses| addresses.remove(reason))
+    }
+
+    fn stop(&mut self, reason: String) {
+        if let Phase::Stopping(_) = self.phase {
+            return;
+        }
+        if let Err(error) = self.notes.forbid_starts() {
+            self.reporter.print_note(&format!("cannot forbid further starts: {error}"));
+        }
+        self.phase = Phase::Stopping(Box::pin(self.units.stop()));
+        report(self.reporter, &format!("stopping {}: {reason}", self.units.name()));
+        self.last_stop = Some(reason);
+    }
+
+    fn set_status(&mut self, status: String) {
+        if self.status != status {
+            self.status = status;
+            self.report_status();
+        }
+    }
+
+    fn report_status(&self) {
+        let last = self.last_stop.as_ref().map(|reason| format!(" (last on this host: {reason})"));
+        report(self.reporter, &format!("{}{}", self.status, last.unwrap_or_default()));
+    }
+}
+
+impl Work for UnitTask<'_> {
+    fn kind(&self) -> WorkKind {
+        self.units.kind()
+    }
+
+    fn inform_guard(&mut self, hold: &Hold) {
+        // With an older note, `unit-stop` only stops the unit sooner.
+        let _ = self.notes.write(&self.units.job, hold);
+        self.addresses.iter_mut().for_each(|addresses| addresses.inform_guard(hold));
+    }
+
+    fn terminate(&mut self, cause: Cause) -> io::Result<()> {
+        let (units, was_running) = (self.units, matches!(self.phase, Phase::Running(_)));
+        self.stop(cause.to_string());
+        let will_return = matches!(cause, Cause::LeaseEnding | Cause::Yield(_));
+        if was_running
+            && will_return
+            && let Job::Is(own) = &units.job
+        {
+            // systemd then starts the bound units again when this host holds the next time.
+            self.phase = Phase::Stopping(Box::pin(async move {
+                systemctl::queue_restart(own).await;
+                units.stop().await;
+            }));
+        }
+        Ok(())
+    }
+
+    fn kill(&mut self) -> io::Result<bool> {
+        self.killer.kill(self.units);
+        self.remove_addresses().map(|()| true)
+    }
+
+    fn fence(&mut self) {
+        if let Err(error) = reset_host() {
+            self.set_status(format!("cannot reset this host: {error}"));
+        }
+    }
+
+    async fn ended(&mut self) -> io::Result<u8> {
+        loop {
+            let refused = async {
+                let Some(addresses) = self.addresses.as_mut().filter(|it| it.is_held()) else {
+                    return pending().await;
+                };
+                addresses.ended().await.map(|_| addresses.own_end(Outcome::default()))
+            };
+            let units_ended = async {
+                match &mut self.phase {
+                    Phase::Idle(_) => None,
+                    Phase::Running(running) => Some(running.await),
+                    Phase::Stopping(stopping) => {
+                        stopping.await;
+                        self.phase = Phase::Idle(Box::pin(self.units.keep_stopped()));
+                        None
+                    }
+                }
+            };
+            let cause = tokio::select! {
+                biased;
+                refusal = refused => refusal?,
+                cause = units_ended => cause,
+            };
+            if let Some(cause) = cause {
+                self.end(cause);
+            } else if let Phase::Idle(_) = self.phase {
+                self.killer = Killer::default();
+                return self.remove_addresses().map(|()| SUCCESS);
+            }
+        }
+    }
+}
+
+impl Task for UnitTask<'_> {
+    async fn idle(&mut self) -> io::Result<Infallible> {
+        loop {
+            let Phase::Idle(watching) = &mut self.phase else { unreachable!("nothing is held") };
+            self.last_stop = Some(watching.await);
+            self.phase = Phase::Idle(Box::pin(self.units.keep_stopped()));
+            self.report_status();
+        }
+    }
+
+    async fn service_ttl(&self) -> Option<Duration> {
+        let ttl = units_ttl(self.units.read_stop_time().await.unwrap_or(Duration::MAX));
+        // The time before a reset must not shorten the time to stop.
+        Some(if self.units.fence() == Fence::Reboot { ttl * 3 / 2 } else { ttl })
+    }
+
+    fn report_unmet(&mut self, reason: &str) {
+        self.last_stop.take_if(|last| last == reason);
+        self.set_status(format!("waiting; {reason}"));
+    }
+
+    fn report_waiting(&mut self, _: u64, holders: &[Place]) {
+        let hosts: Vec<_> = holders.iter().filter_map(|place| place.node.as_deref()).collect();
+        self.set_status(match hosts.is_empty() {
+            true => "waiting".to_owned(),
+            false => format!("waiting; {} runs on {}", self.units.name(), hosts.join(", ")),
+        });
+    }
+
+    fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
+        let Self { units, notes, reporter, .. } = *self;
+        let (token, lease, ttl) = (hold.token(), hold.lease(), hold.ttl());
+        notes.write(&units.job, hold)?;
+        let mut delay = Duration::ZERO;
+        if let Some(addresses) = &mut self.addresses {
+            addresses.start(hold)?;
+            // The units may want to listen on the addresses.
+            delay = SUCCESSOR_WAITS;
+        }
+        self.status = format!("held, token {token}, lease {lease}");
+        self.started_at = Instant::now();
+        let (held, listing, check) =
+            (self.status.clone(), self.listing.clone(), self.check.clone());
+        report(reporter, &format!("{held}; starting {}", units.name()));
+        self.phase = Phase::Running(Box::pin(async move {
+            sleep(delay).await;
+            if let Some(line) = units.stop_strays().await {
+                reporter.print_note(&line);
+            }
+            if let Some(advice) =
+                stop_time_advice(&units.name(), units.kind(), ttl, units.ttl_setting())
+            {
+                reporter.print_note(&advice);
+            }
+            if let Err(error) = notes.allow_starts(token, lease) {
+                return failed(format!("cannot write the token: {error}"));
+            }
+            let (started, healthy) = (Notify::new(), || listing.set(CandidateState::Running, ""));
+            if let Job::Is(_) = units.job {
+                notify(&[NotifyState::Ready, NotifyState::Status(&held)]);
+                healthy();
+                return pending().await;
+            }
+            let unhealthy = async {
+                started.notified().await;
+                let Some(check) = check else {
+                    healthy();
+                    return pending().await;
+                };
+                check.until_failed(healthy).await
+            };
+            let show = |state: &str| report(reporter, &format!("{held}; {state}"));
+            tokio::select! {
+                cause = units.run(|| started.notify_one(), show) => cause,
+                reason = unhealthy => failed(reason),
+            }
+        }));
+        Ok(())
+    }
+
+    fn own_end(&mut self, _: Outcome) -> Option<StopCause> {
+        self.own_end.take()
+    }
+
+    fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure> {
+        self.notes.remove();
+        match round {
+            Ok(Outcome { signal: Some(_), .. }) => {
+                report(self.reporter, &format!("{} has stopped on this host", self.units.name()));
+                Ok(Next::Exit(SUCCESS))
+            }
+            // systemd restarts this unit.
+            Ok(_) if matches!(self.units.job, Job::Is(_)) => Ok(Next::Exit(HOLD_LOST)),
+            Ok(Outcome { has_yielded: true, .. }) => Ok(Next::Again(Duration::ZERO)),
+            Ok(_) => {
+                let grace = self.check.as_ref().map_or(Duration::ZERO, Check::grace);
+                if self.started_at.elapsed() > grace + RECOVERED_AFTER {
+                    self.pauses = self.first_pauses.clone();
+                }
+                let pause = self.pauses.pause();
+                self.set_status(format!("other hosts go first for {}", DurationText(pause)));
+                Ok(Next::Again(pause))
+            }
+            Err(failure) if failure.is_transient() => {
+                self.set_status(format!("waiting; {}", failure.message));
+                Ok(Next::Again(RETRY_PAUSE))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+/// Says what to set, unless the units get all the time to stop that they have asked for.
+fn stop_time_advice(unit: &str, kind: WorkKind, ttl: Duration, setting: &str) -> Option<String> {
+    let (wanted, factor, times) = match kind {
+        WorkKind::Units(wanted) => (wanted, 2, "twice"),
+        WorkKind::FencedUnits(wanted) => (wanted, 3, "three times"),
+        WorkKind::Address | WorkKind::Command => return None,
+    };
+    let given = kind.stop_time(ttl);
+    let remedy = match wanted.checked_mul(factor) {
+        Some(Duration::ZERO) | None => format!(
+            "if that is too short, set TimeoutStopSec= in the service, and {} to {times} as much",
+            setting.trim_end_matches([' ', ':', '='])
+        ),
+        Some(_) if wanted <= given => return None,
+        Some(enough) => format!(
+            "TimeoutStopSec= asks for {}, so lower it or set {setting}{}",
+            DurationText(wanted),
+            DurationText(enough)
+        ),
+    };
+    Some(format!(
+        "if this host is partitioned, {unit} gets {} to stop: {remedy}",
+        DurationText(given)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_that_needs_longer_to_stop_is_told_the_time_to_live() {
+        let ttl = Duration::from_secs(20);
+        let advice = |wanted| stop_time_advice("db", WorkKind::Units(wanted), ttl, "TTL=");
+        assert_eq!(advice(Duration::from_secs(10)), None);
+        assert!(advice(Duration::from_secs(11)).unwrap().ends_with("set TTL=22s"));
+        assert!(advice(Duration::ZERO).unwrap().contains("db gets 4s to stop"));
+        assert!(advice(Duration::MAX).unwrap().contains("db gets 10s to stop"));
+        let fenced = WorkKind::FencedUnits(Duration::from_secs(10));
+        assert!(stop_time_advice("db", fenced, ttl, "ttl: ").unwrap().ends_with("set ttl: 30s"));
+    }
+}
