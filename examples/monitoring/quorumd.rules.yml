@@ -89,6 +89,57 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of a limit"
           runbook: docs/troubleshooting.md#quorumdlimitnearlyreached
 
+      # Every node exports the problems of all services. One that is not ready may be out of date.
+      - alert: QuorumdServiceDown
+        expr: >-
+          max by (job, kind, service) (quorumd_service_problem{problem="down"}
+          and on (job, instance) quorumd_ready == 1)
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.kind }}/{{ $labels.service }} works on no host"
+          runbook: docs/troubleshooting.md#quorumdservicedown
+
+      - alert: QuorumdServiceNoStandby
+        expr: >-
+          max by (job, kind, service) (quorumd_service_problem{problem="no_standby"}
+          and on (job, instance) quorumd_ready == 1)
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.kind }}/{{ $labels.service }} has no host that could take over"
+          runbook: docs/troubleshooting.md#quorumdservicenostandby
+
+      - alert: QuorumdServiceFailed
+        expr: >-
+          max by (job, kind, service) (quorumd_service_problem{problem="failed"}
+          and on (job, instance) quorumd_ready == 1)
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.kind }}/{{ $labels.service }} has failed"
+          runbook: docs/troubleshooting.md#quorumdservicefailed
+
+      - alert: QuorumdJobInterrupted
+        expr: >-
+          max by (job, kind, service) (quorumd_service_problem{problem="interrupted"}
+          and on (job, instance) quorumd_ready == 1)
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.kind }}/{{ $labels.service }} was interrupted and has not run again"
+          runbook: docs/troubleshooting.md#quorumdjobinterrupted
+
+      - alert: QuorumdJobOverdue
+        expr: >-
+          max by (job, kind, service) (quorumd_service_problem{problem="overdue"}
+          and on (job, instance) quorumd_ready == 1)
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.kind }}/{{ $labels.service }} is overdue"
+          runbook: docs/troubleshooting.md#quorumdjoboverdue
+
       - alert: QuorumdRebootOverdue
         expr: max by (job) (quorumd_reboots_overdue) > 0
         for: 1m
