@@ -59,3 +59,33 @@ addresses() {
     retire site
     shown "both leave a machine that is cut off, and the address ends with its unit"
 }
+
+# The address of each host is bound to its nginx.
+bound_address() {
+    local former holder unit=quorumd-address@bound
+    on_all sh -c 'uname -n >/var/www/html/index.html'
+    put_file /etc/quorumd/addresses/bound.yaml "address: $NET.100/24" 'interface: eth0'
+    put_file $unit.service.d/nginx.conf '[Unit]' {BindsTo,After}=nginx.service \
+        '[Install]' WantedBy=nginx.service
+    on_all systemctl enable --quiet --now $unit
+    until_so 15 "the site answers" site_moved nobody
+
+    former=$holder
+    inside "$former" systemctl kill --signal=KILL nginx
+    until_so 15 "the site leaves $former" site_moved "$former"
+    is "$holder" owners
+    inside "$former" systemctl start nginx
+    until_so 15 "$former waits for the address again" active "$former" $unit
+    shown "$unit is bound to nginx, which is killed on $former, and $holder serves the site"
+
+    former=$holder
+    cut_off "$former"
+    power_off "$former"
+    until_so 15 "the site leaves $former" site_moved "$former"
+    boot_again "$former"
+    until_so 15 "$former waits for the address again" active "$former" $unit
+    site_moved "$former"
+    shown "$former loses power, and $holder serves the site, also after $former is back"
+    on_all systemctl disable --quiet --now $unit nginx
+    on_all rm -r /etc/quorumd/addresses/bound.yaml /etc/systemd/system/$unit.service.d
+}

@@ -19,29 +19,68 @@ site_moved() {
 }
 
 web_server() {
-    local former
+    local former signal
     on_all sh -c 'uname -n >/var/www/html/index.html'
     follow web-server
     until_so 15 "the site answers" site_moved nobody
 
-    former=$holder
-    inside "$former" systemctl kill --signal=KILL nginx
-    until_so 15 "the site leaves $former" site_moved "$former"
-    is "" "inside $former ip -o address show to $NET.100"
-    inside "$former" systemctl start nginx
-    until_so 15 "$former asks for the address again" active "$former" quorumd-address@web
-    shown "examples/web-server: nginx is killed on $former, and $holder serves the site"
+    for signal in KILL STOP; do
+        until_so 15 "web has two standbys" has_standbys web 2
+        former=$holder
+        inside "$former" systemctl kill --signal=$signal nginx
+        until_so 15 "the site leaves $former" site_moved "$former"
+        is "$holder" owners
+        inside "$former" systemctl restart nginx
+        shown "examples/web-server: nginx gets SIG$signal on $former, and $holder serves the site"
+    done
 
+    until_so 15 "web has two standbys" has_standbys web 2
     former=$holder
     cut_off "$former"
     power_off "$former"
     until_so 15 "the site leaves $former" site_moved "$former"
     boot_again "$former"
-    until_so 15 "$former asks for the address again" active "$former" quorumd-address@web
-    site_moved "$former"
+    until_so 15 "$former is a standby" listed "^$former +standby" web
+    is "$holder" owners
     shown "$former loses power, and $holder serves the site, also after $former is back"
-    on_all systemctl disable --quiet --now quorumd-address@web nginx
-    on_all rm -r /etc/quorumd/addresses/web.yaml /etc/systemd/system/quorumd-address@web.service.d
+    end_service web
+    on_all systemctl disable --quiet --now nginx
+}
+
+# Succeeds if the mock has assigned the address to the only machine that runs nginx. Sets `holder`.
+assigned() { holder=$(holders nginx) && [ -n "$holder" ] && is "$holder" "cat $RUN/shared/assigned"; }
+
+cloud_address() {
+    local former output
+    cp "$here/mock-provider" "$RUN/shared"
+    on_all systemd-run --quiet --collect --unit=mock-provider /shared/mock-provider
+    for former in $MACHINES; do
+        until_so 10 "the mock listens on $former" prints 127.0.0.1:8099 inside "$former" ss -ltn
+    done
+    follow cloud-address
+    until_so 20 "the mock has assigned the address" assigned
+    until_so 10 "site has two standbys" has_standbys site 2
+
+    former=$holder
+    inside "$former" systemctl kill --signal=STOP nginx
+    until_so 30 "the address leaves $former" eval 'assigned && [ "$holder" != "$former" ]'
+    is "$holder" "holders cloud-address"
+    until_so 10 "the site runs" listed '^service/site: running' site
+    inside "$former" assign-address
+    until_so 15 "the next call brings the address back" assigned
+    shown "examples/cloud-address, against a mock: nginx hangs on $former, and $holder gets the address, even after a late call"
+
+    on_all touch /refuse
+    until_so 15 "a repeated call fails" prints 'error: 503' journal "$holder" -u cloud-address
+    is "$holder" "holders cloud-address"
+    inside "$holder" rm /refuse
+    until_so 15 "site has two standbys" has_standbys site 2
+    exits 4 ctl move site --to "$former"
+    MACHINES=$(others "$holder") on_all rm /refuse
+    until_so 30 "the site runs again" eval 'listed "^service/site: running" site && assigned'
+    shown "a repeated call that fails stops nothing, and a first one does: $output"
+    end_service site
+    on_all systemctl stop mock-provider
 }
 
 # sql MACHINE STATEMENT: sends a statement from a machine to the address of the primary.
@@ -55,6 +94,44 @@ primary_moved() {
     local host="trim(E'\n' from pg_read_file('/proc/sys/kernel/hostname'))"
     holder=$(sql "$(other_than "$1")" "select $host where not pg_is_in_recovery()") &&
         [ -n "$holder" ] && [ "$holder" != "$1" ]
+}
+
+# The machines have no block devices, so a bind mount of a shared directory stands in for the disk.
+shared_disk() {
+    local former output mount=var-lib-postgresql.mount
+    inside web1 cp -a /var/lib/postgresql /shared/disk
+    put_file $mount.d/test.conf '[Mount]' What=/shared/disk Type=none Options=bind
+    follow active-passive
+    until_so 60 "the database runs" listed '^service/db: running' db
+    holder=$(holders $mount)
+    inside "$holder" env LC_ALL=C runuser -u postgres -- psql -qc "alter user postgres password 'change-this'"
+    sql web1 "create table orders as select 1 as id"
+
+    until_so 10 "db has two standbys" has_standbys db 2
+    former=$holder
+    exits 0 ctl move db
+    primary_moved "$former"
+    sql "$holder" "insert into orders values (2)"
+    shown "examples/active-passive: the mount, PostgreSQL and the address move from $former to $holder"
+
+    former=$holder
+    inside "$former" systemctl kill --signal=STOP postgresql@15-main
+    until_so 60 "the database leaves $former" primary_moved "$former"
+    sql "$holder" "insert into orders values (3)"
+    shown "PostgreSQL hangs on $former, and $holder takes over"
+
+    former=$holder
+    cut_off "$former"
+    power_off "$former"
+    until_so 60 "the database leaves $former" primary_moved "$former"
+    is 3 "sql $holder 'select count(*) from orders'"
+    boot_again "$former"
+    until_so 20 "$former is a standby" listed "^$former +standby" db
+    is "$holder" "holders $mount"
+    shown "$former loses power, and $holder has all rows; $former does not mount the disk when it boots"
+    end_service db
+    on_all rm -r /etc/systemd/system/{$mount,$mount.d,postgresql@15-main.service.d}
+    on_all systemctl daemon-reload
 }
 
 # Succeeds if two replicas follow `holder`, and Patroni knows a synchronous one. Sets `standby`.
@@ -87,8 +164,8 @@ postgresql() {
     is 2 "sql $holder 'select count(*) from orders'"
     shown "$former loses power, and the address leads to the new primary $holder, which has all rows"
     boot_again "$former"
-    on_all systemctl disable --quiet --now quorumd-address@postgres patroni
-    on_all rm /etc/quorumd/addresses/postgres.yaml
+    end_service postgres
+    on_all systemctl disable --quiet --now patroni
     on_all cp -p /srv/without-patroni.yaml /etc/quorumd/quorumd.yaml
     on_all systemctl restart quorumd
     for former in $MACHINES; do until_so 20 "$former is ready" ready "$former"; done

@@ -139,24 +139,21 @@ fn unit_survives_a_daemon_restart_and_stops_if_the_daemon_hangs() {
     fixture.cluster.nodes[0].signal(Signal::CONT);
 }
 
-/// The example once failed with its own value `PAUSE=1min`: `quorumctl` refused it as a usage
-/// error, and systemd repeated the command every second.
+/// `quorumctl` once refused `PAUSE=1min` as a usage error, and systemd repeated the command every
+/// second.
 #[test]
-fn active_passive_example_works_as_printed() {
+fn the_command_of_the_elect_unit_accepts_the_times_of_a_drop_in() {
     let fixture = Fixture::new();
-    let example = fs::read_to_string(repository("examples/active-passive/README.md")).unwrap();
-    let printed = example.lines().find_map(|line| line.strip_prefix("Environment=")).unwrap();
     let unit = fs::read_to_string(repository("systemd/quorumd-elect@.service")).unwrap();
-    // The example sets no options, and systemd makes no argument of an empty `$NAME`.
+    // The drop-in sets no options, and systemd makes no argument of an empty `$NAME`.
     let unit = unit.replace(" \\\n    $OPTIONS", "");
     let setting = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)).unwrap();
     let mut command = setting("ExecStart=/usr/bin/quorumctl ").replace("%i", "backup");
     command = command.replace("%H", "web1");
-    for variable in printed.split(' ') {
-        let (name, value) = variable.split_once('=').unwrap();
+    for (name, value) in [("TTL", "30s"), ("PAUSE", "1min")] {
         command = command.replace(&format!("${{{name}}}"), value);
     }
-    assert!(!command.contains(['$', '%']), "the example must set every variable: {command}");
+    assert!(!command.contains(['$', '%']), "the drop-in must set every variable: {command}");
     let mut elected = Process::spawn(fixture.command(0).args(command.split(' ')));
     wait_until("the unit runs", || fixture.runs(0).then_some(()));
     crate::support::harness::signal(elected.0.id(), Signal::TERM);
