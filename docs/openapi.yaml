@@ -56,6 +56,8 @@ tags:
     description: Elections of a leader.
   - name: barriers
     description: Barriers, at which participants wait for each other.
+  - name: services
+    description: The list of everything that should run.
   - name: cluster
     description: The node and the members of the cluster.
   - name: access
@@ -473,6 +475,14 @@ paths:
       description: One revision deletes the lease, its keys and its places in queues.
       x-access: rules
       parameters:
+        - name: cause
+          in: query
+          description: Why the work has ended, for the history of the locks that the caller holds.
+          schema: {type: string, maxLength: 1024}
+        - name: failed
+          in: query
+          description: If true, that history says `failed` instead of `released`.
+          schema: {type: boolean}
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
       responses:
@@ -952,6 +962,105 @@ paths:
           content:
             application/json:
               schema: {$ref: "#/components/schemas/BarrierLeaveAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
+  /v1/services:
+    get:
+      operationId: listServices
+      tags: [services]
+      summary: List all services, virtual IPs, jobs and file sets, with their problems
+      description: |
+        A caller who may read `service/*` gets the services that have a service file. One who may
+        read all locks and elections gets all entries.
+      x-access: rules
+      parameters:
+        - {$ref: "#/components/parameters/consistency"}
+        - {$ref: "#/components/parameters/min_revision"}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The list.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/ServicesAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
+  /v1/services/{service}:
+    parameters:
+      - name: service
+        in: path
+        required: true
+        description: The kind and the name, with a slash between them.
+        schema: {type: string}
+        example: service/db
+    delete:
+      operationId: removeService
+      tags: [services]
+      summary: Forget the hosts that neither run a service nor wait for it
+      x-access: administrator
+      parameters:
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: These hosts are forgotten.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/ReportAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
+  /v1/reports/{service}:
+    parameters:
+      - name: service
+        in: path
+        required: true
+        description: The kind and the name, with a slash between them.
+        schema: {type: string}
+        example: service/db
+    put:
+      operationId: putReport
+      tags: [services]
+      summary: Say what this host does about a service
+      description: Supervisors send this. An unchanged report costs no write.
+      x-access: rules
+      parameters:
+        - {$ref: "#/components/parameters/timeout"}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/ServiceReport"}
+      responses:
+        "200":
+          description: The report is stored.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/ReportAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+    delete:
+      operationId: deleteReport
+      tags: [services]
+      summary: Say that this host is no longer meant to run a service
+      x-access: rules
+      parameters:
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The report is gone.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/ReportAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
   /v1/status:
@@ -1931,6 +2040,31 @@ components:
         wait: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The longest time to wait for leadership; `0s` does not wait. Default: no limit."}
       required: []
       type: "object"
+    CandidateState:
+      description: |-
+        What a host does about a service.
+
+        - `running`: It runs the service or the job.
+        - `starting`: It starts the service.
+        - `stopping`: It stops the service.
+        - `standby`: It is ready to run the service. For jobs and files: its last run has succeeded.
+        - `following`: It will run the service when it has what the service `follows`.
+        - `unfit`: It cannot run the service. For jobs and files: its last run has failed.
+        - `interrupted`: Its last run of a job was stopped.
+        - `rebooting`: It has shut down a moment ago, or has a reboot slot.
+        - `drained`: It is drained.
+        - `absent`: It should be a standby, but is not in the queue: the host or its supervisor is down.
+      enum: ["running","starting","stopping","standby","following","unfit","interrupted","rebooting","drained","absent"]
+      type: "string"
+    CandidateView:
+      description: "A host that is set up to run a service."
+      properties:
+        detail: {"description":"The reason for that, such as the output of a check. May be empty.","type":"string"}
+        failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure of the service on this host. Null if there was none."}
+        host: {"description":"The name of its node.","type":"string"}
+        state: {"$ref":"#/components/schemas/CandidateState","description":"What it does about the service."}
+      required: ["host","state","detail","failure"]
+      type: "object"
     CertificateView:
       description: "A certificate that a node uses."
       properties:
@@ -2125,11 +2259,12 @@ components:
 
         - `exited`: The process of the holder has exited, or its connection was closed.
         - `expired`: The holder has not renewed its lease.
+        - `failed`: The holder has released the place because its work has failed.
         - `node_lost`: The node of the holder has not renewed the lease: it was down or disconnected.
         - `node_restarted`: The daemon was restarted while a connection held the place.
         - `released`: The holder has released the place.
         - `revoked`: Another user, or a user on another node, has ended it.
-      enum: ["exited","expired","node_lost","node_restarted","released","revoked"]
+      enum: ["exited","expired","failed","node_lost","node_restarted","released","revoked"]
       type: "string"
     Field:
       description: |-
@@ -2495,6 +2630,7 @@ components:
     PastHolder:
       description: "The time in which somebody held a lock or led an election. It has ended."
       properties:
+        cause: {"description":"Why the holder has released it or has failed, if the holder has said so.","type":"string"}
         end: {"$ref":"#/components/schemas/EndReason","description":"The reason of the end."}
         info: {"description":"A description for people.","type":"string"}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
@@ -2653,6 +2789,12 @@ components:
         changed: {"description":"The settings and files that have changed. Empty if nothing has.","items":{"type":"string"},"type":"array"}
       required: ["changed"]
       type: "object"
+    ReportAnswer:
+      description: "The result of a change of reports."
+      properties:
+        hosts: {"description":"The hosts whose reports were changed or removed.","items":{"type":"string"},"type":"array"}
+      required: ["hosts"]
+      type: "object"
     Reservation:
       additionalProperties: false
       description: "The value of a key under `_access/`: a reservation of names for certain nodes."
@@ -2701,6 +2843,94 @@ components:
         - `voter`: The member will vote.
       enum: ["learner","removed","voter"]
       type: "string"
+    ServiceFailure:
+      description: "A failure of a service on one host."
+      properties:
+        at_ms: {"description":"When it happened, in milliseconds since 1970.","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+        detail: {"description":"A description for people.","type":"string"}
+      required: ["at_ms","detail"]
+      type: "object"
+    ServiceKind:
+      description: |-
+        How an entry of the list is set up.
+
+        - `service`: With a service file.
+        - `address`: With an address file.
+        - `election`: With `quorumctl elect` or `quorumd-elect@`.
+        - `lock`: With `quorumctl lock` or `quorumd-lock@`.
+        - `job`: With `quorumctl once` or `quorumd-once@`.
+        - `backup`: With `quorumd-backup.timer`.
+        - `files`: With `quorumctl files`.
+      enum: ["service","address","election","lock","job","backup","files"]
+      type: "string"
+    ServiceProblem:
+      description: "Something about a service that an operator must attend to."
+      properties:
+        code: {"$ref":"#/components/schemas/ServiceProblemCode","description":"The kind of problem."}
+        detail: {"description":"A description for people.","type":"string"}
+      required: ["code","detail"]
+      type: "object"
+    ServiceProblemCode:
+      description: |-
+        The kind of a problem.
+
+        - `down`: A service works on no host, and is not paused.
+        - `no_standby`: A service has several candidates, but none of them could take it over.
+        - `failed`: A job has failed, or a file cannot be rendered.
+        - `interrupted`: A job was interrupted.
+        - `overdue`: A job is overdue.
+      enum: ["down","no_standby","failed","interrupted","overdue"]
+      type: "string"
+    ServiceReport:
+      additionalProperties: false
+      description: "What a supervisor says about its service on this host."
+      properties:
+        detail: {"description":"The reason for the state.","type":"string"}
+        failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure. If it is missing, that of the previous report is kept."}
+        follows: {"description":"The lock or election that the service follows, and whose pause therefore stops it.","type":["string","null"]}
+        overdue_at_ms: {"description":"When a job is overdue unless it has run again, in milliseconds since 1970.","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
+        since_ms: {"description":"Since when, in milliseconds since 1970.","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+        state: {"$ref":"#/components/schemas/CandidateState","description":"What this host does."}
+      required: ["state","since_ms"]
+      type: "object"
+    ServiceState:
+      description: |-
+        What an entry of the list does.
+
+        - `running`: It runs, and passes its check if it has one.
+        - `starting`: A host starts it.
+        - `stopping`: Its host stops it.
+        - `down`: It runs on no host.
+        - `paused`: It runs on no host because it is paused.
+        - `ok`: The last run of a job has succeeded, or all files are up to date.
+        - `failed`: The last run of a job has failed, or a file cannot be rendered.
+        - `interrupted`: The last run of a job was stopped, or its host has failed.
+        - `overdue`: A job should have run again by now.
+      enum: ["running","starting","stopping","down","paused","ok","failed","interrupted","overdue"]
+      type: "string"
+    ServiceView:
+      description: "A service, a virtual IP, a job, a set of rendered files, or the nightly backup."
+      properties:
+        candidates: {"description":"All hosts that are set up to run it.","items":{"$ref":"#/components/schemas/CandidateView"},"type":"array"}
+        history: {"description":"The hosts that ran it before, the newest first.","items":{"$ref":"#/components/schemas/PastHolder"},"type":"array"}
+        hosts: {"description":"The hosts on which it runs. For a job: the host of its last run.","items":{"type":"string"},"type":"array"}
+        kind: {"$ref":"#/components/schemas/ServiceKind","description":"How it is set up."}
+        name: {"description":"Its name, which is unique within its kind.","type":"string"}
+        note: {"description":"What is unusual but intended, such as a pause or a drained standby.","type":["string","null"]}
+        problem: {"anyOf":[{"$ref":"#/components/schemas/ServiceProblem"},{"type":"null"}],"description":"What an operator must attend to. Null if all is well."}
+        since_ms: {"description":"Since when it has this state, in milliseconds since 1970. Null if unknown.","type":["integer","null"]}
+        standbys: {"description":"The hosts that can take it over, the next one first.","items":{"type":"string"},"type":"array"}
+        state: {"$ref":"#/components/schemas/ServiceState","description":"What it does now."}
+      required: ["kind","name","state","hosts","since_ms","standbys","problem","note","candidates","history"]
+      type: "object"
+    ServicesAnswer:
+      description: "Everything that should run in the cluster."
+      properties:
+        drained: {"description":"The hosts that are drained.","items":{"type":"string"},"type":"array"}
+        services: {"description":"The entries, ordered by kind and name.","items":{"$ref":"#/components/schemas/ServiceView"},"type":"array"}
+        stale: {"description":"True if this node has no leader or has not caught up, so that the list may be out of date.","type":"boolean"}
+      required: ["services","drained","stale"]
+      type: "object"
     SnapshotView:
       description: "A snapshot of the state that is being sent to or received from another member."
       properties:

@@ -26,7 +26,7 @@ pub const DRAINED_KEY: &str = "_drained/hosts";
 
 /// Returns true if the key records what runs where, which must go on when a disk is nearly full.
 pub fn is_activity_record(key: &[u8]) -> bool {
-    let prefixes = [JOB_KEY_PREFIX, MOVE_PREFIX, SERVICE_REPORT_PREFIX];
+    let prefixes = [JOB_KEY_PREFIX, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX];
     prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
         || [DRAINED_KEY, REBOOT_KEY].iter().any(|whole| key == whole.as_bytes())
 }

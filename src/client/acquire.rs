@@ -10,7 +10,7 @@ use super::call::{Call, Client, message};
 use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
-use super::hold::Hold;
+use super::hold::{Hold, StopCause};
 use super::messages::{
     AcquireRequest, CampaignRequest, Code, DurationText, HexId, Mode, Place, PlaceMessage,
 };
@@ -214,9 +214,14 @@ impl Acquiring {
     /// Leaves the queue as dropping does, but waits up to three seconds for the end of the lease.
     /// Call it before the process exits, if the lease outlives the process.
     pub async fn leave(self) {
+        self.leave_for(None).await;
+    }
+
+    /// `cause` is for the history, in case this waiter has just become the holder.
+    pub(crate) async fn leave_for(self, cause: Option<&StopCause>) {
         if let Some(lease) = self.lease {
             // After a failure, the revocation goes on in the background.
-            let _ = timeout(LEAVE_WITHIN, lease.revoke(None)).await;
+            let _ = timeout(LEAVE_WITHIN, lease.revoke(cause)).await;
         }
     }
 

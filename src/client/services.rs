@@ -7,7 +7,7 @@ use super::error::Error;
 use super::messages::{ReportAnswer, ServiceId, ServiceReport, ServicesAnswer};
 
 impl Client {
-    /// Returns all services, virtual IPs, jobs and file sets that this user may read.
+    /// Returns all services, virtual IPs, jobs and file sets.
     pub async fn services(&self, options: &ReadOptions) -> Result<ServicesAnswer, Error> {
         self.json(&Call::new(Method::GET, "/v1/services").read(options)).await
     }

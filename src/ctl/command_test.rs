@@ -85,7 +85,7 @@ fn help_lists_every_command_once() {
     listed.sort_unstable();
     assert_eq!(visible, listed);
     let help = definition().render_help().to_string();
-    assert!(help.contains("Run something on exactly one host:\n  lock "), "{help}");
+    assert!(help.contains("Run something on exactly one host:\n  service "), "{help}");
 }
 
 #[test]

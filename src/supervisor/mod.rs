@@ -3,8 +3,8 @@
 //!
 //! `machine.rs` decides when work starts and stops, without any I/O. `runner.rs` carries its
 //! decisions out. Around them, `rounds.rs` waits for the lock and repeats, and `single_run.rs` runs
-//! a job once. `candidate/` says when a host yields although it could hold the lock. `service/` puts
-//! units, virtual IPs and a check under one lease, and `listing.rs` reports to the cluster.
+//! a job once. `candidate/` says when a host yields although it could hold the lock. `service/`
+//! puts units, virtual IPs and a check under one lease, and `listing.rs` reports to the cluster.
 //!
 //! The lease is not bound to `quorumctl`, because the daemon would then end it while the work of a
 //! killed `quorumctl` still runs. Instead `quorumctl` renews the lease, and keeps a *guard*

@@ -16,7 +16,9 @@ use super::machine::{Cause, Event, Outcome, Supervisor};
 use super::runner::{Runner, Work, granted};
 use super::signals::{asks_to_end, status_of};
 use super::timing::WorkKind;
-use crate::client::{Acquiring, BootInstant, CandidateState, HexId, Hold, Place, StopCause, Turn};
+use crate::client::{
+    Acquiring, BootInstant, CandidateState, HexId, Hold, Place, ServiceView, StopCause, Turn,
+};
 
 /// After a pause all candidates return at once. The first one waits this long for a better one.
 const GATHER_FOR: Duration = Duration::from_secs(1);
@@ -194,6 +196,7 @@ impl Runner<'_> {
     ) -> Result<(Hold, Supervisor), Interruption> {
         let since = BootInstant::now();
         let mut wait = Wait { candidate, since, gather_until: since, has_begun: false };
+        let not_started = StopCause { text: ServiceView::NOT_STARTED.into(), has_failed: false };
         loop {
             let mut acquiring = match self.qualify(&mut wait, task).await {
                 Err(Interruption::Failed(failure)) if wait.outlasts(&failure) => {
@@ -206,14 +209,13 @@ impl Runner<'_> {
             let held = self.wait_in_queue(candidate, &mut acquiring, task).await;
             // An interrupted wait gives its lease back, because its place may have begun to hold,
             // and would keep others waiting for its whole time to live.
-            acquiring.leave().await;
+            acquiring.leave_for(Some(&not_started)).await;
             let Some(hold) = held? else { continue };
             let started = self.start_under(&hold, &wait, task).await;
             if let Ok(Some(supervisor)) = started {
                 return Ok((hold, supervisor));
             }
-            let text = "nothing was started".to_owned();
-            self.release(hold, Some(StopCause { text, has_failed: false })).await;
+            self.release(hold, Some(not_started.clone())).await;
             started?;
         }
     }

@@ -37,6 +37,7 @@ mod network;
 mod node;
 mod operator;
 mod oracle;
+mod placement;
 mod restorer;
 mod run;
 mod shrink;

@@ -59,6 +59,8 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::StartAfterPause, Lean::Supervisors),
     (Mutation::SupervisorKillsLate, Lean::Supervisors),
     (Mutation::SupervisorNeverKills, Lean::Supervisors),
+    (Mutation::SupervisorNeverFences, Lean::Supervisors),
+    (Mutation::PlacementIgnored, Lean::Supervisors),
 ];
 
 /// Largest number of seeds that an everyday run tries for one error.

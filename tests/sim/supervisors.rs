@@ -1,8 +1,9 @@
 //! Simulates work that runs under a lock on each host: a command with its guard, a unit or an
 //! address. The real [`Supervisor`] decides, on a clock that NTP slews.
 //!
-//! Supervisors and guards are killed and stopped at random, but never both at once. All faults of
-//! the cluster happen too. No work may run after its lease has ended.
+//! Checks fail, operators move the work and drain hosts (`placement.rs`), and some units survive
+//! SIGKILL. Supervisors and guards are killed and stopped at random, but never both at once. All
+//! faults of the cluster happen too. No work may run after its lease has ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use quorumd::client::{BootInstant, Condition, HoldState, Loss};
 use quorumd::engine::replica::{self, RequestError, Ticket};
 use quorumd::engine::state::{Bind, Holder, Mode, NewLease, Operation, Outcome, WaitPolicy};
 use quorumd::engine::state::{QueueKind, QueueName};
-use quorumd::supervisor::{Action, Event, Supervisor, Validity, WorkKind};
+use quorumd::supervisor::{Action, Event, Health, Supervisor, Validity, Verdict, WorkKind};
 use rustix::process::Signal;
 
 use crate::cluster::{Cluster, SimEvent};
@@ -46,6 +47,9 @@ struct Round {
     /// What the supervisor has last told its guard.
     note: Option<Validity>,
     work: Work,
+    health: Health,
+    /// The true time from which the check always fails. Before, it fails now and then.
+    sick_at: u64,
     fault_at: u64,
     /// When systemd kills the stopped supervisor of a unit.
     watchdog_at: u64,
@@ -111,7 +115,7 @@ impl Round {
     /// systemd starts the guard of a unit when its supervisor has ended.
     fn kill_supervisor(&mut self, now: u64) {
         let is_alive = std::mem::take(&mut self.supervisor).machine.is_some();
-        if let (true, WorkKind::Units(_), Some(note)) = (is_alive, self.kind, self.note) {
+        if let Some(note) = self.note.filter(|_| is_alive && self.kind.is_units()) {
             let (machine, inbox) = (Some(Supervisor::new(self.kind)), vec![Event::Adopted(note)]);
             self.guard = Process { machine, inbox, renew_at: Some(now), stopped_until: 0 };
         }
@@ -210,9 +214,10 @@ impl Cluster {
 
     fn begin_round(&mut self, host: usize) {
         let ttl = Duration::from_millis(self.rng.between(1_000, 2_500));
-        let units = WorkKind::Units(Duration::from_millis(self.rng.below(2_000)));
-        let kinds = [WorkKind::Address, units, units, WorkKind::Command, WorkKind::Command];
-        let kind = kinds[self.rng.below(5) as usize];
+        let stop_time = Duration::from_millis(self.rng.below(2_000));
+        let (units, fenced) = (WorkKind::Units(stop_time), WorkKind::FencedUnits(stop_time));
+        let kinds = [WorkKind::Address, units, units, fenced, WorkKind::Command, WorkKind::Command];
+        let kind = kinds[self.rng.below(6) as usize];
         let machine = Some(Supervisor::new(kind));
         let round = Round {
             began: self.now,
@@ -225,6 +230,8 @@ impl Cluster {
             guard: Process::default(),
             note: None,
             work: Work::NotStarted,
+            health: Health::new(3, BootInstant::default()),
+            sick_at: self.now + self.rng.below(20_000 * MILLISECOND),
             fault_at: self.now + self.rng.below(2_000 * MILLISECOND),
             watchdog_at: u64::MAX,
             wake_at: 0,
@@ -234,6 +241,9 @@ impl Cluster {
 
     /// Kills, stops or signals a process, as long as the other one can run.
     fn disturb(&mut self, host: usize) {
+        if self.rng.chance(1, 6) && !self.workload.is_stopped {
+            self.order_placement();
+        }
         let (now, fault, is_over) = (self.now, self.rng.below(8), self.workload.is_stopped);
         let until = now + self.rng.below(3_000 * MILLISECOND);
         let next = now + self.rng.below(2_000 * MILLISECOND);
@@ -243,7 +253,7 @@ impl Cluster {
         let can_run = |process: &Process| process.machine.is_some() && now >= process.stopped_until;
         let has_no_work = round.work == Work::NotStarted;
         let is_guarded = can_run(&round.guard) || has_no_work;
-        let is_unit = matches!(round.kind, WorkKind::Units(_));
+        let is_unit = round.kind.is_units();
         match fault {
             _ if is_over && has_no_work => round.supervisor = Process::default(),
             0 if is_guarded || is_unit => round.kill_supervisor(now),
@@ -290,10 +300,32 @@ impl Cluster {
         if must_renew {
             round.process(role).renew_at = Some(now + round.ttl.as_micros() as u64 / 10);
             self.send_next_request(host, role);
+            if role == Role::Supervisor {
+                self.check_requirements(host);
+            }
         }
         for action in actions {
             self.carry_out(host, role, &action, now + length);
         }
+    }
+
+    /// Runs the check, and looks for a drain or a move in the host's own state, as a watch does.
+    fn check_requirements(&mut self, host: usize) {
+        let (now, local) = (self.now, self.nodes[host].clock.boottime(self.now));
+        let (obstacle, is_unlucky) = (self.placement_obstacle(host), self.rng.chance(1, 10));
+        let round = self.round(host);
+        if !round.work_runs(now) {
+            return;
+        }
+        let has_failed = is_unlucky || now >= round.sick_at;
+        let verdict = if has_failed { round.health.failed(local) } else { round.health.passed() };
+        let (name, reason) = match obstacle {
+            Some(reason) => ("yields to operators", reason),
+            None if verdict == Verdict::Failed => ("yields to checks", String::new()),
+            None => return,
+        };
+        round.supervisor.inbox.push(Event::Yield(reason));
+        *self.supervisors.counts.entry(name).or_default() += 1;
     }
 
     fn carry_out(&mut self, host: usize, role: Role, action: &Action, work_ends_at: u64) {
@@ -302,6 +334,12 @@ impl Cluster {
         let stops_at = now + self.rng.below(200 * MILLISECOND);
         let stops_at = if self.rng.chance(1, 2) { stops_at } else { u64::MAX };
         let dies_at = now + self.rng.below(5 * MILLISECOND);
+        if *action == Action::Start {
+            let token = self.round(host).token.expect("it was granted the lock");
+            self.check_placement(host, token);
+        }
+        let view = self.nodes[host].process.as_ref().map(|process| read(&process.view));
+        let has_causes = view.is_some_and(|view| view.machine.format() >= 3);
         let round = self.round(host);
         let name = match action {
             Action::Start if round.kind == WorkKind::Command => {
@@ -317,6 +355,13 @@ impl Cluster {
                 round.end_work_by(if round.kind == WorkKind::Address { now } else { stops_at });
                 "work terminated"
             }
+            // Only a reset ends fenced units that have ignored SIGTERM.
+            Action::Kill if matches!(round.kind, WorkKind::FencedUnits(_)) => "",
+            Action::Fence => {
+                round.end_work_by(dies_at);
+                (round.supervisor, round.guard) = Default::default();
+                "hosts fenced"
+            }
             Action::Kill => {
                 round.end_work_by(dies_at);
                 "work killed"
@@ -329,7 +374,11 @@ impl Cluster {
             Action::Decline | Action::Exit(_) | Action::Release(_) => {
                 *round.process(role) = Process::default();
                 if let Some(lease) = round.lease.filter(|_| !matches!(action, Action::Exit(_))) {
-                    let revoke = Operation::RevokeLeases { leases: vec![lease], by: None };
+                    let (cause, has_failed) = (format!("{action:?}"), now >= round.sick_at);
+                    let revoke = match has_causes {
+                        true => Operation::RevokeWithCause { lease, by: 7, cause, has_failed },
+                        false => Operation::RevokeLeases { leases: vec![lease], by: None },
+                    };
                     self.request(host, role, Call::Submit(revoke));
                 }
                 "supervisors ended"
@@ -413,6 +462,7 @@ impl Cluster {
         result: &Result<Outcome, RequestError>,
     ) {
         let Some(request) = self.supervisors.requests.remove(&ticket) else { return };
+        let may_start = self.placement_obstacle(host).is_none();
         let round = self.supervisors.rounds.get_mut(&host);
         let Some(round) = round.filter(|it| it.began == request.round_began) else { return };
         let (node, now) = (&self.nodes[host], self.now);
@@ -432,6 +482,11 @@ impl Cluster {
             }
             Ok(Outcome::Done { .. }) if round.is_granted => {
                 Some(Event::Lease(HoldState { condition: Condition::Held, valid_until }))
+            }
+            // The host leaves, and its lease expires.
+            Ok(Outcome::Done { .. }) if request.holds && !may_start => {
+                round.supervisor = Process::default();
+                None
             }
             Ok(Outcome::Done { .. }) if request.holds => {
                 round.is_granted = true;

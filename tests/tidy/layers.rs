@@ -43,8 +43,14 @@ const LAYERS: &[(&str, &str)] = &[
 
 /// The code that may not use clocks, threads, files, sockets, floats, unordered maps or unseeded
 /// randomness, because the simulator runs it.
-const PURE: &[&str] =
-    &["src/base/", "src/engine/", "src/supervisor/machine.rs", "src/supervisor/timing.rs"];
+const PURE: &[&str] = &[
+    "src/base/",
+    "src/engine/",
+    "src/supervisor/machine.rs",
+    "src/supervisor/timing.rs",
+    "src/supervisor/candidate/placement.rs",
+    "src/supervisor/service/health.rs",
+];
 
 /// The programs outside of the library, and what they may import from it.
 const PROGRAMS: &[(&str, &str)] = &[("src/bin/", "ctl server::daemon"), ("examples/", "client")];

@@ -10,7 +10,7 @@ use super::PastHolder;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServicesAnswer {
-    /// The entries that the caller may read, ordered by kind and name.
+    /// The entries, ordered by kind and name.
     pub services: Vec<ServiceView>,
     /// The hosts that are drained.
     pub drained: Vec<String>,
@@ -268,6 +268,9 @@ impl ServiceId {
 }
 
 impl ServiceView {
+    /// The cause in the history of a lock that a supervisor has released without starting anything.
+    pub const NOT_STARTED: &str = "nothing was started";
+
     /// Returns its kind and its name.
     pub fn id(&self) -> ServiceId {
         ServiceId { kind: self.kind, name: self.name.clone() }

@@ -413,6 +413,7 @@ mod tests {
             status: serde_json::from_value(status).unwrap(),
             locks: Ok(serde_json::from_value(locks).unwrap()),
             elections: Err(forbidden),
+            services: None,
             leases: Ok(serde_json::from_value(leases).unwrap()),
         }
     }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::Caller;
 use super::credentials::{OverflowIds, unit_of};
 use super::resource::Resource;
-use crate::base::{KeyRange, NamePattern};
+use crate::base::{JOB_KEY_PREFIX, KeyRange, NamePattern};
 
 /// The access rules of a configuration, as written there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -374,7 +374,17 @@ impl Rule {
                 covers(&self.read, names) || covers(&self.lock, names)
             }
             ResolvedRight::ReadPauses(names) => {
+                // A service file and a job are paused by their names without the prefix.
+                let below = |list: &[NamePattern], prefix: &str| match names {
+                    KeyRange::Key(name) => {
+                        let queue = KeyRange::Key([prefix.as_bytes(), name].concat().into());
+                        list.iter().any(|pattern| pattern.covers(&queue))
+                    }
+                    KeyRange::Prefix(_) => false,
+                };
                 [&self.read, &self.lock, &self.campaign].into_iter().any(|list| covers(list, names))
+                    || below(&self.campaign, "service/")
+                    || below(&self.lock, JOB_KEY_PREFIX)
             }
             ResolvedRight::ReadReservations => !self.read.is_empty(),
             ResolvedRight::Write(keys) => covers(&self.write, keys),

@@ -91,7 +91,9 @@ impl Check {
             loop {
                 let unmet = match self.next(&mut health, &mut due).await {
                     (Verdict::Healthy, _) => None,
-                    (_, result) => result.err(),
+                    (_, Err(reason)) => Some(reason),
+                    // It recovers, and the last failure stays the reason meanwhile.
+                    (_, Ok(())) => continue,
                 };
                 if unmet.is_none() || sent_at.is_none_or(|at| at.elapsed() >= NEW_OUTPUT_EVERY) {
                     sent_at = unmet.as_ref().map(|_| Instant::now());

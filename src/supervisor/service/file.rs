@@ -120,7 +120,7 @@ fn read_service(
     let has_valid_units = report.errors.len() == errors_before;
     options.addresses.extend(list(top, "addresses", report, address));
     options.replaces = list(top, "replaces", report, replaced_queue);
-    options.check = top.take("check").and_then(|node| check(node, report));
+    options.check = top.take("check").and_then(|node| check(node, &options.units, report));
     let fence = top.text("fence", report, |text| match text {
         "none" => Ok(Fence::None),
         "reboot" => Ok(Fence::Reboot),
@@ -162,9 +162,12 @@ fn given<T: Clone>(setting: Setting<T>) -> Option<T> {
     setting.given().map(|(_, value)| value.clone())
 }
 
-fn check(node: &Node, report: &mut Report) -> Option<CheckOptions> {
+fn check(node: &Node, units: &[String], report: &mut Report) -> Option<CheckOptions> {
     let errors_before = report.errors.len();
     let mut section = Section::open("check", Some(node), report);
+    if units.is_empty() {
+        section.refuse("grace", "is the time that `units` get to start", report);
+    }
     let word = |text: &str| match text.contains('\0') {
         true => Err("text without a null character".to_owned()),
         false => Ok(text.to_owned()),

@@ -19,29 +19,34 @@ pub struct Health {
     failures_max: u64,
     /// Failures before this time do not count, unless the check has passed before.
     grace_until: BootInstant,
-    failures: u64,
+    /// The number of results in a row that contradict the verdict.
+    contrary: u64,
     verdict: Verdict,
 }
 
 impl Health {
     /// Returns the health of a service that has failed after `failures_max` failures in a row.
     pub fn new(failures_max: u64, grace_until: BootInstant) -> Self {
-        Self { failures_max, grace_until, failures: 0, verdict: Verdict::Unknown }
+        Self { failures_max, grace_until, contrary: 0, verdict: Verdict::Unknown }
     }
 
-    /// Records a success.
+    /// Records a success. After a failure, it takes as many successes as it took failures, so that
+    /// a flapping host does not take a virtual IP back again and again.
     pub fn passed(&mut self) -> Verdict {
-        (self.failures, self.verdict) = (0, Verdict::Healthy);
+        self.contrary += 1;
+        if self.verdict != Verdict::Failed || self.contrary >= self.failures_max {
+            (self.contrary, self.verdict) = (0, Verdict::Healthy);
+        }
         self.verdict
     }
 
     /// Records a failure or a timeout.
     pub fn failed(&mut self, now: BootInstant) -> Verdict {
         if self.verdict != Verdict::Unknown || now >= self.grace_until {
-            self.failures += 1;
+            self.contrary += 1;
         }
-        if self.failures >= self.failures_max {
-            self.verdict = Verdict::Failed;
+        if self.verdict == Verdict::Failed || self.contrary >= self.failures_max {
+            (self.contrary, self.verdict) = (0, Verdict::Failed);
         }
         self.verdict
     }
@@ -56,7 +61,8 @@ mod tests {
     #[test]
     fn only_failures_in_a_row_after_the_grace_period_or_a_success_count() {
         // One result per second. The grace period ends with the fourth.
-        for (results, wanted) in [("-----+", "????FH"), ("+--", "HHF"), ("-+-+-+", "?HHHHH")] {
+        for (results, wanted) in [("-----+-++", "????FFFFH"), ("+--", "HHF"), ("-+-+-+", "?HHHHH")]
+        {
             let at = |second| BootInstant::from_since_boot(Duration::from_secs(second));
             let mut health = Health::new(2, at(3));
             let verdict = |(result, second)| match if result == '+' {

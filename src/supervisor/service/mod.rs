@@ -1,11 +1,12 @@
-//! A service: units, virtual IPs and a health check under one lease, in the election `service/NAME`.
+//! A service: units, virtual IPs and a health check under one lease, in the election
+//! `service/NAME`.
 //!
 //! This folder only puts the parts together. An address file is a service with one virtual IP, in
 //! the election `address/NAME`.
 //!
 //! A service excludes the units `quorumd-elect@`, `quorumd-lock@` and `quorumd-address@` that it
-//! replaces. It is a candidate only while none of them runs, and acquires all their queues under its
-//! own lease before it starts anything.
+//! replaces. It is a candidate only while none of them runs, and acquires all their queues under
+//! its own lease before it starts anything.
 
 pub(crate) mod check;
 pub(crate) mod file;

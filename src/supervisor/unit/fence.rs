@@ -79,6 +79,11 @@ fn note_path() -> Option<PathBuf> {
     Some(PathBuf::from(std::env::var_os("STATE_DIRECTORY")?).join("fenced.json"))
 }
 
+/// Returns a text that differs after each boot. A container keeps the kernel's id, but its first
+/// process has another start time (proc_pid_stat(5), field 22).
 fn boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let stat = read("/proc/1/stat");
+    let started = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(19));
+    read("/proc/sys/kernel/random/boot_id") + started.unwrap_or_default()
 }

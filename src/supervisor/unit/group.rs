@@ -56,8 +56,12 @@ impl UnitGroup {
         }
     }
 
+    /// Returns what messages call the units.
     pub(crate) fn name(&self) -> String {
-        self.named().join(", ")
+        match self.named() {
+            [rest @ .., last] if !rest.is_empty() => format!("{last} with {} more", rest.len()),
+            one => one.concat(),
+        }
     }
 
     /// Returns how operators begin the line that sets the time to live of these units.
@@ -222,8 +226,8 @@ impl UnitGroup {
         }
     }
 
-    /// Returns the present states, with those of the named units first. Returns `None` if systemd does
-    /// not answer.
+    /// Returns the present states, with those of the named units first. Returns `None` if systemd
+    /// does not answer.
     async fn read_states(&self) -> Option<Vec<UnitState>> {
         let mut asked = self.named().to_vec();
         let mut found: Vec<UnitState> = Vec::new();

@@ -149,9 +149,12 @@ fn ten_thousand_files_are_published_in_batches_and_only_once() {
     assert_eq!(once(node).0, 0);
     assert_eq!(revision(node), before, "a restart has written keys again");
     let _service = Service::start(node);
+    wait_until("the service is listed", || {
+        node.get("/v1/services").json()["services"].get(0).map(drop)
+    });
     fs::write(drop.join("file-7"), "new").unwrap();
     until_key(node, "in/file-7", Some("new"));
-    assert_eq!(revision(node), before + 1, "one changed file is one write");
+    assert_eq!(revision(node), before + 2, "the report is one write, and so is one changed file");
 }
 
 #[test]

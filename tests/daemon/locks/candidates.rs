@@ -20,7 +20,8 @@ struct Service {
 
 impl Service {
     fn new(verb: &'static str) -> Self {
-        let more = "access:\n  app: {uid: 4711, campaign: [web], write: [\"*\"]}\n".to_owned();
+        let rights = "campaign: [web, service/db], lock: [quorumd-once/job], write: [\"*\"]";
+        let more = format!("access:\n  app: {{uid: 4711, {rights}}}\n");
         Self {
             cluster: Cluster::with(&Options { size: Some(1), more, ..Options::default() }),
             verb,
@@ -121,6 +122,8 @@ fn candidates_see_their_pause_and_only_administrators_make_one() {
     let service = Service::new("elect");
     for (uid, right, key, status) in [
         ("4711", "read", "_paused/web", 0),
+        ("4711", "read", "_paused/db", 0),
+        ("4711", "read", "_paused/job", 0),
         ("4711", "read", "_paused/other", 4),
         ("4711", "write", "_paused/web", 4),
         ("0", "write", "_paused/web", 0),

@@ -8,4 +8,5 @@ pub mod never_two;
 pub mod once;
 pub mod process_bound;
 pub mod running;
+pub mod services;
 pub mod unit_hold;

@@ -79,8 +79,8 @@ impl Job<'_> {
                 Err(Failure::new(
                     FAILED,
                     format!(
-                        "skipped {due}: after a restored backup or a wrong clock, nobody knows whether \
-                     the job has run for this time; if not, run its command by hand"
+                        "skipped {due}: after a restored backup or a wrong clock, nobody knows \
+                         whether the job has run for this time; if not, run its command by hand"
                     ),
                 ))
             }

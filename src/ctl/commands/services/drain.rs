@@ -10,12 +10,15 @@ use super::moving::until_standbys_return;
 use super::{LOOK_EVERY, read};
 use crate::base::DRAINED_KEY;
 use crate::client::messages::Drained;
-use crate::client::{Client, MemberRole, ServiceId, ServiceState, ServiceView};
+use crate::client::{Client, MemberRole, Place, ServiceId, ServiceState, ServiceView};
 use crate::ctl::json_key::JsonKey;
 use crate::ctl::session::{Session, duration};
 use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use crate::support::os::millis_since_1970;
 use crate::support::terminal::{escaped, print_note};
+
+/// Longest list of names in one sentence.
+const NAMES_MAX: usize = 10;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -87,6 +90,7 @@ impl Drain {
             }
             sleep(LOOK_EVERY).await;
         }
+        warn_of_other_holders(client, host).await?;
         let line = format!("{host} is drained, until `quorumctl undrain {host}`");
         session.output.print(&json!({ "host": host, "drained": true }), line)?;
         Ok(SUCCESS)
@@ -151,6 +155,23 @@ async fn obstacle(
         }
     }
     Ok(None)
+}
+
+/// Names the elections and locks that no drain can move, because their holders do not obey it.
+async fn warn_of_other_holders(client: &Client, host: &str) -> Result<(), Failure> {
+    let is_here = |place: &Place| place.node.as_deref() == Some(host);
+    let (elections, locks) = (client.elections().await?.elections, client.locks().await?.locks);
+    let led = elections.iter().filter(|it| it.leader.iter().any(is_here)).map(|it| &it.name);
+    let held = locks.iter().filter(|it| it.holders.iter().any(is_here)).map(|it| &it.name);
+    let names: Vec<String> = led.chain(held).map(|name| format!("\"{}\"", escaped(name))).collect();
+    if !names.is_empty() {
+        print_note(&format!(
+            "{host} still holds {}: a program on the API, a command under `lock`, or a supervisor \
+             from before the upgrade does not obey a drain, so stop or restart it",
+            names[..names.len().min(NAMES_MAX)].join(", ")
+        ));
+    }
+    Ok(())
 }
 
 fn shown(id: &ServiceId) -> String {

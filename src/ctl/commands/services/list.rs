@@ -46,7 +46,8 @@ enum Remove {
     },
 }
 
-/// An entry as `services`, `status`, `top` and `ui` show it. All texts are harmless and on one line.
+/// An entry as `services`, `status`, `top` and `ui` show it. All texts are harmless and on one
+/// line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct ServiceRow {
     pub(crate) name: String,

@@ -1,7 +1,7 @@
 //! `quorumctl move`: stops a service on its host, and returns when it runs on another one.
 //!
-//! While this command runs, a key under its lease makes all hosts but one leave the queue. So a move
-//! that is interrupted leaves nothing behind.
+//! While this command runs, a key under its lease makes all hosts but one leave the queue. So a
+//! move that is interrupted leaves nothing behind.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! `quorumctl service`: runs the service of a file whenever this host is elected, or checks the file.
+//! `quorumctl service`: runs the service of a file whenever this host is elected, or checks the
+//! file.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

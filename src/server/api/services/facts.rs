@@ -6,12 +6,10 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use crate::base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, limits};
-use crate::client::messages::{Drained, Move, PastHolder, ServiceId, ServiceReport};
+use crate::base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX};
+use crate::client::messages::{Drained, Move, PastHolder, ServiceId, ServiceReport, ServiceView};
 use crate::engine::replica::View;
-use crate::engine::state::{
-    QueueEntry, QueueKind, QueueName, RangeContent, RangeQuery, Record, Selection, StateMachine,
-};
+use crate::engine::state::{QueueEntry, QueueKind, QueueName, Record, Selection, StateMachine};
 use crate::server::api::shared::reboots::RebootReport;
 use crate::server::api::shared::views::{entry_view, past_holders};
 use crate::server::node::{Node, NodeStatus};
@@ -76,6 +74,7 @@ impl Entry {
         let moving = json::<Move>(machine, &key).filter(|it| it.kind == entry.id.kind);
         entry.moves_to = moving.map(|it| it.to);
         entry.history = past_holders(view, status, &name);
+        entry.history.retain(|past| past.cause.as_deref() != Some(ServiceView::NOT_STARTED));
         let Some(queue) = machine.queue(&name) else { return entry };
         let host = |it: &QueueEntry| {
             let place = entry_view(view, status, name.kind, it);
@@ -146,21 +145,6 @@ fn json<T: DeserializeOwned>(machine: &StateMachine, key: &str) -> Option<T> {
 }
 
 fn records(machine: &StateMachine, prefix: Bytes) -> Vec<Record> {
-    let mut all: Vec<Record> = Vec::new();
-    let mut query = RangeQuery {
-        selection: Selection::Prefix(prefix),
-        start_after: None,
-        limit: limits::LIST_KEYS_MAX,
-        bytes_max: limits::PAGE_BYTES_MAX,
-        at: None,
-        content: RangeContent::Records,
-    };
-    while let Ok(page) = machine.range(&query) {
-        all.extend(page.records);
-        if !page.more {
-            break;
-        }
-        query.start_after = all.last().map(|last| last.key.clone());
-    }
-    all
+    let selection = Selection::Prefix(prefix);
+    machine.records(&selection, None, machine.revision()).into_iter().flatten().collect()
 }

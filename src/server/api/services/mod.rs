@@ -22,24 +22,25 @@ use super::http::params::path_bytes;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::shared::context::Context;
-use super::shared::permit::{read_key, read_queue, use_queue};
+use super::shared::permit::{read_key, read_prefix, read_queues, use_queue};
 use crate::base::{DRAINED_KEY, Span, limits};
 use crate::client::messages::{
     ReportAnswer, ServiceId, ServiceKind, ServiceReport, ServicesAnswer,
 };
-use crate::engine::state::{Condition, Operation, Selection};
+use crate::engine::state::{Condition, Operation, QueueKind, Selection};
 use crate::server::host::RequiredRight;
 use crate::server::node::Node;
 
 /// `GET /v1/services`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision"])?;
-    context.permit(&request.subject, vec![any_right()])?;
+    // The elections of service files are `service/NAME`.
+    context.permit(&request.subject, vec![read_prefix(&"_elections/service%2F".into())])?;
+    let kinds = [QueueKind::Election, QueueKind::Lock];
+    let reads_all = kinds.into_iter().all(|kind| context.may(&request.subject, read_queues(kind)));
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let (hosts, mut entries) = facts::collect(&context.node);
-    entries.retain(|entry| {
-        queue_of(&entry.id).is_none_or(|queue| context.may(&request.subject, read_queue(&queue)))
-    });
+    entries.retain(|entry| reads_all || entry.id.kind == ServiceKind::Service);
     let response = ServicesAnswer {
         services: entries.into_iter().map(|entry| verdict::judge(entry, &hosts)).collect(),
         drained: hosts.drained.into_iter().collect(),

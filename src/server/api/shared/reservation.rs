@@ -27,7 +27,11 @@ pub fn name(key: &[u8]) -> Option<&[u8]> {
 /// Refuses keys that callers must not write. Reservations, pauses, moves and drains are allowed.
 pub fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
     let is_below = |prefix: &str| key.len() > prefix.len() && key.starts_with(prefix.as_bytes());
-    if is_below(PAUSE_PREFIX) || is_below(MOVE_PREFIX) || key == DRAINED_KEY.as_bytes() {
+    let places_services = is_below(MOVE_PREFIX) || key == DRAINED_KEY.as_bytes();
+    if places_services && context.node.status().replica.format < 3 {
+        return Err(ApiError::precondition_unmet("moves and drains need all members upgraded"));
+    }
+    if places_services || is_below(PAUSE_PREFIX) {
         return context.check_key(key);
     }
     let Some(name) = name(key) else { return context.check_written_key(key) };

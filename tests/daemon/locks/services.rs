@@ -1,0 +1,346 @@
+//! Tests service files, the list of services, moves, drains and fencing on three hosts. The test
+//! has its own `systemctl`, which represents running units by files. `.ci/systemd` tests the same
+//! with a real systemd.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::support::harness::{Cluster, Process, has, leave_to_root, program, signal, wait_until};
+
+/// A unit runs while the file `HOST.UNIT` exists. With the file `HOST.stuck`, nothing stops it.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+verb=$1
+until [ "$1" = -- ]; do [ $# -gt 0 ] || exit 1; shift; done
+shift
+for unit; do
+    case $verb in
+    start) touch "$HOST.$unit" && echo "$HOST +${unit%.*}" >>log ;;
+    stop | kill) [ ! -e "$HOST.stuck" ] && echo "$HOST -${unit%.*}" >>log && rm "$HOST.$unit" ;;
+    show)
+        if [ -e "$HOST.$unit" ]; then state=active; else state=inactive; fi
+        printf '%s\n' "Id=$unit" "ActiveState=$state" Job= Result=success ''
+        ;;
+    esac || exit 1
+done
+"#;
+
+struct Site {
+    cluster: Cluster,
+    /// Everybody may read it, because a check may run as another user.
+    folder: tempfile::TempDir,
+}
+
+impl Site {
+    fn start() -> Self {
+        let site = Self { cluster: Cluster::start(), folder: tempfile::tempdir().unwrap() };
+        fs::write(site.path("systemctl"), SYSTEMCTL).unwrap();
+        for path in [site.path(""), site.path("systemctl")] {
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        site
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn command(&self, host: usize, program: &Path) -> Command {
+        let node = &self.cluster.nodes[host];
+        let mut command = Command::new(program);
+        let path = format!("{}:{}", self.path("").display(), std::env::var("PATH").unwrap());
+        command.env("QUORUMD_SOCKET", &node.socket).env("PATH", path).env("HOST", &node.name);
+        command.env("STATE_DIRECTORY", &node.home).env_remove("INVOCATION_ID");
+        command.current_dir(self.path(""));
+        command
+    }
+
+    fn spawn(&self, host: usize, line: &str) -> Process {
+        Process::spawn(self.command(host, &program("quorumctl")).args(line.split(' ')))
+    }
+
+    fn run(&self, host: usize, line: &str) -> Output {
+        self.command(host, &program("quorumctl")).args(line.split(' ')).output().unwrap()
+    }
+
+    /// Runs a command, checks its exit status, and returns all that it has printed.
+    #[track_caller]
+    fn expect(&self, status: i32, line: &str) -> String {
+        let output = self.run(2, line);
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(status), "{line}: {printed}");
+        printed
+    }
+
+    /// Writes the file of the service `db`. `CHECK` is a check that prints and fails while the file
+    /// `HOST.sick` exists.
+    fn configure(&self, host: usize, text: &str) -> String {
+        let name = &self.cluster.nodes[host].name;
+        let sick = self.path(&format!("{name}.sick"));
+        let grace = if text.contains("units") { ", grace: 0s" } else { "" };
+        let check = format!(
+            "check: {{command: [sh, -c, '! cat {} 2>/dev/null'], \
+             interval: 100ms, timeout: 1m{grace}}}",
+            sick.display()
+        );
+        fs::write(self.path(&format!("{name}.yaml")), text.replace("CHECK", &check)).unwrap();
+        format!("service db --config {name}.yaml")
+    }
+
+    fn serve(&self, host: usize, text: &str) -> Process {
+        self.spawn(host, &self.configure(host, text))
+    }
+
+    fn sicken(&self, name: &str) {
+        let path = self.path(&format!("{name}.sick"));
+        fs::write(&path, format!("{name} is sick")).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o644)).unwrap();
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.path("log")).unwrap_or_default().replace('\n', ", ")
+    }
+
+    fn entry(&self, name: &str) -> Value {
+        let all = self.cluster.nodes[2].get("/v1/services").json();
+        let found =
+            all["services"].as_array().and_then(|all| all.iter().find(|it| it["name"] == name));
+        found.cloned().unwrap_or_default()
+    }
+
+    /// Waits until an entry has this state, hosts, standbys and problem, and returns it.
+    #[track_caller]
+    fn until(&self, name: &str, wanted: &str) -> Value {
+        let mut last = String::new();
+        wait_until(wanted, || {
+            let it = self.entry(name);
+            let seen = format!(
+                "{} {} {} {}",
+                it["state"], it["hosts"], it["standbys"], it["problem"]["code"]
+            );
+            let seen = seen.replace("null", "").replace('"', "").trim().to_owned();
+            if seen != last {
+                eprintln!("{name}: {seen}");
+            }
+            last = seen;
+            (last == wanted).then_some(it)
+        })
+    }
+}
+
+#[test]
+fn a_failed_check_moves_all_units_and_an_outage_is_a_problem() {
+    let site = Site::start();
+    let first = site.serve(0, "units: [a, b]\nCHECK");
+    site.until("db", "running [n1] []");
+    let second = site.serve(1, "units: [a, b]\nCHECK");
+    site.until("db", "running [n1] [n2]");
+    site.sicken("n1");
+    let entry = site.until("db", "running [n2] [n1]");
+    assert_eq!(site.log(), "n1 +a, n1 +b, n1 -b, n1 -a, n2 +a, n2 +b, ");
+    assert_eq!(entry["history"][0]["end"], "failed");
+    assert_eq!(entry["history"][0]["cause"], "the check exited with status 1: n1 is sick");
+
+    site.sicken("n2");
+    let found = wait_until("doctor reports the outage", || {
+        let doctor = site.run(2, "doctor");
+        let text = String::from_utf8(doctor.stdout).unwrap();
+        (doctor.status.code() == Some(4)
+            && text.contains("n1 is sick")
+            && text.contains("n2 is sick"))
+        .then_some(text)
+    });
+    assert!(found.contains("quorumctl services service/db"), "{found}");
+    let node = &site.cluster.nodes[2];
+    assert_eq!(
+        (node.get("/readyz").status, &node.status().unwrap()["health"][0]),
+        (200, &Value::Null)
+    );
+    assert!(site.expect(0, "status").starts_with("SERVICE "));
+
+    // The entry stays after a crash, until it is removed.
+    drop((first, second));
+    site.until("db", "down [] [] down");
+    let series = r#"quorumd_service_problem{kind="service",service="db",problem="down"} 1"#;
+    assert!(node.get("/metrics").text().contains(series));
+    site.expect(0, "services remove db");
+    site.expect(3, "services db");
+}
+
+#[test]
+fn without_units_the_check_decides_which_hosts_are_candidates() {
+    let site = Site::start();
+    site.sicken("n1");
+    let mut first = site.serve(0, "CHECK\npriority: 9\npreempt: true");
+    let mut second = site.serve(1, "CHECK");
+    site.until("db", "running [n2] [] no_standby");
+    wait_until("the output is shown", || {
+        site.expect(0, "services db").contains("n1 is sick").then_some(())
+    });
+    fs::remove_file(site.path("n1.sick")).unwrap();
+    site.until("db", "running [n1] [n2]");
+    site.sicken("n1");
+    site.until("db", "running [n2] [] no_standby");
+    for supervisor in [&mut first, &mut second] {
+        signal(supervisor.0.id(), Signal::TERM);
+        assert!(supervisor.until_ended().success());
+    }
+    assert_eq!(site.entry("db"), Value::Null, "it was stopped on purpose");
+}
+
+#[test]
+fn a_move_is_not_undone_and_a_failed_one_lets_the_service_return() {
+    let site = Site::start();
+    let _first = site.serve(0, "units: [a]\nCHECK\npriority: 9\npreempt: true");
+    site.until("db", "running [n1] []");
+    assert!(site.expect(4, "move db").contains("no standby"));
+    let _others =
+        [site.serve(1, "units: [a]\nCHECK\npriority: 5"), site.serve(2, "units: [a]\nCHECK")];
+    site.until("db", "running [n1] [n2,n3]");
+    assert_eq!(site.expect(0, "move db --to n3"), "db runs on n3\n");
+    assert_eq!(site.log(), "n1 +a, n1 -a, n3 +a, ");
+    site.until("db", "running [n3] [n1,n2]");
+    site.expect(3, "get _moves/service/db");
+
+    site.sicken("n2");
+    assert!(site.expect(4, "move db --to n2").contains("n2 is sick"));
+    site.until("db", "running [n1] [n2,n3]");
+    assert!(site.log().starts_with("n1 +a, n1 -a, n3 +a, n3 -a, n2 +a, n2 -a, "), "{}", site.log());
+    site.expect(4, "move db --to n4");
+    site.expect(3, "move other");
+    site.expect(0, "pause db");
+    let history = site.until("db", "paused [] [n1,n2,n3]")["history"].to_string();
+    assert_eq!(history.matches("token").count(), site.log().matches('+').count(), "{history}");
+}
+
+#[test]
+fn a_drain_waits_for_jobs_and_moves_services_and_leadership() {
+    let mut site = Site::start();
+    let _first = site.spawn(0, "elect web -- sleep 1d");
+    site.until("web", "running [n1] []");
+    assert!(site.expect(4, "drain n1").contains("election/web"));
+    let _second = site.spawn(1, "elect web -- sleep 1d");
+    site.until("web", "running [n1] [n2]");
+    fs::write(site.path("job"), "until [ -e go ]; do sleep 0.05; done").unwrap();
+    let mut job = site.spawn(0, "once report --every 1s -- sh job");
+    site.until("report", "running [n1] []");
+    site.expect(0, "members transfer-leader n1");
+
+    assert!(site.expect(4, "drain n1 --wait 0s").contains("stays drained"));
+    site.until("web", "running [n2] []");
+    assert!(site.expect(4, "drain n1 --wait 0s").contains("job/report still runs"));
+    fs::write(site.path("go"), "").unwrap();
+    site.expect(0, "drain n1");
+    assert!(job.until_ended().success());
+    assert_ne!(site.cluster.leader(), 0);
+    assert!(site.expect(4, "drain n2").contains("no other host"));
+
+    site.cluster.nodes[0].stop();
+    site.cluster.restart_node(0);
+    assert!(site.run(0, "once other --every 1s -- false").status.success(), "it must not run");
+    assert_eq!(site.until("web", "running [n2] []")["note"], "n1 is drained");
+    site.expect(0, "undrain n1");
+    site.until("web", "running [n2] [n1]");
+    site.expect(3, "undrain n1");
+    site.expect(3, "drain n4");
+}
+
+#[test]
+fn a_service_and_the_units_that_it_replaces_exclude_each_other() {
+    let site = Site::start();
+    for line in ["elect a", "lock db", "lock data"] {
+        let mut old = site.spawn(0, &format!("{line} --unit a.service"));
+        wait_until("the old unit runs", || site.path("n1.a.service").exists().then_some(()));
+        let mut new = site.serve(1, "units: [a]\nreplaces: [quorumd-lock@data]");
+        let entry = wait_until("the service waits", || {
+            Some(site.run(2, "services service/db"))
+                .filter(|it| String::from_utf8_lossy(&it.stdout).contains("is still held on n1"))
+        });
+        assert!(!site.path("n2.a.service").exists(), "{entry:?}");
+        signal(old.0.id(), Signal::TERM);
+        old.until_ended();
+        site.until("db", "running [n2] []");
+        site.expect(4, &format!("{line} --wait 0s -- true"));
+        signal(new.0.id(), Signal::TERM);
+        new.until_ended();
+    }
+    assert_eq!(site.log(), "n1 +a, n1 -a, n2 +a, n2 -a, ".repeat(3));
+}
+
+#[test]
+fn jobs_and_files_are_listed_and_templates_read_the_list() {
+    let site = Site::start();
+    site.expect(1, "once report --every 1d -- false");
+    site.until("report", "failed [n3] [] failed");
+    site.expect(0, "once tick --every 1s -- true");
+    site.until("tick", "overdue [n3] [] overdue");
+    site.expect(0, "pause tick");
+    site.until("tick", "paused [n3] []");
+
+    site.expect(1, "elect web -- false");
+    assert_eq!(site.entry("web"), Value::Null, "an ad-hoc command leaves nothing behind");
+    assert!(
+        site.expect(0, "elect web --history").contains("failed: the command exited with status 1")
+    );
+
+    let template = "{% for it in services() if it.name == 'web' %}{{ it.hosts[0] }}{% endfor %}";
+    fs::write(site.path("hosts.j2"), template).unwrap();
+    let folder = site.folder.path().display();
+    let config = format!(
+        "state_directory: {folder}/state\nfiles_directories: [{folder}]\nfiles:\n  \
+         hosts: {{path: {folder}/hosts, template: hosts.j2}}\n  \
+         motd: {{path: {folder}/motd, key: motd}}\n"
+    );
+    fs::write(site.path("site.yaml"), config).unwrap();
+    let _files = site.spawn(0, "files --config site.yaml");
+    site.until("site", "failed [n1] [] failed");
+    site.expect(0, "put motd hello");
+    site.until("site", "ok [n1] []");
+    let _web = site.spawn(1, "elect web -- sleep 1d");
+    wait_until("the file names the host", || {
+        fs::read_to_string(site.path("hosts")).ok().filter(|it| it == "n2")
+    });
+}
+
+#[test]
+fn a_host_whose_units_cannot_be_stopped_is_reset_before_the_next_one_starts() {
+    // In a PID namespace, reboot(2) only ends the namespace, whose first process gets SIGHUP.
+    const NAMESPACE: [&str; 4] = ["--map-root-user", "--pid", "--fork", "--kill-child"];
+    if !has(&["unshare"]) {
+        return;
+    }
+    if !Command::new("unshare").args(NAMESPACE).arg("true").status().unwrap().success() {
+        return leave_to_root("this user cannot make namespaces");
+    }
+    let site = Site::start();
+    let line = site.configure(0, "units: [a]\nfence: reboot\nttl: 8s");
+    let boot = || {
+        let mut command = site.command(0, Path::new("unshare"));
+        Process::spawn(command.args(NAMESPACE).arg(program("quorumctl")).args(line.split(' ')))
+    };
+    let mut first = boot();
+    site.until("db", "running [n1] []");
+    let _second = site.serve(1, "units: [a]");
+    site.until("db", "running [n1] [n2]");
+    fs::write(site.path("n1.stuck"), "").unwrap();
+    site.cluster.nodes[0].signal(Signal::STOP);
+    wait_until("the second host starts", || site.path("n2.a.service").exists().then_some(()));
+    let status = first.0.try_wait().unwrap().expect("the first host must have been reset");
+    assert_eq!(status.signal(), Some(Signal::HUP.as_raw()), "{status}");
+
+    // A real reset would also end the units, and change the id of the boot.
+    site.cluster.nodes[0].signal(Signal::CONT);
+    fs::remove_file(site.path("n1.a.service")).unwrap();
+    let note = site.cluster.nodes[0].home.join("fenced.json");
+    let text = fs::read_to_string(&note).unwrap();
+    fs::write(&note, text.replace(r#""boot":""#, r#""boot":"earlier"#)).unwrap();
+    let _again = boot();
+    wait_until("the list says what has happened", || {
+        site.expect(0, "services").contains("on n1: this host was fenced: a.service").then_some(())
+    });
+}
