@@ -120,6 +120,14 @@ shared_disk() {
     sql "$holder" "insert into orders values (3)"
     shown "PostgreSQL hangs on $former, and $holder takes over"
 
+    until_so 20 "db has two standbys" has_standbys db 2
+    former=$holder
+    shut_down "$former"
+    until_so 20 "the database leaves $former" primary_moved "$former"
+    boot_again "$former"
+    prints 'database system was shut down at' inside "$holder" tail -n 5 /var/log/postgresql/postgresql-15-main.log
+    shown "$former shuts down, and $holder starts the database without a crash recovery"
+
     former=$holder
     cut_off "$former"
     power_off "$former"
