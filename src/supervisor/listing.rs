@@ -62,6 +62,7 @@ impl Listing {
                 since_ms: millis_since_1970(SystemTime::now()),
                 detail: String::new(),
                 failure: None,
+                conflict: None,
                 follows: None,
                 overdue_at_ms: None,
             }));

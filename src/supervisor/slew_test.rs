@@ -66,8 +66,12 @@ async fn an_unconfirmed_address_outlasts_an_election_but_never_meets_its_success
         while let Some(renewal) = Renewal::within(trusted - now) {
             assert!(now.is_zero() || now + millis(500) < stays_until, "a pause would cost it");
             let end = now + Duration::from_secs(renewal.seconds.into());
-            // The kernel may be 1,080 ms late, or 20 ms early.
-            assert!(on_hardware(end + millis(1_080)) < successor_adds, "{length:?}, at {now:?}");
+            // The kernel may be a second and the coarseness of its timer late, or 20 ms early.
+            let coarse = if renewal.seconds == 1 { 80 } else { u64::from(renewal.seconds) * 125 };
+            assert!(
+                on_hardware(end + millis(1_000 + coarse)) < successor_adds,
+                "{length:?}, at {now:?}"
+            );
             stays_until = end - millis(20);
             now += renewal.again_after;
         }

@@ -115,6 +115,8 @@ pub enum ServiceProblemCode {
     Down,
     /// A service has several candidates, but none of them could take it over.
     NoStandby,
+    /// Another machine answers for a virtual IP of a service.
+    AddressConflict,
     /// A job has failed, or a file cannot be rendered.
     Failed,
     /// A job was interrupted.
@@ -195,6 +197,9 @@ pub struct ServiceReport {
     /// The last failure. If it is missing, that of the previous report is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<ServiceFailure>,
+    /// Describes another machine that answers for a virtual IP of the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conflict: Option<String>,
     /// The lock or election that the service follows, and whose pause therefore stops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follows: Option<String>,

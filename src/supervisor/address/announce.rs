@@ -9,22 +9,23 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 
 use super::interface::Interface;
 
-type Mac = [u8; 6];
+pub(super) type Mac = [u8; 6];
 
-const TYPE_ARP: [u8; 2] = [0x08, 0x06];
+pub(super) const TYPE_ARP: [u8; 2] = [0x08, 0x06];
 const TYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 /// Ethernet and IPv4, and the lengths of their addresses.
 const ARP_HEAD: [u8; 6] = [0, 1, 0x08, 0x00, 6, 4];
 const ARP_REQUEST: [u8; 2] = [0, 1];
 const ARP_REPLY: [u8; 2] = [0, 2];
 const ICMPV6: u8 = 58;
-const ADVERTISEMENT: u8 = 136;
+const SOLICITATION: u8 = 135;
+pub(super) const ADVERTISEMENT: u8 = 136;
 const ROUTER: u8 = 0x80;
 const OVERRIDE: u8 = 0x20;
 /// The type and the length of the option "target link-layer address".
 const TARGET_OPTION: [u8; 2] = [2, 1];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-const ALL_NODES_MAC: Mac = [0x33, 0x33, 0, 0, 0, 1];
+const SOLICITED_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0);
 
 /// A socket that sends Ethernet frames and receives none (packet(7)).
 pub(crate) struct Announcer(OwnedFd);
@@ -50,6 +51,26 @@ impl Announcer {
         }
         Ok(())
     }
+
+    /// Asks who has the address, in a way that changes no neighbour's cache (RFC 5227, RFC 4862).
+    pub(super) fn probe(&self, ip: IpAddr, interface: &Interface) -> io::Result<()> {
+        let Some((link, mac)) = interface.ethernet.and_then(|it| Some((it, it.addr()?))) else {
+            return Ok(());
+        };
+        let frame = match ip {
+            IpAddr::V4(ip) => {
+                let head = [&[0xff; 6][..], &mac, &TYPE_ARP, &ARP_HEAD, &ARP_REQUEST, &mac];
+                [&head.concat()[..], &[0; 4], &[0; 6], &ip.octets()].concat()
+            }
+            IpAddr::V6(ip) => {
+                let group =
+                    Ipv6Addr::from_bits(SOLICITED_NODES.to_bits() | ip.to_bits() & 0xff_ffff);
+                let message = [&[SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &ip.octets()].concat();
+                multicast(mac, Ipv6Addr::UNSPECIFIED, group, message)
+            }
+        };
+        Ok(sendto(self.0.as_raw_fd(), &frame, &link, MsgFlags::empty()).map(drop)?)
+    }
 }
 
 fn arp(operation: [u8; 2], ip: Ipv4Addr, mac: Mac, target: Mac) -> Vec<u8> {
@@ -66,14 +87,19 @@ fn router_flag(interface: &Interface) -> u8 {
 /// Returns an unsolicited neighbour advertisement (RFC 4861).
 fn advertisement(ip: Ipv6Addr, mac: Mac, flags: u8) -> Vec<u8> {
     let head = [ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0];
-    let mut message = [&head[..], &ip.octets(), &TARGET_OPTION, &mac].concat();
+    multicast(mac, ip, ALL_NODES, [&head[..], &ip.octets(), &TARGET_OPTION, &mac].concat())
+}
+
+/// Returns the Ethernet frame of an ICMPv6 message to a group.
+fn multicast(mac: Mac, from: Ipv6Addr, group: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
     let length = u8::try_from(message.len()).expect("the message is short");
-    let addresses = [ip.octets(), ALL_NODES.octets()].concat();
+    let addresses = [from.octets(), group.octets()].concat();
     let sum = checksum(&[&addresses[..], &[0, length, 0, ICMPV6], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());
     let (version, hop_limit) = (0x60, 255);
     let ip_head = [version, 0, 0, 0, 0, length, ICMPV6, hop_limit];
-    [&ALL_NODES_MAC[..], &mac, &TYPE_IPV6, &ip_head, &addresses, &message].concat()
+    [&[0x33, 0x33][..], &group.octets()[12..], &mac, &TYPE_IPV6, &ip_head, &addresses, &message]
+        .concat()
 }
 
 /// Returns the Internet checksum of an even number of bytes.

@@ -8,8 +8,6 @@ use nix::libc;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, SockaddrStorage};
 
-use super::ip::Address;
-
 /// An interface that is up and has a carrier.
 #[derive(Clone, Debug)]
 pub(crate) struct Interface {
@@ -50,20 +48,10 @@ pub(crate) fn interface_with(ip: IpAddr) -> io::Result<Option<String>> {
     Ok(getifaddrs()?.find(|it| it.address.is_some_and(is_it)).map(|it| it.interface_name))
 }
 
-/// Returns a warning if the kernel may remove other addresses together with this one, as it does
-/// with the first IPv4 address of a subnet.
-pub(crate) fn removal_warning(address: Address, interface: &str) -> Option<String> {
-    let is_off = |name| {
-        let path = format!("/proc/sys/net/ipv4/conf/{name}/promote_secondaries");
-        std::fs::read(path).is_ok_and(|value| value.trim_ascii() == b"0")
-    };
-    let has_subnet = address.ip.is_ipv4() && address.prefix_length < 32;
-    (has_subnet && is_off("all") && is_off(interface)).then(|| {
-        format!(
-            "if {address} is the first address of its subnet, it takes the later ones with it: \
-             leave out the length, or set net.ipv4.conf.all.promote_secondaries=1"
-        )
-    })
+/// Returns the hardware addresses of all interfaces of this host.
+pub(super) fn own_hardware_addresses() -> Vec<[u8; 6]> {
+    let all = getifaddrs().into_iter().flatten();
+    all.filter_map(|entry| entry.address?.as_link_addr()?.addr()).collect()
 }
 
 /// Parses the name of an interface.

@@ -48,7 +48,8 @@ impl Renewal {
     pub(crate) fn within(left: Duration) -> Option<Self> {
         let allowed = (left + AFTER_VALIDITY_MAX).checked_sub(KERNEL_LATE_MAX)?;
         let until_last = allowed.checked_sub(Duration::from_secs(1))?;
-        let seconds = u32::try_from(allowed.as_secs()).ok()?;
+        // Longer timers are coarser: up to an eighth of their length late.
+        let seconds = u32::try_from((allowed * 8 / 9).as_secs().max(1)).ok()?;
         // Renewals crowd towards the last moment, which a single late timer would miss.
         let again_after = (until_last / 2).clamp(PAUSE_MIN, Duration::from_millis(200) * seconds);
         Some(Self { seconds, again_after })

@@ -4,6 +4,7 @@
 //! another host has them. The other files talk to the kernel and the neighbours.
 
 mod announce;
+mod conflict;
 mod interface;
 mod ip;
 mod lifetime;
@@ -11,7 +12,7 @@ mod netlink;
 pub(super) mod work;
 
 pub(crate) use announce::Announcer;
-pub(crate) use interface::{Interface, interface_name, interface_with, removal_warning};
+pub(crate) use interface::{Interface, interface_name, interface_with};
 pub(crate) use ip::{Address, address};
 pub(crate) use lifetime::{Renewal, SUCCESSOR_WAITS, TTL_MIN};
 pub(crate) use netlink::{Assignment, LinkChanges};

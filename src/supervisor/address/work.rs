@@ -9,7 +9,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{Address, Announcer, Assignment, Interface, Renewal, SUCCESSOR_WAITS};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::conflict::other_owner;
+use super::{Address, Announcer, Assignment, Interface, LinkChanges, Renewal, SUCCESSOR_WAITS};
 use crate::client::{BootInstant, CandidateState, Hold, Place, StopCause};
 use crate::supervisor::candidate::queue::RETRY_PAUSE;
 use crate::supervisor::exit::{FAILED, Failure, SUCCESS, UNAVAILABLE};
@@ -17,7 +21,7 @@ use crate::supervisor::listing::Listing;
 use crate::supervisor::machine::{Cause, Outcome};
 use crate::supervisor::reporter::Reporter;
 use crate::supervisor::rounds::{Next, Task};
-use crate::supervisor::runner::Work;
+use crate::supervisor::runner::{Runner, Work};
 use crate::supervisor::timing::WorkKind;
 use crate::supervisor::watchdog::report;
 use crate::support::os::replace_file;
@@ -27,6 +31,10 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// An announcement can be lost, and a neighbour can be away. The pause between two of them doubles
 /// up to this.
 const ANNOUNCE_EVERY_MAX: Duration = Duration::from_secs(10);
+/// Shortest pause before addresses are restored, so that a fight with another program stays cheap.
+const RESTORE_AFTER: Duration = Duration::from_millis(20);
+/// Pause between two searches for another machine with one of the addresses.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// The file in the runtime directory that names the addresses while this host has them.
 const NOTE: &str = "addresses.json";
 
@@ -36,8 +44,9 @@ pub(crate) struct AddressTask<'a> {
     /// What messages call the addresses.
     label: String,
     reporter: &'a Reporter,
-    /// Learns when the addresses are up. The default is not published.
-    pub(crate) listing: Listing,
+    listing: Listing,
+    /// True if the addresses are all that the service has, so that it runs when they are up.
+    pub(crate) is_whole_service: bool,
     /// Where the guard finds the addresses.
     note: Option<PathBuf>,
     /// `None` without addresses, because it needs a privilege.
@@ -52,6 +61,13 @@ pub(crate) struct AddressTask<'a> {
 /// The addresses under one lease.
 struct Held {
     assignments: Vec<Assignment>,
+    /// The changes of the interface, and its index. `None` without addresses.
+    changes: Option<(LinkChanges, u32)>,
+    /// Searches for conflicts until it is dropped.
+    _probes: JoinSet<()>,
+    /// The predecessor may have the addresses until this time.
+    not_before: BootInstant,
+    /// The start, or the last change of the interface.
     since: BootInstant,
     valid_until: BootInstant,
     /// `None`: the lease is too short for a renewal, until it is confirmed again.
@@ -78,7 +94,7 @@ impl<'a> AddressTask<'a> {
         name: &str,
         (addresses, interface): (&'a [Address], &'a str),
         notes: Option<&Path>,
-        reporter: &'a Reporter,
+        runner: &Runner<'a>,
     ) -> Result<Self, Failure> {
         let announcer = addresses.first().map(|_| Announcer::open()).transpose();
         let announcer = announcer.map_err(|error| {
@@ -91,13 +107,15 @@ impl<'a> AddressTask<'a> {
             [first, rest @ ..] => format!("{first} with {} more", rest.len()),
         };
         let note = notes.map(|directory| directory.join(NOTE));
-        let (listing, held, refusal, status) = Default::default();
+        let (reporter, listing) = (runner.reporter, runner.listing.clone());
+        let (is_whole_service, held, refusal, status) = Default::default();
         Ok(Self {
             addresses,
             interface,
             label,
             reporter,
             listing,
+            is_whole_service,
             note,
             announcer,
             held,
@@ -128,30 +146,38 @@ impl<'a> AddressTask<'a> {
             return Ok(());
         };
         held.assignments.iter_mut().try_for_each(|it| it.renew(renewal.seconds))?;
-        held.renew_at = Some(now + renewal.again_after);
         // The interface is looked up each time, because a bond may change its hardware address.
-        if now >= held.announce_at
+        let is_due = now >= held.announce_at;
+        if is_due {
+            held.announce_at =
+                now + now.since(held.since).clamp(SUCCESSOR_WAITS, ANNOUNCE_EVERY_MAX);
+        }
+        if is_due
             && let Some(announcer) = &self.announcer
             && let Ok(interface) = Interface::working(interface)
             && !held.valid_until.remaining().is_zero()
         {
-            held.announce_at = now + now.since(held.since).min(ANNOUNCE_EVERY_MAX);
             for address in self.addresses {
                 if let Err(error) = announcer.announce(address.ip, &interface) {
                     self.reporter.print_note(&format!("cannot announce {address}: {error}"));
                 }
             }
         }
+        held.renew_at =
+            Some((now + renewal.again_after).min(held.announce_at.max(now + RESTORE_AFTER)));
         let on =
             if self.addresses.is_empty() { String::new() } else { format!(", on {interface}") };
         self.set_status(format!("{label} is on this host{on}"));
-        self.listing.set(CandidateState::Running, "");
+        if self.is_whole_service {
+            self.listing.set(CandidateState::Running, "");
+        }
         Ok(())
     }
 
     pub(crate) fn remove(&mut self, reason: &str) -> io::Result<()> {
         if let Some(held) = self.held.take() {
             held.assignments.into_iter().try_for_each(Assignment::remove)?;
+            self.listing.update(|report| report.conflict = None);
             if let Some(note) = &self.note {
                 // Without addresses there is no note.
                 let _ = std::fs::remove_file(note);
@@ -161,19 +187,32 @@ impl<'a> AddressTask<'a> {
         Ok(())
     }
 
-    fn assignments(&self) -> Result<Vec<Assignment>, Failure> {
-        if self.addresses.is_empty() {
-            return Ok(Vec::new());
-        }
-        let interface = Interface::working(self.interface);
-        let index = interface.map_err(|reason| Failure::new(UNAVAILABLE, reason))?.index;
+    /// Prepares the addresses for the interface with this index, and informs the guard.
+    fn assignments(&self, index: u32) -> io::Result<Vec<Assignment>> {
         let all = self.addresses.iter().map(|address| Assignment::new(*address, index));
         let all = all.collect::<io::Result<_>>()?;
         if let Some(note) = &self.note {
-            let content = serde_json::to_vec(&(index, self.addresses)).map_err(io::Error::from)?;
+            let content = serde_json::to_vec(&(index, self.addresses))?;
             replace_file(note, 0o600, &content)?;
         }
         Ok(all)
+    }
+}
+
+/// Keeps the report up to date about other machines that answer for one of the addresses.
+async fn probe(addresses: Vec<Address>, interface: String, listing: Listing) {
+    // The first search comes early, but after a cloud's unit has had a moment.
+    sleep(Duration::from_secs(1)).await;
+    loop {
+        let mut conflict = None;
+        for address in &addresses {
+            if let (None, Ok(interface)) = (&conflict, Interface::working(&interface)) {
+                // Without a socket for the answers, nothing is found.
+                conflict = other_owner(address.ip, &interface).await.unwrap_or_default();
+            }
+        }
+        listing.update(|report| report.conflict = conflict);
+        sleep(PROBE_EVERY).await;
     }
 }
 
@@ -199,9 +238,23 @@ impl Work for AddressTask<'_> {
     }
 
     async fn ended(&mut self) -> io::Result<u8> {
-        while let Some(held) = &self.held {
+        while let Some(held) = &mut self.held {
             let Some(renew_at) = held.renew_at else { return pending().await };
-            renew_at.reached().await;
+            let disturbed = async {
+                let Some((changes, index)) = &held.changes else { return pending().await };
+                changes.disturbance(*index).await;
+            };
+            let is_due = tokio::select! {
+                biased;
+                () = renew_at.reached() => true,
+                () = disturbed => false,
+            };
+            if !is_due {
+                let now = BootInstant::now();
+                (held.since, held.announce_at) = (now, now);
+                held.renew_at = Some(renew_at.min(now + RESTORE_AFTER).max(held.not_before));
+                continue;
+            }
             if let Err(error) = self.renew() {
                 self.refusal = Some(format!("the kernel refuses {}: {error}", self.label));
                 self.remove(&format!("the kernel refuses it: {error}"))?;
@@ -227,9 +280,21 @@ impl Task for AddressTask<'_> {
     }
 
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
-        let (assignments, since) = (self.assignments()?, BootInstant::now());
+        let (mut assignments, mut changes, mut probes) = (Vec::new(), None, JoinSet::new());
+        if !self.addresses.is_empty() {
+            let interface = Interface::working(self.interface);
+            let Interface { index, name, .. } =
+                interface.map_err(|it| Failure::new(UNAVAILABLE, it))?;
+            changes = Some((LinkChanges::listen_with_addresses()?, index));
+            assignments = self.assignments(index)?;
+            probes.spawn(probe(self.addresses.to_vec(), name, self.listing.clone()));
+        }
+        let since = BootInstant::now();
         self.held = Some(Held {
             assignments,
+            changes,
+            _probes: probes,
+            not_before: since + SUCCESSOR_WAITS,
             since,
             valid_until: hold.valid_until(),
             renew_at: Some(since + SUCCESSOR_WAITS),

@@ -53,8 +53,8 @@ pub(crate) async fn run_service(
     }
     let reporter = &Reporter::start();
     let assigned = (&options.addresses[..], options.interface.as_deref().unwrap_or_default());
-    let mut addresses = AddressTask::new(&id.name, assigned, notes.as_deref(), reporter)?;
     let mut runner = Runner::new(client, reporter)?;
+    let mut addresses = AddressTask::new(&id.name, assigned, notes.as_deref(), &runner)?;
     if let Some(Followed::Election(name) | Followed::Lock(name)) = &options.follows {
         runner.listing.update(|report| report.follows = Some(name.clone()));
     }
@@ -66,7 +66,7 @@ pub(crate) async fn run_service(
         }
         notify(&[NotifyState::Ready]);
         candidate.requirements.extend(check.map(|it| Requirement::Healthy(it.watch_host())));
-        addresses.listing = runner.listing.clone();
+        addresses.is_whole_service = true;
         return runner.run_rounds(candidate, &mut addresses).await;
     }
     if let Some(report) = fence::last_reset() {

@@ -239,6 +239,7 @@ fn services(facts: &Facts) -> Vec<Finding> {
         let (problem, id) = (view.problem.as_ref()?, escaped(view.id().to_string().as_bytes()));
         let why = match problem.code {
             ServiceProblemCode::Down => "this is an outage",
+            ServiceProblemCode::AddressConflict => "clients may reach the wrong machine",
             ServiceProblemCode::NoStandby => "if its host fails, it will run nowhere",
             _ => "its work is not being done",
         };
@@ -246,7 +247,7 @@ fn services(facts: &Facts) -> Vec<Finding> {
         let word = if is_plain { id.clone() } else { format!("'{}'", id.replace('\'', r"'\''")) };
         Some(Finding {
             what: format!("{id}: {}", escaped(problem.detail.as_bytes())),
-            why: format!("{why}, unless it is gone for good (`quorumctl services remove`)"),
+            why: format!("{why}; `quorumctl services remove` forgets what is gone for good"),
             command: format!("quorumctl services {word}"),
             hosts: Vec::new(),
         })

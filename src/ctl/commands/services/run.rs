@@ -10,7 +10,7 @@ use crate::base::{NODE_NAME_RULE, is_node_name};
 use crate::client::{DurationText, ServiceId, ServiceKind};
 use crate::ctl::commands::work::NotesOption;
 use crate::ctl::session::Session;
-use crate::supervisor::address::{Interface, removal_warning};
+use crate::supervisor::address::Interface;
 use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
 use crate::supervisor::listing::report_invalid;
 use crate::supervisor::service::check::Check;
@@ -100,9 +100,7 @@ pub(crate) fn check_file(session: &Session, kind: ServiceKind, path: &Path) -> R
 
 fn read_file(kind: ServiceKind, path: &Path) -> Result<ServiceOptions, Failure> {
     let (options, warnings) = load(path, kind).map_err(|it| Failure::new(USAGE, it.to_string()))?;
-    let interface = options.interface.as_deref().unwrap_or_default();
-    let removals = options.addresses.iter().filter_map(|it| removal_warning(*it, interface));
-    for warning in warnings.iter().map(ToString::to_string).chain(removals) {
+    for warning in warnings {
         print_note(&format!("{warning} (warning)"));
     }
     Ok(options)

@@ -111,6 +111,8 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     let all: Vec<&CandidateView> = view.candidates.iter().collect();
     let away = in_states(view, &[CandidateState::Drained, CandidateState::Rebooting]);
     let lost = in_states(view, &[CandidateState::Absent, CandidateState::Unfit]);
+    let mut active = entry.reports.iter().filter(|it| entry.is_held_by(&it.host));
+    let conflict = active.find_map(|it| it.report.conflict.clone());
     let found = match (view.state, stuck) {
         (ServiceState::Paused, _) => None,
         (ServiceState::Down, _) => {
@@ -121,6 +123,7 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
             format!("it does not stop on {host}, so no other host can start it"),
         ),
         _ if is_failing => problem(Code::Down, format!("it fails on all hosts: {}", reasons(&all))),
+        _ if conflict.is_some() => conflict.and_then(|it| problem(Code::AddressConflict, it)),
         _ if view.standbys.is_empty() && !lost.is_empty() => {
             problem(Code::NoStandby, format!("no other host can take over: {}", reasons(&lost)))
         }

@@ -24,6 +24,7 @@ fn verdict(id: &str, reports: &str) -> String {
             detail: "why".to_owned(),
             failure: host_if("failed")
                 .map(|detail| ServiceFailure { at_ms: NOW_MS - 60_000, detail }),
+            conflict: host_if("conflict"),
             follows: None,
             overdue_at_ms: host_if("late").map(|_| NOW_MS - 1),
         };
@@ -49,6 +50,8 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
         ("running holds, standby", "running no_standby!"),
         ("running holds, unfit", "running no_standby!"),
         ("running holds, following", "running"),
+        ("running holds conflict, unfit", "running address_conflict!"),
+        ("running conflict, running holds", "running no_standby!"),
         ("running holds, standby drained", "running"),
         ("running holds, standby drained, standby", "running no_standby!"),
         ("running holds, standby slot", "running"),

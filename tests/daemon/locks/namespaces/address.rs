@@ -240,3 +240,54 @@ fn an_address_follows_a_key_or_a_service_and_leaves_a_foreign_one_alone() {
     run("delete /db/leader");
     site.until("no host has an address", |owners| owners == [None, None]);
 }
+
+#[test]
+fn an_address_never_harms_its_host_and_returns_after_a_change_of_the_interface() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    let site = Site::start();
+    // Only a change of the interface makes a supervisor with this lease act within the test's time.
+    let mut supervisors = [V4, V6].map(|it| site.serve(0, it, "ttl: 1h"));
+    site.until_announced(0);
+    let source = || printed(Command::new("ip").args("-n h0 route get 10.78.0.99".split(' ')));
+    ip("-n h0 addr flush dev s");
+    site.until("both are back", |owners| owners == [Some(0); 2]);
+    wait_until("the subnet is reached without an own address", || {
+        let routes = printed(Command::new("ip").args("-n h0 route show dev s".split(' ')));
+        routes.contains("10.78.0.0/24").then_some(())
+    });
+    ip("-n h0 addr add 10.78.0.1/24 dev s");
+    assert!(source().contains("src 10.78.0.1 "), "{}", source());
+
+    ip(&format!("-n h0 link set s address {}", mac(7)));
+    wait_until("the neighbours know the new hardware address", || {
+        let known = printed(Command::new("ip").args(["neigh", "show"]));
+        (known.matches(&mac(7)).count() >= 2).then_some(())
+    });
+    for supervisor in &mut supervisors {
+        signal(supervisor.0.id(), Signal::TERM);
+        supervisor.until_ended();
+    }
+    let routes = printed(Command::new("ip").args("-n h0 route show dev s".split(' ')));
+    assert!(source().contains("src 10.78.0.1 ") && routes.lines().count() == 1, "{routes}");
+}
+
+#[test]
+fn an_address_for_which_another_machine_answers_is_a_problem() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    let site = Site::start();
+    ip("-n h1 addr add 10.78.0.100/24 dev s");
+    ip("-n h1 addr add fd78::100/64 dev s nodad");
+    let _supervisors = [V4, V6].map(|it| site.serve(0, it, ""));
+    let conflicts = || {
+        let list = printed(&mut site.quorumctl(2, "services"));
+        list.matches(&format!("another machine ({}) answers for", mac(1))).count()
+    };
+    wait_until("both conflicts are shown", || (conflicts() == 2).then_some(()));
+    ip("-n h1 addr del 10.78.0.100/24 dev s");
+    ip("-n h1 addr del fd78::100/64 dev s");
+    wait_until("both have ended", || (conflicts() == 0).then_some(()));
+}
