@@ -1524,6 +1524,10 @@ paths:
         token. So this request refuses `Idempotency-Key`.
       x-access: administrator
       parameters:
+        - name: hosts
+          in: query
+          description: How many hosts may use the token. More than one can only be learners.
+          schema: {type: integer, minimum: 1, maximum: 500, default: 1}
         - {$ref: "#/components/parameters/timeout"}
       requestBody:
         content:

@@ -359,6 +359,8 @@ pub const MEMBER_STATUS_LINKS_MAX: usize = 64;
 pub const MEMBER_STATUS_DETAIL_BYTES_MAX: usize = 1024;
 /// Maximum number of unused join tokens, and of hosts that have joined and are not members yet.
 pub const JOIN_TOKENS_MAX: usize = 1_000;
+/// Maximum number of hosts that one join token admits.
+pub const JOIN_TOKEN_HOSTS_MAX: usize = 500;
 /// Maximum validity of a join token.
 pub const JOIN_TOKEN_LIFE_MAX: Span = Span::from_secs(24 * 60 * 60);
 

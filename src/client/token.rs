@@ -9,7 +9,18 @@ use super::messages::{TokenAnswer, TokenRequest, TokenView, TokensAnswer};
 impl Client {
     /// Creates a join token. If the answer is lost, an unknown token may exist until it expires.
     pub async fn create_token(&self, request: &TokenRequest) -> Result<TokenAnswer, Error> {
-        self.json(&Call::new(Method::POST, "/v1/tokens").json(request)?).await
+        self.create_token_for(1, request).await
+    }
+
+    /// Creates a join token that admits several hosts, as learners.
+    pub async fn create_token_for(
+        &self,
+        hosts: u32,
+        request: &TokenRequest,
+    ) -> Result<TokenAnswer, Error> {
+        let call = Call::new(Method::POST, "/v1/tokens")
+            .query_some("hosts", (hosts != 1).then_some(hosts));
+        self.json(&call.json(request)?).await
     }
 
     /// Returns the join tokens that the cluster still remembers.

@@ -5,6 +5,7 @@
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
@@ -24,7 +25,7 @@ use super::commands::kv::{Compact, Delete, Get, List, Put, Txn};
 use super::commands::lease::LeaseCommand;
 use super::commands::lock::Lock;
 use super::commands::members::Members;
-use super::commands::node::{reload, status};
+use super::commands::node::{reload, status, until_ready};
 use super::commands::once::Once;
 use super::commands::pause::{Pause, Resume};
 use super::commands::reboot::RebootCommand;
@@ -38,7 +39,7 @@ use super::commands::work::UnitStop;
 use super::dashboard::top::top;
 use super::dashboard::ui::Ui;
 use super::output::Output;
-use super::session::{Session, VERSION};
+use super::session::{Session, VERSION, duration};
 use super::{habits, yaml};
 use crate::client::Client;
 use crate::supervisor::OwnProgram;
@@ -187,6 +188,10 @@ pub(super) enum Command {
         /// Ask all members, and show one line for each
         #[arg(long)]
         cluster: bool,
+        /// First wait until this node is ready, at most this long; exit with 5 if it is not
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        #[arg(num_args = 0..=1, default_missing_value = "1m")]
+        wait: Option<Duration>,
     },
     /// Create, list and revoke the tokens with which hosts join
     #[command(subcommand)]
@@ -337,7 +342,10 @@ impl CommandLine {
             Command::Resume(resume) => resume.run(session).await,
             Command::Service(service) => service.run(session).await,
             Command::Services(services) => services.run(session).await,
-            Command::Status { cluster } => {
+            Command::Status { cluster, wait } => {
+                if let Some(limit) = wait {
+                    until_ready(&session.client, limit).await?;
+                }
                 let shown =
                     if cluster { cluster_status(session).await } else { status(session).await };
                 shown.map_err(Failure::into_read_failure)

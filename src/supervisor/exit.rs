@@ -52,6 +52,11 @@ impl Failure {
         matches!(self.status, UNAVAILABLE | OUTCOME_UNKNOWN)
     }
 
+    /// Returns true if the caller, or its host, lacks the right.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.code == Some(Code::Forbidden)
+    }
+
     /// Returns the failure of a request that only reads: its outcome is never unknown.
     pub(crate) fn into_read_failure(mut self) -> Self {
         self.applied = None;

@@ -241,7 +241,7 @@ impl Cluster {
 
     /// Kills, stops or signals a process, as long as the other one can run.
     fn disturb(&mut self, host: usize) {
-        if self.rng.chance(1, 6) && !self.workload.is_stopped {
+        if self.rng.chance(1, 8) && !self.workload.is_stopped {
             self.order_placement();
         }
         let (now, fault, is_over) = (self.now, self.rng.below(8), self.workload.is_stopped);
@@ -350,6 +350,14 @@ impl Cluster {
             Action::Start => {
                 round.work = Work::Until(work_ends_at);
                 "work started"
+            }
+            Action::Terminate(_) if matches!(round.kind, WorkKind::FencedUnits(_)) => {
+                // Units that ignore SIGTERM are stuck for much longer than a lease.
+                round.end_work_by(stops_at);
+                if round.work_runs(now) {
+                    round.work = Work::Until(stops_at.min(now + 8_000 * MILLISECOND));
+                }
+                "work terminated"
             }
             Action::Terminate(_) | Action::Forward(_) => {
                 round.end_work_by(if round.kind == WorkKind::Address { now } else { stops_at });
@@ -483,10 +491,9 @@ impl Cluster {
             Ok(Outcome::Done { .. }) if round.is_granted => {
                 Some(Event::Lease(HoldState { condition: Condition::Held, valid_until }))
             }
-            // The host leaves, and its lease expires.
+            // Without any validity, the supervisor releases the lock and starts nothing.
             Ok(Outcome::Done { .. }) if request.holds && !may_start => {
-                round.supervisor = Process::default();
-                None
+                Some(Event::Granted(Validity { ttl: round.ttl, until: BootInstant::default() }))
             }
             Ok(Outcome::Done { .. }) if request.holds => {
                 round.is_granted = true;

@@ -49,12 +49,13 @@ pub enum NodeState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HealthNote {
-    /// The kind of the problem: `access_empty`, `ca_expires`, `ca_missing`, `ca_on_learner`,
-    /// `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`,
-    /// `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `key_exposed`,
-    /// `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`,
-    /// `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`, `starting`,
-    /// `store_nearly_full` or `waiting_to_be_added`. The kinds of notes are `join_waits`,
+    /// The kind of the problem: `access_empty`, `access_unknown`, `ca_expires`, `ca_missing`,
+    /// `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`,
+    /// `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`,
+    /// `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`,
+    /// `peer_unreachable`, `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`,
+    /// `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or
+    /// `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `join_waits`,
     /// `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.
     pub code: String,
     /// A description for people, often with the command that helps.

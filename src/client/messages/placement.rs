@@ -13,6 +13,9 @@ pub(crate) struct Drained {
     /// When each of them was drained, in milliseconds since 1970. All hosts share one key, so that
     /// two drains cannot each rely on the other's host.
     pub(crate) hosts: BTreeMap<String, u64>,
+    /// Why the only node has drained itself, and grants no locks (`server/enroll/split.rs`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) split: Option<String>,
 }
 
 /// A move in progress. Its key has the lease of `quorumctl move`, and so cannot be left behind.

@@ -28,10 +28,19 @@ pub(crate) struct Reboot {
     pub(crate) since_ms: u64,
     /// How soon after that it should be back or, if it waits, ask again.
     pub(crate) within_ms: u64,
+    /// Until when the host starts no jobs, because it is about to go down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) no_jobs_until_ms: Option<u64>,
 }
 
 impl Reboots {
     pub(crate) const KEY: &str = crate::base::REBOOT_KEY;
+
+    /// Forgets the slots and the waits of hosts that were removed from the cluster.
+    pub(crate) fn forget_removed(&mut self, is_member: impl Fn(&str) -> bool) {
+        self.rebooting.retain(|host| is_member(&host.node));
+        self.waiting.retain(|host| is_member(&host.node));
+    }
 
     /// Forgets the waiting hosts that have stopped asking.
     pub(crate) fn forget_silent(&mut self, now_ms: u64) {

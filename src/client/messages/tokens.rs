@@ -57,6 +57,9 @@ pub struct TokenView {
     pub expires_ms: u64,
     /// Time until the token expires, in milliseconds. 0 if it has expired.
     pub remaining_ms: u64,
+    /// How many hosts have yet to use the token. 0 if it is used up or revoked.
+    #[serde(default)]
+    pub hosts_left: u64,
 }
 
 /// The state of a join token.

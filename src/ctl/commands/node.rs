@@ -1,19 +1,21 @@
 //! The commands for this node: `status` and `reload`.
 
-use std::time::Duration;
-
 use std::io::IsTerminal as _;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use tokio::time::{sleep, timeout};
 
 use super::address::{Location, locations, locations_table};
 use super::members::members_table;
 use super::services::list::{OUT_OF_DATE, services_table};
-use crate::client::{DurationText, NodeRole, NodeState, ReadOptions, ServiceView, StatusAnswer};
+use crate::client::{
+    Client, DurationText, NodeRole, NodeState, ReadOptions, ServiceView, StatusAnswer,
+};
 use crate::ctl::output::table;
 use crate::ctl::session::Session;
 use crate::supervisor::candidate::pause::Paused;
-use crate::supervisor::exit::{Failure, SUCCESS};
+use crate::supervisor::exit::{Failure, SUCCESS, UNAVAILABLE};
 
 /// The status of the node, and what runs on the cluster. A list is `None` if the daemon is still
 /// starting, or if the caller may not read it.
@@ -45,6 +47,25 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     parts.extend(status.paused.iter().flatten().map(Paused::line));
     session.output.print(&status, parts.join("\n\n"))?;
     Ok(SUCCESS)
+}
+
+/// Waits until the daemon runs, knows a leader and has caught up.
+pub(crate) async fn until_ready(client: &Client, limit: Duration) -> Result<(), Failure> {
+    let begun = Instant::now();
+    loop {
+        // A daemon that hangs must not prolong the wait.
+        let left = limit.saturating_sub(begun.elapsed()).max(Duration::from_secs(1));
+        let reason = match timeout(left, client.ready()).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the daemon does not answer".to_owned(),
+        };
+        if begun.elapsed() >= limit {
+            let message = format!("not ready after {}: {reason}", DurationText(limit));
+            return Err(Failure::new(UNAVAILABLE, message));
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
 }
 
 pub(crate) async fn reload(session: &Session) -> Result<u8, Failure> {

@@ -16,7 +16,7 @@ Examples:
   quorumctl token create --role voter
   quorumctl token list")]
 pub(crate) enum TokenCommand {
-    /// Create a join token, with which one host can join the cluster
+    /// Create a join token, with which a host can join the cluster
     #[command(after_help = "\
 Examples:
   quorumctl token create --role voter
@@ -36,6 +36,9 @@ Run `quorumd join` with the token on the new host")]
         /// Let the host replace this member, under the same name
         #[arg(long, value_name = "NODE", conflicts_with = "name")]
         replace: Option<String>,
+        /// How many hosts may join with the token, as learners
+        #[arg(long, value_name = "N", default_value_t = 1)]
+        hosts: u32,
     },
     /// List the join tokens
     #[command(after_help = "Examples:\n  quorumctl token list")]
@@ -61,7 +64,7 @@ pub(crate) enum HostRole {
 impl TokenCommand {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         match self {
-            Self::Create { role, ttl, name, replace } => {
+            Self::Create { role, ttl, name, replace, hosts } => {
                 let request = TokenRequest {
                     role: Some(match role {
                         HostRole::Learner => MemberRole::Learner,
@@ -71,7 +74,7 @@ impl TokenCommand {
                     replace: replace.is_some(),
                     name: name.or(replace),
                 };
-                let response = session.client.create_token(&request).await?;
+                let response = session.client.create_token_for(hosts, &request).await?;
                 // Only the token is printed, so that the output can be piped to the other host.
                 session.output.print(&response, &response.token)?;
                 Ok(SUCCESS)
@@ -116,6 +119,9 @@ fn tokens_table(tokens: &[TokenView]) -> String {
             (TokenPhase::Used, Some(by)) => format!("used by {}", escaped(by.as_bytes())),
             (TokenPhase::Used, None) => "used".to_owned(),
             (TokenPhase::Expired, _) => "expired".to_owned(),
+            (TokenPhase::Open, _) if token.hosts_left > 1 => {
+                format!("open for {} hosts", token.hosts_left)
+            }
             (TokenPhase::Open, _) => "open".to_owned(),
             (TokenPhase::Revoked, _) => "revoked".to_owned(),
             (TokenPhase::Unknown, _) => "unknown".to_owned(),

@@ -307,6 +307,7 @@ impl Replica {
             disk_full: self.disk.refuses_writes(),
             falls_behind: self.falls_behind().is_some(),
             disk_hangs: self.disk.hangs,
+            cannot_write: self.transfer.cannot_write(self.now),
             format: self.format.current,
             pending: self.callers.len() + self.requests.own(),
             snapshots: self.receiver.status().into_iter().chain(self.sender.status()).collect(),

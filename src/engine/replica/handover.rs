@@ -51,6 +51,12 @@ impl LeadershipTransfer {
         self.retry_at = Some(now + RETRY_INTERVAL);
     }
 
+    /// Returns the voters that have lately reported that they cannot write.
+    pub(super) fn cannot_write(&self, now: Instant) -> Vec<NodeId> {
+        let recent = self.unfit.iter().filter(|&(_, &(_, at))| now.since(at) < REPORT_AGE_MAX);
+        recent.filter(|(_, (why, _))| *why == Unfitness::CannotWrite).map(|(it, _)| *it).collect()
+    }
+
     /// Makes this node give up leadership as soon as it can, because its process is about to stop.
     pub(super) fn stop_leading(&mut self) {
         self.is_stopping = true;

@@ -55,6 +55,8 @@ pub struct ReplicaStatus {
     pub falls_behind: bool,
     /// True if a write of the log has not returned for seconds.
     pub disk_hangs: bool,
+    /// On the leader: the voters that have reported a full or hanging disk.
+    pub cannot_write: Vec<NodeId>,
     /// The format in which the members write.
     pub format: u32,
     /// Number of requests that wait for their outcome.

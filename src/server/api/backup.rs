@@ -21,6 +21,7 @@ use super::http::request::ApiRequest;
 use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::page::read_page;
+use super::shared::split::end_split_block;
 use crate::base::{Epoch, Revision, Span, WallMillis, limits};
 use crate::client::messages::RestoreAnswer;
 use crate::engine::replica::RequestError;
@@ -183,7 +184,10 @@ impl Upload {
             let _ = self.submit(Operation::AbortRestore { id }, timeout).await;
         }
         match self.context.accepted_outcome(outcome)? {
-            Outcome::Done { revision } => Ok((keys, revision)),
+            Outcome::Done { revision } => {
+                end_split_block(&self.context.node, timeout).await;
+                Ok((keys, revision))
+            }
             _ => Err(RequestError::OutcomeUnknown.into()),
         }
     }

@@ -15,6 +15,7 @@ use super::shared::context::Context;
 use super::shared::permit::read_prefix;
 use super::shared::reboots::RebootReport;
 use super::shared::services::Services;
+use super::shared::split::split_block;
 use super::shared::views::{member_views, node_name};
 use crate::base::{Epoch, NodeId, Revision, limits};
 use crate::client::messages::{
@@ -54,6 +55,10 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
             detail: warning.to_owned(),
         }),
     );
+    let rules = host.access();
+    let unknown = rules.list().filter_map(|rule| rule.unknown.clone());
+    view.health.extend(unknown.map(|detail| note(("access_unknown", detail))));
+    view.health.extend(split_block(host.node()).map(|detail| note(("split_cluster", detail))));
     view.health.extend(reload_refused.borrow().as_ref().map(|reasons| HealthNote {
         code: "reload_failed".to_owned(),
         detail: format!(
@@ -271,6 +276,10 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
     } else if storage.free_bytes < storage.reserve_bytes.saturating_mul(2) {
         let detail = format!("only {} bytes are free at {}", storage.free_bytes, storage.data_dir);
         note("disk_low", detail);
+    }
+    for member in status.replica.cannot_write.iter().filter_map(|it| node_name(status, *it)) {
+        let detail = format!("the voter {member} cannot write, because its disk is full or hangs");
+        note("voter_cannot_write", detail);
     }
     for (code, what, used, limit) in [
         ("leases_nearly_full", "leases", status.leases, limits::LEASES_MAX as u64),

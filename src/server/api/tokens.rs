@@ -22,7 +22,7 @@ const LIFE_DEFAULT: Span = Span::from_secs(60 * 60);
 
 /// `POST /v1/tokens`
 pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult {
-    request.refuse_params()?;
+    let hosts = request.params(&["hosts"])?.number("hosts")?.unwrap_or(1);
     if request.idempotency()?.is_some() {
         let sentence = "a token is returned only once: \"Idempotency-Key\" is not accepted";
         return Err(ApiError::invalid(sentence));
@@ -40,6 +40,7 @@ pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
         life: payload.ttl.map_or(LIFE_DEFAULT, life),
         name: payload.name,
         replace: payload.replace,
+        hosts: hosts.try_into().unwrap_or(usize::MAX),
         uid: request.caller.uid,
     };
     let (token, seen) = create_token(&context.node, &order).await?;
@@ -66,7 +67,7 @@ fn stamp(context: &Context) -> StoreVersion {
 }
 
 fn view(seen: TokenInfo) -> TokenView {
-    let TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state } = seen;
+    let TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state, hosts_left } = seen;
     let (state, used_by) = match state {
         TokenState::Used { name, .. } => (TokenPhase::Used, Some(name)),
         TokenState::Revoked => (TokenPhase::Revoked, None),
@@ -77,7 +78,17 @@ fn view(seen: TokenInfo) -> TokenView {
         Role::Learner => MemberRole::Learner,
         Role::Voter => MemberRole::Voter,
     };
-    TokenView { id, role, name, replace, state, used_by, expires_ms, remaining_ms }
+    TokenView {
+        id,
+        role,
+        name,
+        replace,
+        state,
+        used_by,
+        expires_ms,
+        remaining_ms,
+        hosts_left: hosts_left as u64,
+    }
 }
 
 impl From<EnrollError> for ApiError {

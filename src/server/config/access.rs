@@ -76,11 +76,30 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOption
     let path = format!("access.{name}");
     let mut section = Section::open(&path, Some(node), report);
     let mut uids = Vec::new();
-    let user = section.text("user", report, user);
+    let mut unknown = None;
+    let mut look_up = |key, report: &mut Report, find: fn(&str) -> Option<u32>| {
+        let found = section.text(key, report, |name| match find(name) {
+            Some(id) => refuse_overflow(id).map(Ok),
+            None if name.is_empty() => Err(format!("the name of a {key} of this host")),
+            None => Ok(Err(name.to_owned())),
+        });
+        match found {
+            // A daemon must start again after somebody has deleted a user.
+            Setting::Given(at, Err(name)) => {
+                let text =
+                    format!("`{path}` matches nobody, because this host has no {key} {name:?}");
+                report.warnings.push((at, unknown.insert(text).clone()));
+                Setting::Absent
+            }
+            Setting::Given(at, Ok(id)) => Setting::Given(at, id),
+            Setting::Absent | Setting::Bad => Setting::Absent,
+        }
+    };
+    let user = look_up("user", report, |name| Some(User::from_name(name).ok()??.uid.as_raw()));
+    let group = look_up("group", report, |name| Some(Group::from_name(name).ok()??.gid.as_raw()));
     let uid = section.value("uid", report, id);
     uids.extend([user, uid].into_iter().filter_map(|it| it.given().map(|(_, id)| (*id, *id))));
     uids.extend(section.value("uids", report, range).given().map(|(_, range)| *range));
-    let group = section.text("group", report, group);
     let gid = section.value("gid", report, id);
     let gids = [group, gid].into_iter().filter_map(|it| it.given().map(|(_, id)| *id)).collect();
     let given = |setting: Setting<String>| setting.given().map(|(_, text)| text.clone());
@@ -95,6 +114,7 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOption
         campaign: patterns(&mut section, "campaign", report),
         admin: section.flag("admin", report).or(false),
         name,
+        unknown,
     };
     section.close(report);
     // Do not report a key as missing if it exists and is invalid.
@@ -106,7 +126,7 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOption
 
 fn check_rule(path: &str, node: &Node, rule: &AccessRuleOptions, report: &mut Report) {
     let who = rule.uids.len() + rule.gids.len();
-    if who == 0 && rule.unit.is_none() && rule.cgroup.is_none() {
+    if who == 0 && rule.unit.is_none() && rule.cgroup.is_none() && rule.unknown.is_none() {
         let text = format!(
             "`{path}` matches nobody: add `user`, `uid`, `uids`, `group`, `gid`, `unit` or `cgroup`"
         );
@@ -149,20 +169,6 @@ fn patterns(section: &mut Section<'_>, key: &'static str, report: &mut Report) -
         }
     }
     patterns
-}
-
-fn user(name: &str) -> Result<u32, String> {
-    match User::from_name(name) {
-        Ok(Some(user)) => refuse_overflow(user.uid.as_raw()),
-        _ => Err("the name of a user of this host".to_owned()),
-    }
-}
-
-fn group(name: &str) -> Result<u32, String> {
-    match Group::from_name(name) {
-        Ok(Some(group)) => refuse_overflow(group.gid.as_raw()),
-        _ => Err("the name of a group of this host".to_owned()),
-    }
 }
 
 fn id(value: &Value) -> Result<u32, String> {
@@ -258,6 +264,7 @@ mod tests {
         );
         let list = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect();
         let web = AccessRuleOptions {
+            unknown: None,
             name: "web".to_owned(),
             uids: vec![(0, 0), (0, 1_999)],
             gids: vec![0, 7],
@@ -284,8 +291,7 @@ mod tests {
             ("access:\n  root: {uid: 1, read: a}", 5, 3, "reserved"),
             ("access:\n  a: {read: a}", 5, 6, "matches nobody"),
             ("access:\n  a: {uid: 1}", 5, 6, "allows nothing"),
-            ("access:\n  a: {user: no-such-user-here, read: a}", 5, 13, "user of this host"),
-            ("access:\n  a: {group: no-such-group, read: a}", 5, 14, "group of this host"),
+            ("access:\n  a: {user: '', read: a}", 5, 13, "user of this host"),
             ("access:\n  a: {uid: 65534, read: a}", 5, 12, "never matches"),
             ("access:\n  a: {uid: \"1\", read: a}", 5, 12, "a number"),
             ("access:\n  a: {uid: 4294967295, read: a}", 5, 12, "a number"),

@@ -33,6 +33,9 @@ pub fn init(options: &InitOptions) -> ExitCode {
 }
 
 fn create_node(options: &InitOptions) -> Result<(), Failure> {
+    if options.place.is_done() {
+        return Ok(());
+    }
     let files = NodeFiles::plan(&options.place)?;
     if files.authority.symlink_metadata().is_ok() {
         return Err(Failure::new(

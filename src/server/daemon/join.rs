@@ -60,6 +60,9 @@ pub fn join(options: &JoinOptions) -> ExitCode {
 }
 
 fn create_node(options: &JoinOptions) -> Result<(), Failure> {
+    if options.place.is_done() {
+        return Ok(());
+    }
     let usage = |error: anyhow::Error| Failure::new(ExitCode::Usage, error);
     let text = read_token(options).map_err(usage)?;
     let token = JoinToken::parse(&text).map_err(|fault| usage(anyhow!("{fault}")))?;
@@ -171,7 +174,7 @@ impl JoinAttempt<'_> {
             }
         };
         loop {
-            let mut reasons = Vec::new();
+            let (mut reasons, mut signers) = (Vec::new(), BTreeSet::new());
             let mut asked: Vec<String> = Vec::new();
             let mut queue: VecDeque<String> = self.token.addresses.iter().cloned().collect();
             while let Some(address) = queue.pop_front() {
@@ -184,15 +187,24 @@ impl JoinAttempt<'_> {
                     MemberReply::Admitted(admission) => return Ok(admission),
                     // These members probably have the key of the authority, so ask them first.
                     MemberReply::Others(others) => {
+                        signers.extend(others.clone());
                         others.into_iter().rev().for_each(|other| queue.push_front(other));
                     }
                     MemberReply::Later(reason) => reasons.push(format!("{address}: {reason}")),
                 }
             }
             if Instant::now() >= give_up {
+                let advice = match Vec::from_iter(signers).join(" and ") {
+                    signers if signers.is_empty() => "run the same command again".to_owned(),
+                    signers => format!(
+                        "repeat the command when {signers} answers: no other voter has the key of \
+                         the CA. If that host is lost, give a voter your copy of the key, or run \
+                         `quorumd new-authority` there (docs/recovery.md)"
+                    ),
+                };
                 bail!(
-                    "no member could issue a certificate; the token may still be valid, so run the \
-                     same command again:\n  {}",
+                    "no member could issue a certificate; the token may still be valid, so \
+                     {advice}:\n  {}",
                     reasons.join("\n  ")
                 );
             }

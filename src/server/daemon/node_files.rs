@@ -20,7 +20,8 @@ use clap::Args;
 use nix::unistd::User;
 use rustix::fs::Mode;
 
-use super::exit::{ExitCode, Failure};
+use super::check;
+use super::exit::{ExitCode, Failure, print_line};
 use crate::server::config::{self, Config};
 use crate::server::node::Member;
 
@@ -53,6 +54,22 @@ pub struct NodeOptions {
     /// command and that user exists, otherwise the current user]
     #[arg(long, value_name = "USER")]
     pub(super) user: Option<String>,
+    /// Succeed without a change if this host already has a node of this name
+    #[arg(long)]
+    pub(super) if_missing: bool,
+}
+
+impl NodeOptions {
+    /// Returns true, and says so, if `--if-missing` finds the node complete.
+    pub(super) fn is_done(&self) -> bool {
+        let path = self.config_dir.join("quorumd.yaml");
+        let is_done =
+            self.if_missing && check::read(&path).is_ok_and(|(it, _)| it.name == self.name);
+        if is_done {
+            print_line(&format!("{} exists already, and nothing was changed", self.name));
+        }
+        is_done
+    }
 }
 
 /// The settings and paths of a node whose files do not exist yet. All paths are absolute.

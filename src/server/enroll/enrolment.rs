@@ -114,6 +114,7 @@ impl Enrolment {
             tokio::spawn(announce(node.clone(), keyring.clone())),
             tokio::spawn(rotation::follow(node.clone(), keyring.clone(), options.clone(), failure)),
             tokio::spawn(renew::run(node.clone(), keyring.clone(), options.clone())),
+            tokio::spawn(super::split::watch(node.clone())),
             tokio::spawn(member_file::keep(node.clone(), options.clone())),
         ];
         Arc::new(Self { node: node.clone(), keyring, options, issuer, rotation_failure, tasks })
@@ -121,9 +122,14 @@ impl Enrolment {
 
     /// Returns what is worth knowing but no problem, each with a code and a message.
     pub fn notes(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let differ =
-            listed::members_differ(&self.options.borrow().listed, &self.node.status().replica);
-        let notes = [("join_waits", add_members::awaited(&self.node)), ("members_differ", differ)];
+        let (options, status) = (self.options.borrow().clone(), self.node.status());
+        // Nobody maintains the list that `quorumd init` or `join` has written.
+        let differ = listed::members_differ(&options.listed, &status.replica);
+        let notes = [
+            ("foreign_peer", super::split::dialed_note(&status)),
+            ("join_waits", add_members::awaited(&self.node)),
+            ("members_differ", differ.filter(|_| options.renewed.is_none())),
+        ];
         notes.into_iter().filter_map(|(code, detail)| Some((code, detail?)))
     }
 

@@ -153,7 +153,8 @@ impl Issuer {
         let role = check_token(&token, order, &own_key, now)?;
         let join_key = format!("{JOINS}{}", order.name);
         let present = find::<JoinRecord>(&self.node, &join_key);
-        if token.state != TokenState::Open {
+        let host = (order.name.clone(), own_key);
+        if token.state != TokenState::Open || token.earlier_hosts.contains(&host) {
             // The same host asks again, perhaps with a corrected command line.
             let Some(Stored { record, revision }) = present else { return Ok(Some(role)) };
             let join = JoinRecord { address: order.address.clone(), role, ..record.clone() };
@@ -183,7 +184,11 @@ impl Issuer {
             added: None,
             expires_ms: now.saturating_add(PENDING_MS),
         };
-        token.state = TokenState::Used { name: order.name.clone(), key: own_key };
+        if token.earlier_hosts.len() < token.more_hosts {
+            token.earlier_hosts.push(host);
+        } else {
+            token.state = TokenState::Used { name: host.0, key: host.1 };
+        }
         let change = Change::default()
             .only_if(key, revision)
             .only_if(&join_key, present.map_or(Revision(0), |found| found.revision))
@@ -281,9 +286,11 @@ fn check_token(
     own_key: &str,
     now: u64,
 ) -> Result<Role, JoinRefusal> {
+    let is_own = |name: &str, key: &str| name == order.name && key == own_key;
+    let was_earlier = token.earlier_hosts.iter().any(|(name, key)| is_own(name, key));
     match &token.state {
         TokenState::Revoked => return Err(JoinRefusal::Revoked),
-        TokenState::Used { name, key } if *name != order.name || key != own_key => {
+        TokenState::Used { name, key } if !is_own(name, key) && !was_earlier => {
             return Err(JoinRefusal::Used);
         }
         TokenState::Open | TokenState::Used { .. } => {}
@@ -328,6 +335,8 @@ mod tests {
             made_on: "web1".to_owned(),
             made_by: 0,
             state: TokenState::Open,
+            more_hosts: 0,
+            earlier_hosts: Vec::new(),
         }
     }
 

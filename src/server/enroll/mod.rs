@@ -44,6 +44,7 @@
 //! - *member_file* records this node's cluster outside of its data directory.
 //! - *signer* announces in the store whether this node can sign.
 //! - *rotation* does this node's part when the authority is replaced (`rotation.rs`).
+//! - *split* blocks a new node that another cluster takes for its member.
 //! - *renewal* renews this node's certificate, unless certificates are issued by hand.
 //!
 //! No task keeps a path or a key: each step takes them from the configuration in force.
@@ -62,6 +63,7 @@ mod member_status;
 mod records;
 mod renew;
 mod rotation;
+mod split;
 mod store;
 mod tokens;
 

@@ -51,6 +51,16 @@ pub(super) struct TokenRecord {
     pub made_by: u32,
     #[serde(default)]
     pub state: TokenState,
+    /// How many hosts may use the token before the last one, which sets `state`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub more_hosts: usize,
+    /// Those of them that have used it, each with the pin of its key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_hosts: Vec<(String, String)>,
+}
+
+fn is_zero(number: &usize) -> bool {
+    *number == 0
 }
 
 /// The state of a token. An expired token keeps its state.
@@ -177,6 +187,8 @@ mod tests {
             made_on: "web1".to_owned(),
             made_by: 0,
             state: TokenState::Open,
+            more_hosts: 0,
+            earlier_hosts: Vec::new(),
         };
         let text = concat!(
             r#"{"verifier":"v","role":"voter","replace":false,"expires_ms":7,"#,

@@ -35,6 +35,8 @@ pub struct NewToken {
     pub name: Option<String>,
     /// True if the host replaces the member with this name.
     pub replace: bool,
+    /// How many hosts may use the token.
+    pub hosts: usize,
     /// The user id of the caller.
     pub uid: u32,
 }
@@ -57,6 +59,8 @@ pub struct TokenInfo {
     pub remaining_ms: u64,
     /// The token's state: open, used or revoked.
     pub state: TokenState,
+    /// How many hosts may still use it while it is open.
+    pub hosts_left: usize,
 }
 
 /// Creates a token. Returns its whole text, which cannot be read again later.
@@ -73,6 +77,14 @@ pub async fn create_token(
     }
     if order.replace && order.name.is_none() {
         return Err(EnrollError::Invalid("\"replace\" requires a \"name\"".to_owned()));
+    }
+    if !(1..=limits::JOIN_TOKEN_HOSTS_MAX).contains(&order.hosts) {
+        let most = limits::JOIN_TOKEN_HOSTS_MAX;
+        return Err(EnrollError::Invalid(format!("a join token admits 1 to {most} hosts")));
+    }
+    if order.hosts > 1 && (order.role == Role::Voter || order.name.is_some()) {
+        let sentence = "a token for several hosts admits only learners, under any name";
+        return Err(EnrollError::Invalid(sentence.to_owned()));
     }
     wait_until_current(node).await?;
     let give_up = Instant::now() + SIGNER_TIMEOUT;
@@ -101,6 +113,8 @@ pub async fn create_token(
         made_on: status.name.clone(),
         made_by: order.uid,
         state: TokenState::Open,
+        more_hosts: order.hosts - 1,
+        earlier_hosts: Vec::new(),
     };
     let key = format!("{TOKENS}{}", token.id);
     let made =
@@ -198,7 +212,9 @@ pub(super) async fn revoke_before(node: &Node, revision: Revision) -> Result<(),
 }
 
 fn token_info(id: String, record: TokenRecord, now: u64) -> TokenInfo {
+    let unused = 1 + record.more_hosts.saturating_sub(record.earlier_hosts.len());
+    let hosts_left = if record.state == TokenState::Open { unused } else { 0 };
     let TokenRecord { role, name, replace, expires_ms, state, .. } = record;
     let remaining_ms = if has_expired(expires_ms, now) { 0 } else { expires_ms - now };
-    TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state }
+    TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state, hosts_left }
 }

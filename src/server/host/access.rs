@@ -50,6 +50,8 @@ pub struct AccessRuleOptions {
     /// True if the caller may administer the cluster. This includes all other rights, because
     /// backups and new voters give an administrator the whole store anyway.
     pub admin: bool,
+    /// Says which user or group of the rule does not exist. The rule then matches nobody.
+    pub unknown: Option<String>,
 }
 
 impl AccessOptions {
@@ -337,7 +339,8 @@ impl Rule {
     fn matches(&self, subject: &Subject, overflow: OverflowIds) -> bool {
         let AccessRuleOptions { uids, gids, unit, cgroup, .. } = &self.options;
         let conditions = uids.len() + gids.len();
-        if conditions == 0 && unit.is_none() && cgroup.is_none() {
+        let has_condition = conditions > 0 || unit.is_some() || cgroup.is_some();
+        if !has_condition || self.options.unknown.is_some() {
             return false;
         }
         uids.iter().all(|(first, last)| (*first..=*last).contains(&subject.uid))

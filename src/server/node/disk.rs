@@ -2,7 +2,8 @@
 //! because a store cannot be used after an error of its file.
 //!
 //! While there is space, some is allocated beyond the end of `raft.log`. When another program then
-//! fills the disk, a follower goes on with it, and keeps serving and voting.
+//! fills the disk, a follower goes on with it, and keeps serving and voting. A
+//! copy-on-write file system needs free space for every write, so nothing is allocated there.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -61,7 +62,8 @@ pub(super) async fn run(
 ) {
     let mut low = Threshold { bytes: reserve, reached: false };
     let mut full = Threshold { bytes: reserve / 2, reached: false };
-    let (log_path, spare_wanted) = (data_dir.join("raft.log"), SPARE_BYTES_MAX.min(reserve / 4));
+    let spare_max = if is_copy_on_write(&data_dir) { 0 } else { SPARE_BYTES_MAX };
+    let (log_path, spare_wanted) = (data_dir.join("raft.log"), spare_max.min(reserve / 4));
     let state_path = data_dir.join("state.redb");
     let mut allocate_from = Instant::now();
     let mut ticks = tokio::time::interval(INTERVAL);
@@ -75,6 +77,8 @@ pub(super) async fn run(
         let Ok(bytes) = free_bytes(&data_dir) else { continue };
         gauges.free_bytes.store(bytes, Ordering::Relaxed);
         let (log_bytes, spare) = length_and_spare(&log_path);
+        // An earlier version may have allocated space that cannot be relied on.
+        let spare = if spare_max == 0 { 0 } else { spare };
         gauges.raft_bytes.store(log_bytes, Ordering::Relaxed);
         gauges.state_bytes.store(length_and_spare(&state_path).0, Ordering::Relaxed);
         // The spare space is a part of the reserve.
@@ -89,7 +93,7 @@ pub(super) async fn run(
             && bytes >= reserve / 2 + 2 * spare_wanted
             && Instant::now() >= allocate_from
         {
-            // Without it, as on ZFS, the node only stops earlier on a full disk.
+            // Without it, the node only stops earlier on a full disk.
             let path = log_path.clone();
             // It waits for the disk, which the callers' tasks on this thread must not.
             let allocated = spawn_blocking(move || allocate_ahead(&path, spare_wanted)).await;
@@ -105,6 +109,12 @@ pub(super) async fn run(
             full.reached = is_full;
         }
     }
+}
+
+fn is_copy_on_write(path: &Path) -> bool {
+    // The magic numbers of btrfs, bcachefs and ZFS (statfs(2)).
+    const TYPES: [u32; 3] = [0x9123_683e, 0xca45_1a4e, 0x2fc1_2fc1];
+    rustix::fs::statfs(path).is_ok_and(|stat| TYPES.contains(&(stat.f_type as u32)))
 }
 
 fn log(is_low: bool, free_bytes: u64, reserve_bytes: u64) {

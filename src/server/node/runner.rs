@@ -280,6 +280,7 @@ impl Runner {
         let links = self.links.status().peers;
         let draining = self.shared.draining.load(Ordering::Relaxed);
         let mut status = collect(&self.facts, &self.gauges, replica, &view, links, draining);
+        status.foreign_dialer = self.links.foreign_dialer();
         status.certificates = self.shared.introducer.tls.expiries();
         status.longest_pause = self.pauses.longest();
         status
@@ -320,6 +321,7 @@ pub(super) fn collect(
             last_write: Span::from_micros(gauge(&gauges.last_write_micros)),
         },
         links,
+        foreign_dialer: None,
         certificates: Vec::new(),
         longest_pause: Span::ZERO,
         uptime: Clock.instant().since(facts.started),

@@ -96,7 +96,8 @@ impl StartPhase {
                  {command}"
             ),
             Self::WaitingToBeAdded { by, replaces: false, command } => format!(
-                "waiting to be added: {by} does not know this node; run on a voter: {command}"
+                "waiting to be added: {by} does not know this node yet; after `quorumd join`, the \
+                 leader adds it as soon as it reaches this node; otherwise run on a voter: {command}"
             ),
         }
     }

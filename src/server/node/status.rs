@@ -38,6 +38,8 @@ pub struct NodeStatus {
     pub storage: StorageStatus,
     /// The links to the other members.
     pub links: Vec<PeerStatus>,
+    /// A host of another cluster that has lately dialed this node as one of its members.
+    pub foreign_dialer: Option<std::net::IpAddr>,
     /// The expiry of the certificates in use: first this node's own, then those of trusted
     /// authorities.
     pub certificates: Vec<Expiry>,

@@ -60,7 +60,8 @@ pub enum PeerFault {
     /// The peer's certificate is signed by an authority that this node does not trust.
     #[error(
         "the peer's certificate is not signed by a trusted authority: issue one with this \
-        cluster's authority"
+        cluster's authority; if that host was reinstalled and ran `quorumd init`, it is a second \
+        cluster now, and must join with `quorumctl token create --replace`"
     )]
     CertificateIssuer,
     /// The peer presented no certificate.

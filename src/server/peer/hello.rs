@@ -5,10 +5,12 @@
 //! connection that fails leaves no state behind.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use rustls::AlertDescription::{BadCertificate, DecryptError, UnknownCA};
 use rustls::pki_types::{CertificateDer, DnsName, ServerName};
 use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -17,7 +19,7 @@ use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
 use super::connection::Connection;
-use super::links::{LinkContext, Peer};
+use super::links::{LinkContext, Peer, lock};
 use super::{Options, PeerAuth, PeerError, PeerFault, join, socket};
 use crate::base::{NodeId, limits};
 use crate::engine::wire::{
@@ -162,6 +164,12 @@ fn format(hello: &Hello, answer: &HelloAnswer) -> u32 {
     }
 }
 
+/// Returns the name that a dialer sends in the clear, so that a node whose certificate it then
+/// refuses still learns that it was meant. A node's own name need not be valid in DNS.
+fn server_name(node_name: &str) -> String {
+    format!("n{:08x}.quorumd.invalid", crc32fast::hash(node_name.as_bytes()))
+}
+
 /// The dialer's side: performs the TLS handshake and checks the server's identity.
 async fn tls_handshake(
     tls: &TlsConfigs,
@@ -169,10 +177,10 @@ async fn tls_handshake(
     cluster_name: &str,
     to_name: &str,
 ) -> Result<TlsStream<TcpStream>, PeerError> {
-    // The DNS name is neither sent nor compared (see `pki/tls.rs`), but rustls requires one.
-    let unused = DnsName::try_from("quorumd.invalid").expect("a constant that is a DNS name");
+    // The name is not compared with the certificate (see `pki/tls.rs`).
+    let name = DnsName::try_from(server_name(to_name)).expect("hexadecimal digits are a label");
     let connector = TlsConnector::from(Arc::clone(&tls.client));
-    let stream = connector.connect(ServerName::DnsName(unused), socket).await?;
+    let stream = connector.connect(ServerName::DnsName(name), socket).await?;
     let stream = TlsStream::from(stream);
     let identity = proven_identity(&stream)?;
     if identity.cluster() != cluster_name {
@@ -203,6 +211,7 @@ async fn ask(
 pub(super) async fn receive(
     shared: &LinkContext,
     socket: TcpStream,
+    from: IpAddr,
 ) -> Result<Option<Received>, Rejected> {
     socket::prepare(&socket)?;
     let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
@@ -218,8 +227,17 @@ pub(super) async fn receive(
         let stream = TlsStream::from(start.into_stream(config).await?);
         return Ok(Some(Received::Request(Box::new(join::receive(shared, stream).await?))));
     }
+    // Released versions send no name.
+    let own = server_name(&shared.options.name);
+    let is_meant = start.client_hello().server_name().is_none_or(|name| name == own);
     let config = Arc::clone(&tls.current().server);
-    let stream = TlsStream::from(start.into_stream(config).await?);
+    let stream = start.into_stream(config).await.map_err(PeerError::from);
+    if let (true, Err(PeerError::Alert(UnknownCA | BadCertificate | DecryptError))) =
+        (is_meant, &stream)
+    {
+        *lock(&shared.foreign_dialer) = Some((from, Instant::now()));
+    }
+    let stream = TlsStream::from(stream?);
     let identity = proven_identity(&stream)?;
     let verified = VerifiedChain { chain: chain(&stream), tls };
     let received = receive_hello(shared, &identity, verified, stream).await;

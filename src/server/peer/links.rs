@@ -140,6 +140,8 @@ pub(super) struct LinkContext {
     pub(super) peer_auth: Arc<dyn PeerAuth>,
     pub(super) inbound: mpsc::Sender<Inbound>,
     pub(super) refusals: RefusalLog,
+    /// The last host that has dialed this node as its peer, but has another CA, and when.
+    pub(super) foreign_dialer: Mutex<Option<(IpAddr, std::time::Instant)>>,
     /// The addresses of all unfinished handshakes.
     pub(super) handshakes: Mutex<Vec<IpAddr>>,
     pub(super) join_queue: JoinSender,
@@ -205,6 +207,7 @@ impl Links {
             peer_auth,
             inbound,
             refusals: RefusalLog::default(),
+            foreign_dialer: Mutex::default(),
             handshakes: Mutex::default(),
             join_queue,
             joins: Semaphore::new(join::AT_ONCE_MAX),
@@ -213,6 +216,13 @@ impl Links {
         });
         let listener = shared.spawn(listener::run(Arc::clone(&shared), socket));
         Ok(Links { shared, local_addr, listener })
+    }
+
+    /// Returns a host of another cluster that has lately dialed this node as one of its members.
+    /// Nothing of that can be verified.
+    pub fn foreign_dialer(&self) -> Option<IpAddr> {
+        let lately = std::time::Duration::from_secs(60);
+        lock(&self.shared.foreign_dialer).filter(|(_, at)| at.elapsed() < lately).map(|(ip, _)| ip)
     }
 
     /// The address on which this node listens.

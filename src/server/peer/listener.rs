@@ -58,7 +58,7 @@ async fn serve(
     from: SocketAddr,
     place: ConnectionSlot,
 ) {
-    let received = timeout(HANDSHAKE_TIMEOUT, hello::receive(&shared, socket)).await;
+    let received = timeout(HANDSHAKE_TIMEOUT, hello::receive(&shared, socket, from.ip())).await;
     drop(place);
     match received {
         Ok(Ok(Some(Received::Bulk { node, name, accepted }))) => {

@@ -96,8 +96,8 @@ fn configs(credentials: &Credentials) -> Result<TlsConfigs, Error> {
     client.alpn_protocols = vec![ALPN.to_vec()];
     client.resumption = Resumption::disabled();
     client.enable_early_data = false;
-    client.enable_sni = false;
     let mut join_client = client.clone();
+    join_client.enable_sni = false;
     join_client.alpn_protocols = vec![ALPN_JOIN.to_vec()];
     Ok(TlsConfigs {
         identity: credentials.identity().clone(),

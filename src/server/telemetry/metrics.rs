@@ -249,7 +249,9 @@ mod tests {
             name: "web1".to_owned(),
             cluster_name: "prod".to_owned(),
             version: "1.2.3",
+            foreign_dialer: None,
             replica: ReplicaStatus {
+                cannot_write: Vec::new(),
                 node: NodeId(1),
                 boot: Boot(3),
                 cluster: ClusterId(9),

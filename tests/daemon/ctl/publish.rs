@@ -150,7 +150,7 @@ fn ten_thousand_files_are_published_in_batches_and_only_once() {
     assert_eq!(revision(node), before, "a restart has written keys again");
     let _service = Service::start(node);
     wait_until("the service is listed", || {
-        node.get("/v1/services").json()["services"].get(0).map(drop)
+        node.get("/v1/services").json()["services"].get(0).cloned()
     });
     fs::write(drop.join("file-7"), "new").unwrap();
     until_key(node, "in/file-7", Some("new"));

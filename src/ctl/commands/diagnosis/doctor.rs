@@ -19,6 +19,7 @@ use crate::client::{
 };
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use crate::support::terminal::print_note;
 
 /// The configuration file of `quorumd.service`.
 const CONFIG_DEFAULT: &str = "/etc/quorumd/quorumd.yaml";
@@ -57,6 +58,16 @@ impl Doctor {
         let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
         let text = page(&findings);
         session.output.print(&Report { findings }, text)?;
+        // This is no problem yet, and is how `quorumd init` leaves a cluster.
+        if facts.cluster.is_ok_and(|cluster| cluster.members.len() > 1)
+            && let Ok(ca) = session.client.ca().await
+            && let [only] = &ca.signers[..]
+        {
+            print_note(&format!(
+                "only {only} has the key of the CA, so no host can join or renew its certificate \
+                 while {only} is down: keep a copy, or give it to a second voter (docs/operations.md)"
+            ));
+        }
         Ok(status)
     }
 }

@@ -106,6 +106,8 @@ enum RunOn {
 const HEALTH: &[(&str, &str, RunOn, &str)] = &[
     ("access_empty", "more users than you meant may read and write all keys",
         RunOn::There, "quorumd check"),
+    ("access_unknown", "the programs that the rule was meant for have no access",
+        RunOn::There, "quorumd check"),
     ("ca_expires", "without a valid authority, no member can connect to another",
         RunOn::Any, "quorumctl ca rotate"),
     ("ca_missing", "no host can join, and the cluster stops when its certificates expire",
@@ -145,10 +147,14 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
         RunOn::There, "systemctl disable --now quorumd.socket quorumd.service"),
     ("snapshot_refused", "a member cannot catch up with the others",
         RunOn::There, "journalctl -u quorumd -n 50"),
+    ("split_cluster", "two clusters would run each service twice",
+        RunOn::There, "quorumctl status"),
     ("starting", "programs on that host cannot use the cluster yet",
         RunOn::There, "journalctl -u quorumd -n 50"),
     ("store_nearly_full", "at the limit, only reads and deletions work",
         RunOn::Any, "quorumctl list --keys-only"),
+    ("voter_cannot_write", "nobody can write if the majority needs that voter",
+        RunOn::Any, "quorumctl status --cluster"),
     ("waiting_to_be_added", "programs on that host cannot use the cluster yet",
         RunOn::There, "quorumctl status"),
 ];

@@ -13,6 +13,7 @@ use super::runs::{CLOCK_DIFFERENCE_MAX, Decision, Guarantee, Moment, Run, Runs, 
 use super::schedule::Schedule;
 use crate::base::JOB_KEY_PREFIX;
 use crate::client::{Hold, LockView, StatusAnswer};
+use crate::ctl::commands::reboot::is_about_to_reboot;
 use crate::ctl::json_key::JsonKey;
 use crate::ctl::session::Session;
 use crate::supervisor::candidate::requirement::Requirement;
@@ -125,8 +126,8 @@ impl Job<'_> {
         Ok(None)
     }
 
-    /// Returns the description of the pause or the drain that keeps the job from running here, if
-    /// there is one. A pause may name the job or its lock.
+    /// Returns the description of the pause, drain or reboot that keeps the job from running here,
+    /// if there is one. A pause may name the job or its lock.
     async fn pause(&self) -> Result<Option<String>, Failure> {
         let names = [self.key.name.slice(JOB_KEY_PREFIX.len()..), self.key.name.clone()];
         let all = names.into_iter().map(Requirement::NotPaused).chain([Requirement::NotDrained]);
@@ -135,7 +136,8 @@ impl Job<'_> {
                 return Ok(Some(reason));
             }
         }
-        Ok(None)
+        let reboots = self.program.is_some() && is_about_to_reboot(&self.session.client).await?;
+        Ok(reboots.then(|| "this host is about to reboot".to_owned()))
     }
 
     /// Records the run that is due, and returns it with all runs. `started` is when `hold` began.

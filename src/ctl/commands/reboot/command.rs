@@ -8,12 +8,15 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::check::HealthCheck;
+use super::departure::Departure;
 use super::fleetlock::FleetLock;
 use super::rules::Decision;
 use super::slots::{self, boot_id, group_name, now_ms};
+use super::upgrade::Upgrade;
 use crate::client::messages::{Reboot, Reboots};
 use crate::ctl::output::table;
 use crate::ctl::session::{Session, duration};
@@ -30,7 +33,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RebootCommand {
-    /// Wait for a slot, which this host keeps until `finish`, and run the command that reboots
+    /// Take a slot until `finish`, move services away, wait for jobs, and run the reboot command
     #[command(after_help = "Examples:\n  quorumctl reboot begin -- systemctl reboot")]
     Begin(Begin),
     /// After the reboot: wait until this host is healthy, and give its slot back
@@ -57,6 +60,9 @@ pub(crate) enum RebootCommand {
     /// Serve the FleetLock protocol on 127.0.0.1, for the updater of this host
     #[command(after_help = "Examples:\n  quorumctl reboot fleetlock -- systemctl is-active nginx")]
     Fleetlock(FleetLock),
+    /// Restart the daemon when it is this host's turn, as the package does after an upgrade
+    #[command(hide = true)]
+    Upgrade(Upgrade),
 }
 
 #[derive(Args, Debug)]
@@ -67,7 +73,7 @@ pub(crate) struct Begin {
     /// The cluster reports a problem if this host keeps its slot for longer
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "30m")]
     alert_after: Duration,
-    /// How long to wait for a slot; 0s: do not wait [default: without limit]
+    /// How long to wait for the slot and the rest; 0s: do not wait [default: without limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
     /// Command that reboots this host; the slot stays taken if it fails [default: none]
@@ -95,6 +101,7 @@ impl RebootCommand {
                 unless_signalled(&mut Signals::listen()?, finish.run(session)).await?
             }
             Self::Fleetlock(server) => match server.run(session).await? {},
+            Self::Upgrade(upgrade) => upgrade.run(&session.client).await?,
             Self::List => list(session).await?,
             Self::Release { host } => {
                 if !slots::release(&session.client, |it| it.node == host || it.id == host).await? {
@@ -122,9 +129,14 @@ impl Begin {
         let had_slot = retry_unavailable(wait.left(), async || slots::held(client, None).await)
             .await?
             .is_some();
-        let ask = async || match slots::ask(client, None, &self.group, self.alert_after).await? {
-            Decision::Wait(obstacle) => Ok(Err(obstacle.to_string())),
-            Decision::Granted => Ok(Ok(())),
+        let departure = Mutex::new(Departure::default());
+        let ask = async || {
+            let decision =
+                departure.lock().await.ask(client, None, &self.group, self.alert_after).await?;
+            Ok(match decision {
+                Decision::Wait(obstacle) => Err(obstacle.to_string()),
+                Decision::Granted => Ok(()),
+            })
         };
         let taken = unless_signalled(&mut Signals::listen()?, wait.until(ask)).await;
         let result = taken.and_then(|()| self.reboot(session));

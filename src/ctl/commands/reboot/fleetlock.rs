@@ -19,9 +19,11 @@ use nix::unistd::{Uid, User};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::net::TcpListener;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::check::HealthCheck;
+use super::departure::Departure;
 use super::rules::{Decision, Obstacle};
 use super::slots::{self, LABEL_BYTES_MAX, group_name};
 use crate::client::messages::Reboots;
@@ -76,7 +78,11 @@ impl FleetLock {
         })?;
         let url = format!("http://{}/", listener.local_addr()?);
         session.output.print(&json!({ "base_url": &url }), &url)?;
-        let server = Arc::new(Server { client: session.client.clone(), options: self });
+        let server = Arc::new(Server {
+            client: session.client.clone(),
+            options: self,
+            departure: Mutex::default(),
+        });
         let serving = serve(listener, |stream| {
             let (server, uid) =
                 (server.clone(), Caller::of_loopback(stream).ok().map(|caller| caller.uid));
@@ -92,14 +98,16 @@ impl FleetLock {
 struct Server {
     client: Client,
     options: FleetLock,
+    departure: Mutex<Departure>,
 }
 
 impl Server {
     async fn answer(&self, uid: Option<u32>, request: Request<Incoming>) -> Result<(), Refusal> {
         self.permit(uid).await?;
-        match (request.method(), request.uri().path()) {
-            (&Method::POST, "/v1/pre-reboot") => self.pre_reboot(updater(request).await?).await,
-            (&Method::POST, "/v1/steady-state") => self.steady_state(updater(request).await?).await,
+        // Flatcar's client appends its path to the slash of the base URL.
+        match (request.method(), request.uri().path().trim_start_matches('/')) {
+            (&Method::POST, "v1/pre-reboot") => self.pre_reboot(updater(request).await?).await,
+            (&Method::POST, "v1/steady-state") => self.steady_state(updater(request).await?).await,
             _ => {
                 let text = "there are only POST /v1/pre-reboot and POST /v1/steady-state";
                 Err(Refusal(StatusCode::NOT_FOUND, "not_found", text.to_owned()))
@@ -133,12 +141,17 @@ impl Server {
     }
 
     async fn pre_reboot(&self, Updater { id, group }: Updater) -> Result<(), Refusal> {
-        let response =
-            slots::ask(&self.client, Some(&id), &group, self.options.alert_after).await?;
+        let response = self
+            .departure
+            .lock()
+            .await
+            .ask(&self.client, Some(&id), &group, self.options.alert_after)
+            .await?;
         let Decision::Wait(obstacle) = response else { return Ok(()) };
         let kind = match obstacle {
             Obstacle::NoSlots(_) | Obstacle::Taken(_) => "failed_lock_semaphore_full",
             Obstacle::VotersAway(_) => "failed_lock_voter_needed",
+            Obstacle::Busy(_) => "failed_lock_host_busy",
         };
         Err(Refusal(StatusCode::LOCKED, kind, obstacle.to_string()))
     }

@@ -4,12 +4,16 @@
 //! after which no host boots would then take all hosts down, one after the other.
 //!
 //! `rules.rs` decides who gets a slot, and `slots.rs` applies that to the key, for the commands
-//! (`command.rs`) and for updaters that speak FleetLock (`fleetlock.rs`).
+//! (`command.rs`) and for updaters that speak FleetLock (`fleetlock.rs`). `departure.rs` then
+//! empties the host.
 
 mod check;
 mod command;
+mod departure;
 mod fleetlock;
 mod rules;
 mod slots;
+mod upgrade;
 
 pub(crate) use command::RebootCommand;
+pub(crate) use slots::is_about_to_reboot;

@@ -29,6 +29,9 @@ pub(super) enum Obstacle {
     Taken(Vec<String>),
     #[error("the cluster needs this voter for its majority, because of {}", .0.join(", "))]
     VotersAway(Vec<String>),
+    /// The host has its slot, but must not go down yet.
+    #[error("{0}")]
+    Busy(String),
 }
 
 /// Gives `host` a slot, or lists it as waiting. Slots go to whoever asks next, because an updater
@@ -38,7 +41,9 @@ pub(super) fn ask(reboots: &mut Reboots, host: &Reboot, voters: &[Voter]) -> Dec
     if let Some(own) = reboots.rebooting.iter_mut().find(|other| is_same(other)) {
         // The time stays, so that a host that reboots again and again becomes overdue.
         own.boot.clone_from(&host.boot);
-        return Decision::Granted;
+        // Other voters may have failed since the slot was granted.
+        return needed_for_majority(reboots, host, voters)
+            .map_or(Decision::Granted, Decision::Wait);
     }
     reboots.forget_silent(host.since_ms);
     let Some(obstacle) = obstacle(reboots, host, voters) else {
@@ -62,6 +67,10 @@ fn obstacle(reboots: &Reboots, host: &Reboot, voters: &[Voter]) -> Option<Obstac
         slots if holders.len() >= slots => return Some(Obstacle::Taken(holders)),
         _ => {}
     }
+    needed_for_majority(reboots, host, voters)
+}
+
+fn needed_for_majority(reboots: &Reboots, host: &Reboot, voters: &[Voter]) -> Option<Obstacle> {
     let is_away = |voter: &&Voter| {
         !voter.is_connected || reboots.rebooting.iter().any(|other| other.node == voter.name)
     };
@@ -79,7 +88,7 @@ mod tests {
 
     fn host(name: &str, group: &str, since_ms: u64) -> Reboot {
         let [id, node, group, boot] = [name, name, group, "b"].map(str::to_owned);
-        Reboot { id, node, group, boot, since_ms, within_ms: 1_000 }
+        Reboot { id, node, group, boot, since_ms, within_ms: 1_000, no_jobs_until_ms: None }
     }
 
     #[test]
@@ -96,6 +105,16 @@ mod tests {
             assert_eq!(reboots.rebooting.len(), granted, "{down} of {count} are down");
             assert_eq!(ask(&mut reboots, &host("learner", "g", 0), &voters), Decision::Granted);
         }
+    }
+
+    #[test]
+    fn a_voter_that_has_kept_its_slot_waits_for_the_majority_again() {
+        let voters =
+            |down| ["a", "b", "c"].map(|it| Voter { name: it.into(), is_connected: it != down });
+        let (mut reboots, host) = (Reboots::default(), host("a", "g", 0));
+        assert_eq!(ask(&mut reboots, &host, &voters("")), Decision::Granted);
+        let away = Decision::Wait(Obstacle::VotersAway(vec!["c".to_owned()]));
+        assert_eq!(ask(&mut reboots, &host, &voters("c")), away);
     }
 
     #[test]

@@ -43,8 +43,27 @@ pub(super) async fn ask(
         boot: boot_id()?,
         since_ms: now_ms(),
         within_ms: within.as_millis().try_into().unwrap_or(u64::MAX),
+        no_jobs_until_ms: None,
     };
-    key(client).update(|reboots| rules::ask(reboots, &host, &voters)).await
+    let change = |reboots: &mut Reboots| {
+        reboots.forget_removed(|name| status.members.iter().any(|member| member.name == name));
+        rules::ask(reboots, &host, &voters)
+    };
+    key(client).update(change).await
+}
+
+/// Returns true if this host is about to reboot, and must leave jobs to the others.
+pub(crate) async fn is_about_to_reboot(client: &Client) -> Result<bool, Failure> {
+    // The user of a job may have no right to this key.
+    let Ok(Reboots { mut rebooting, .. }) = key(client).read().await else { return Ok(false) };
+    let boot = boot_id()?;
+    rebooting
+        .retain(|it| it.boot == boot && it.no_jobs_until_ms.is_some_and(|until| now_ms() < until));
+    if rebooting.is_empty() {
+        return Ok(false);
+    }
+    let node = client.status().await?.node;
+    Ok(rebooting.iter().any(|it| it.node == node))
 }
 
 /// Returns the members that do not say that they are ready, because one that hangs keeps its
@@ -54,7 +73,9 @@ async fn hanging_members(client: &Client, status: &StatusAnswer) -> Result<Vec<S
         return Ok(Vec::new());
     }
     let mut members = match client.cluster().await {
-        Err(error) if error.code() == Some(Code::Forbidden) => Vec::new(),
+        Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::NoSuchRoute)) => {
+            Vec::new()
+        }
         cluster => cluster?.members,
     };
     members.retain(|member| !member.status.as_ref().is_some_and(|status| status.ready));

@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep};
 
 use super::moving::until_standbys_return;
 use super::{LOOK_EVERY, read};
-use crate::base::DRAINED_KEY;
+use crate::base::{DRAINED_KEY, JOB_KEY_PREFIX};
 use crate::client::messages::Drained;
-use crate::client::{Client, MemberRole, Place, ServiceId, ServiceState, ServiceView};
+use crate::client::{Client, Error, MemberRole, Place, ServiceId, ServiceState, ServiceView};
 use crate::ctl::json_key::JsonKey;
 use crate::ctl::session::{Session, duration};
 use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
@@ -138,13 +138,8 @@ async fn obstacle(
             return Ok(Some(format!("{name} does not run elsewhere yet{failure}")));
         }
     }
-    // A job reports its start a moment after it has its lock.
-    for lock in client.locks().await?.locks {
-        if let Some(job) = lock.name.strip_prefix(crate::base::JOB_KEY_PREFIX.as_bytes())
-            && lock.holders.iter().any(|place| place.node.as_deref() == Some(host))
-        {
-            return Ok(Some(format!("job/{} still runs on {host}", escaped(job))));
-        }
+    if let Some(job) = running_job(client, host).await? {
+        return Ok(Some(job));
     }
     let status = client.status().await?;
     if status.leader.as_deref() == Some(host) {
@@ -155,6 +150,14 @@ async fn obstacle(
         }
     }
     Ok(None)
+}
+
+/// Says which job runs on a host. Asks for the locks, because a job reports its start later.
+pub(crate) async fn running_job(client: &Client, host: &str) -> Result<Option<String>, Error> {
+    let mut locks = client.locks().await?.locks;
+    locks.retain(|lock| lock.holders.iter().any(|place| place.node.as_deref() == Some(host)));
+    let job = locks.iter().find_map(|lock| lock.name.strip_prefix(JOB_KEY_PREFIX.as_bytes()));
+    Ok(job.map(|job| format!("job/{} still runs on {host}", escaped(job))))
 }
 
 /// Names the elections and locks that no drain can move, because their holders do not obey it.
@@ -181,7 +184,9 @@ fn shown(id: &ServiceId) -> String {
 impl Undrain {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let (client, host) = (&session.client, &self.host);
-        if key(client).update(|drained: &mut Drained| drained.hosts.remove(host)).await?.is_none() {
+        let change =
+            |drained: &mut Drained| drained.hosts.remove(host).inspect(|_| drained.split = None);
+        if key(client).update(change).await?.is_none() {
             let message = format!("{host:?} is not drained: `quorumctl services` shows what is");
             return Err(Failure::new(NOT_FOUND, message));
         }

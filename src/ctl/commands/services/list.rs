@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::{find, read};
-use crate::client::{ReadOptions, ServiceState, ServiceView, ServicesAnswer};
+use crate::client::{CandidateState, ReadOptions, ServiceState, ServiceView, ServicesAnswer};
 use crate::ctl::commands::history::{host_of, reason};
 use crate::ctl::output::table;
 use crate::ctl::session::Session;
@@ -157,8 +157,12 @@ fn details(view: &ServiceView) -> String {
     hosts.extend(view.candidates.iter().map(|it| {
         let is_new =
             !it.detail.is_empty() && it.failure.as_ref().is_none_or(|f| f.detail != it.detail);
-        let state =
-            if is_new { format!("{}: {}", it.state, it.detail) } else { it.state.to_string() };
+        let state = match it.state {
+            CandidateState::Standby if !view.kind.fails_over() => "ok".to_owned(),
+            CandidateState::Unfit if !view.kind.fails_over() => "failed".to_owned(),
+            state => state.to_string(),
+        };
+        let state = if is_new { format!("{state}: {}", it.detail) } else { state };
         let failure = it.failure.as_ref().map(|it| format!("{} {}", time(it.at_ms), it.detail));
         vec![text(&it.host), text(&state), text(&failure.unwrap_or_default())]
     }));

@@ -3,6 +3,7 @@
 //! While this command runs, a key under its lease makes all hosts but one leave the queue. So a
 //! move that is interrupted leaves nothing behind.
 
+use std::future::pending;
 use std::time::Duration;
 
 use clap::Args;
@@ -51,37 +52,46 @@ impl Move {
         all.retain(|view| view.kind.fails_over());
         let mut view = find(&all, &self.name)?.clone();
         let name = escaped(view.name.as_bytes());
-        let cannot = |why: String| {
-            Failure::new(
-                CONDITION_FAILED,
-                format!("cannot move {name}: {}", escaped(why.as_bytes())),
-            )
-        };
-        let to = target(&view, self.to.as_deref()).map_err(cannot)?;
+        let to = target(&view, self.to.as_deref()).map_err(|why| cannot_move(&view, &why))?;
         if view.hosts != [to.clone()] || view.state != ServiceState::Running {
-            let (ttl, info) = (Some(DurationText(TTL)), Some("quorumctl move".to_owned()));
-            let request =
-                GrantLeaseRequest { ttl, info, bind: Some(Bind::None), ..Default::default() };
-            let lease = client.grant_lease(&request, &WriteOptions::default()).await?.answer.lease;
-            let moved = async {
-                order(client, &view.id(), &to, lease).await?;
-                tokio::select! {
-                    arrived = timeout(self.wait, until_arrived(client, &view, &to)) => {
-                        arrived.unwrap_or_else(|_| Err(format!("it does not run on {to} in time")))
-                    }
-                    () = keep_alive(client, lease) => Err("this host was away for too long".into()),
-                }
-                .map_err(cannot)
-            };
-            let moved = unless_signalled(&mut signals, moved).await;
-            // If this fails, the lease expires.
-            let _ = client.revoke_lease(lease, &WriteOptions::default()).await;
-            view = moved?;
-            until_standbys_return(client, |it, _| it.id() == view.id()).await;
+            let signalled = unless_signalled(&mut signals, pending());
+            view = move_to(client, &view, &to, self.wait, signalled).await?;
         }
         session.output.print(&view, format!("{name} runs on {to}"))?;
         Ok(SUCCESS)
     }
+}
+
+/// Moves a service, and returns its entry when it runs on `to`. `interrupted` ends the move early.
+pub(crate) async fn move_to(
+    client: &Client,
+    view: &ServiceView,
+    to: &str,
+    wait: Duration,
+    interrupted: impl Future<Output = Result<ServiceView, Failure>>,
+) -> Result<ServiceView, Failure> {
+    let (ttl, info) = (Some(DurationText(TTL)), Some("quorumctl move".to_owned()));
+    let request = GrantLeaseRequest { ttl, info, bind: Some(Bind::None), ..Default::default() };
+    let lease = client.grant_lease(&request, &WriteOptions::default()).await?.answer.lease;
+    let moved = async {
+        order(client, &view.id(), to, lease).await?;
+        let arrived = timeout(wait, until_arrived(client, view, to)).await;
+        let arrived = arrived.unwrap_or_else(|_| Err(format!("it does not run on {to} in time")));
+        arrived.map_err(|why| cannot_move(view, &why))
+    };
+    let moved = tokio::select! {
+        moved = moved => moved,
+        interrupted = interrupted => interrupted,
+        () = keep_alive(client, lease) => Err(cannot_move(view, "this host was away for too long")),
+    };
+    // If this fails, the lease expires.
+    let _ = client.revoke_lease(lease, &WriteOptions::default()).await;
+    until_standbys_return(client, |it, _| it.id() == view.id()).await;
+    moved
+}
+
+fn cannot_move(view: &ServiceView, why: &str) -> Failure {
+    Failure::new(CONDITION_FAILED, escaped(format!("cannot move {}: {why}", view.name).as_bytes()))
 }
 
 /// Returns the host to which the service can move.

@@ -16,7 +16,9 @@
 
 use bytes::Bytes;
 
-use crate::base::{KeyRange, LeaseId, NamePattern, NodeId, SERVICE_REPORT_PREFIX, Term, limits};
+use crate::base::{
+    KeyRange, LeaseId, MOVE_PREFIX, NamePattern, NodeId, SERVICE_REPORT_PREFIX, Term, limits,
+};
 use crate::engine::state::{
     Bind, Lease, Operation, QueueKind, QueueName, RangeContent, RangeQuery, Selection,
     StateMachine, Txn, TxnOperation, parse_queue_key,
@@ -65,6 +67,8 @@ enum Permission {
     Admin,
     Campaign(Bytes),
     Lock(Bytes),
+    /// Moving the service under the lock or election of this name, as a learner does to reboot.
+    Move(Bytes),
     /// No node may do this.
     Never,
     /// Writing the record that the node of this name keeps about itself.
@@ -130,6 +134,10 @@ impl Reservations {
             Permission::Admin => self.allow_administration(origin),
             Permission::Campaign(name) => self.is_free(origin, &one(name), |it| &it.campaign),
             Permission::Lock(name) => self.is_free(origin, &one(name), |it| &it.lock),
+            Permission::Move(name) => {
+                let both = [Permission::Campaign(name.clone()), Permission::Lock(name.clone())];
+                both.iter().all(|it| self.allows(origin, it)) || self.allow_administration(origin)
+            }
             Permission::Never => false,
             Permission::Report(name) => origin.name.is_some_and(|own| own.as_bytes() == name),
             Permission::ServiceReport(name) => {
@@ -272,6 +280,11 @@ fn write(range: &KeyRange) -> Permission {
         && let Some(end) = rest.iter().position(|byte| *byte == b'/')
     {
         return Permission::ServiceReport(key.slice_ref(&rest[..end]));
+    }
+    if let KeyRange::Key(key) = range
+        && let Some(name) = key.strip_prefix(MOVE_PREFIX.as_bytes())
+    {
+        return Permission::Move(key.slice_ref(name));
     }
     if range.has_reserved() { Permission::Admin } else { Permission::Write(range.clone()) }
 }

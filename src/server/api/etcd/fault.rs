@@ -55,6 +55,8 @@ pub(super) const NO_LEADER: Fault = fault(Code::Unavailable, "etcdserver: no lea
 pub(super) const NOBODY_ELECTED: Fault = fault(Code::Unknown, "election: no leader");
 pub(super) const PERMISSION_DENIED: Fault =
     fault(Code::PermissionDenied, "etcdserver: permission denied");
+pub(super) const SPLIT_CLUSTER: Fault =
+    fault(Code::Unavailable, "etcdserver: this node is a second cluster: see `quorumctl status`");
 pub(super) const STOPPED: Fault = fault(Code::Unavailable, "etcdserver: server stopped");
 pub(super) const TIMED_OUT: Fault = fault(Code::DeadlineExceeded, "etcdserver: request timed out");
 pub(super) const TOO_LARGE: Fault =

@@ -60,6 +60,11 @@ fn judge_job(view: &mut ServiceView, entry: &Entry, now_ms: u64) {
     else {
         return;
     };
+    for candidate in view.candidates.iter_mut().filter(|it| !entry.is_held_by(&it.host)) {
+        if candidate.state == CandidateState::Running {
+            candidate.state = CandidateState::Interrupted;
+        }
+    }
     (view.hosts, view.since_ms) = (vec![host.clone()], Some(report.since_ms));
     let is_overdue = report.overdue_at_ms.is_some_and(|at| now_ms > at);
     let overdue = |text: String| (ServiceState::Overdue, problem(Code::Overdue, text));

@@ -19,6 +19,7 @@ pub(super) mod queue;
 pub(super) mod reboots;
 pub(super) mod reservation;
 pub(super) mod services;
+pub(super) mod split;
 pub(super) mod validity;
 pub(super) mod views;
 pub(super) mod waiter;

@@ -25,6 +25,8 @@ impl RebootReport {
         let mut reboots: Reboots = reboots.unwrap_or_default();
         let now_ms = millis_since_1970(SystemTime::now());
         reboots.forget_silent(now_ms);
+        let status = node.status();
+        reboots.forget_removed(|name| status.replica.members.iter().any(|it| it.name == name));
         let overdue = reboots.rebooting.iter().filter(|host| host.is_overdue(now_ms));
         Self { overdue: overdue.cloned().collect(), reboots }
     }

@@ -146,6 +146,9 @@ async fn enter(
         idempotency: head.idempotency.as_ref(),
         timeout: head.timeout,
     };
+    if let Some(reason) = super::split::split_block(&context.node) {
+        return Err(ApiError::unavailable(reason));
+    }
     let named = request.lease.map(|lease| LeaseId(lease.0));
     context.check_lease_owners(&requester, named).await?;
     let (holder, process) = holder(&head, &request)?;

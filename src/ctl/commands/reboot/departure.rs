@@ -1,0 +1,166 @@
+//! Prepares a host that has a slot for its reboot: waits for inhibitors and jobs, and moves its
+//! services to standbys on which they prove to work.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::rules::{Decision, Obstacle};
+use super::slots::{self, key, now_ms};
+use crate::client::messages::Reboots;
+use crate::client::{
+    CandidateState, CandidateView, Client, Code, ReadOptions, ServiceId, ServiceView,
+};
+use crate::ctl::commands::diagnosis::doctor::output_of;
+use crate::ctl::commands::services::drain::running_job;
+use crate::ctl::commands::services::moving::move_to;
+use crate::supervisor::exit::Failure;
+use crate::support::os::Backoff;
+use crate::support::terminal::{escaped, print_note};
+
+/// How long a service may take to run on a standby.
+const MOVE_WITHIN: Duration = Duration::from_secs(15 * 60);
+/// The pauses after all standbys have failed. Each attempt interrupts the service.
+const PAUSES: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(60 * 60));
+/// How long a host that is ready to reboot starts no jobs, in case the reboot does not happen.
+const NO_JOBS_MS: u64 = 2 * 60_000;
+
+/// Remembers the services that could not be moved.
+#[derive(Default)]
+pub(super) struct Departure {
+    failed: BTreeMap<ServiceId, FailedMove>,
+}
+
+enum Step {
+    Done,
+    Moved,
+    Wait(String),
+}
+
+struct FailedMove {
+    reason: String,
+    retry_at: Instant,
+    pauses: Backoff,
+}
+
+impl Departure {
+    /// Asks for a slot as [`slots::ask`] does, but grants it only when the host may go down now.
+    pub(super) async fn ask(
+        &mut self,
+        client: &Client,
+        id: Option<&str>,
+        group: &str,
+        within: Duration,
+    ) -> Result<Decision, Failure> {
+        // A move takes time, during which a voter can fail or another service can arrive.
+        loop {
+            if let wait @ Decision::Wait(_) = slots::ask(client, id, group, within).await? {
+                return Ok(wait);
+            }
+            match self.step(client).await? {
+                Step::Done => return Ok(Decision::Granted),
+                Step::Moved => {}
+                Step::Wait(reason) => {
+                    return Ok(Decision::Wait(Obstacle::Busy(escaped(reason.as_bytes()))));
+                }
+            }
+        }
+    }
+
+    async fn step(&mut self, client: &Client) -> Result<Step, Failure> {
+        if is_shutdown_inhibited().await {
+            return Ok(Step::Wait(
+                "a program inhibits the shutdown: see `systemd-inhibit --list`".into(),
+            ));
+        }
+        let node = client.status().await?.node;
+        let services = match client.services(&ReadOptions::default()).await {
+            // The user may only have the right to take a slot, or the daemon is an older one.
+            Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::NoSuchRoute)) => {
+                return Ok(Step::Done);
+            }
+            all => all?.services,
+        };
+        for view in services.iter().filter(|it| it.kind.fails_over() && it.hosts == [node.clone()])
+        {
+            match self.hand_over(client, view, &node).await? {
+                Step::Done => {}
+                Step::Moved => return Ok(Step::Moved),
+                Step::Wait(reason) => return Ok(Step::Wait(format!("{} {reason}", view.id()))),
+            }
+        }
+        key(client).update(|reboots| close_for_jobs(reboots, &node)).await?;
+        match running_job(client, &node).await {
+            Err(error) if error.code() == Some(Code::Forbidden) => Ok(Step::Done),
+            job => Ok(job?.map_or(Step::Done, Step::Wait)),
+        }
+    }
+
+    /// Moves a service away, unless it has no other host, or moves with what it follows.
+    async fn hand_over(
+        &mut self,
+        client: &Client,
+        view: &ServiceView,
+        node: &str,
+    ) -> Result<Step, Failure> {
+        let others: Vec<&CandidateView> =
+            view.candidates.iter().filter(|it| it.host != node).collect();
+        let follows = others.iter().any(|it| it.state == CandidateState::Following);
+        if others.is_empty() || follows {
+            return Ok(Step::Done);
+        }
+        if let Some(failed) = self.failed.get(&view.id()).filter(|it| Instant::now() < it.retry_at)
+        {
+            return Ok(Step::Wait(failed.reason.clone()));
+        }
+        // Of two hosts with slots, the earlier one may move its services to the later one.
+        let Reboots { rebooting, .. } = key(client).read().await?;
+        let earlier: Vec<_> = rebooting.iter().take_while(|it| it.node != node).collect();
+        let targets =
+            view.standbys.iter().filter(|host| earlier.iter().all(|it| it.node != **host));
+        let mut reasons = Vec::new();
+        for host in targets {
+            print_note(&escaped(format!("moving {} to {host}", view.id()).as_bytes()));
+            match move_to(client, view, host, MOVE_WITHIN, pending()).await {
+                Ok(_) => return Ok(Step::Moved),
+                Err(failure) if failure.is_refused() => return Ok(Step::Done),
+                Err(failure) if failure.is_transient() => return Err(failure),
+                Err(failure) => reasons.push(failure.message),
+            }
+        }
+        if reasons.is_empty() {
+            return Ok(Step::Wait(
+                "has no standby at the moment: see `quorumctl services`".to_owned(),
+            ));
+        }
+        let reason = format!("works on none of its standbys: {}", reasons.join("; "));
+        let mut pauses = self.failed.remove(&view.id()).map_or(PAUSES, |it| it.pauses);
+        let retry_at = Instant::now() + pauses.pause();
+        self.failed.insert(view.id(), FailedMove { reason: reason.clone(), retry_at, pauses });
+        Ok(Step::Wait(reason))
+    }
+}
+
+fn close_for_jobs(reboots: &mut Reboots, node: &str) {
+    let now = now_ms();
+    for slot in reboots.rebooting.iter_mut().filter(|slot| slot.node == node) {
+        // The time is written again only when half of it has passed.
+        slot.no_jobs_until_ms.take_if(|until| *until < now + NO_JOBS_MS / 2);
+        slot.no_jobs_until_ms.get_or_insert(now + NO_JOBS_MS);
+    }
+}
+
+/// Asks logind, because `systemctl reboot` ignores the inhibitors for root before systemd 257, and
+/// fails because of them since then.
+async fn is_shutdown_inhibited() -> bool {
+    let (name, path) = ("org.freedesktop.login1", "/org/freedesktop/login1");
+    let question =
+        ["busctl", "get-property", name, path, &format!("{name}.Manager"), "BlockInhibited"];
+    Path::new("/run/systemd/system").exists()
+        && output_of(&question)
+            .await
+            .is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains("shutdown"))
+}

@@ -1,0 +1,23 @@
+//! Reads and ends the block of a node that has started a second cluster (`enroll/split.rs`).
+
+use crate::base::{DRAINED_KEY, Span};
+use crate::client::messages::Drained;
+use crate::engine::state::{Condition, Operation};
+use crate::server::node::Node;
+
+/// Returns why this node grants no locks, if it is blocked.
+pub(crate) fn split_block(node: &Node) -> Option<String> {
+    let record = node.view().machine.get(DRAINED_KEY.as_bytes(), None).ok()??;
+    serde_json::from_slice::<Drained>(&record.value).ok()?.split
+}
+
+/// Ends the block, because a restore shows that this cluster is meant to replace the other one.
+pub(crate) async fn end_split_block(node: &Node, timeout: Span) {
+    if split_block(node).is_some() {
+        let value = serde_json::to_vec(&Drained::default()).unwrap_or_default().into();
+        let (key, condition) = (DRAINED_KEY.into(), Condition::None);
+        // If this fails, the status still names the command that ends the block.
+        let _ =
+            node.submit(Operation::Put { key, value, lease: None, condition }, None, timeout).await;
+    }
+}

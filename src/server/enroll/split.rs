@@ -1,0 +1,65 @@
+//! Blocks a new cluster of one node that takes the place of another cluster's member, as after
+//! `quorumd init` on a reinstalled host. Both clusters would run every service.
+//!
+//! The dialers' certificates cannot be verified, so any host could pretend to be one. Only a node
+//! that is minutes old and has always been alone is therefore blocked. All others just report them.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::store::{Change, now_ms};
+use crate::base::{DRAINED_KEY, Index, Revision};
+use crate::server::node::{Node, NodeStatus};
+
+/// How long after its first start a node can be blocked.
+const YOUNG_FOR: Duration = Duration::from_secs(10 * 60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Drains this node if it is dialed while it is young and alone. Returns when it no longer is.
+pub(super) async fn watch(node: Node) {
+    loop {
+        let status = node.status();
+        let was_alone =
+            status.replica.members.len() <= 1 && status.replica.membership_index <= Index(1);
+        if !was_alone || age(&status) > YOUNG_FOR {
+            return;
+        }
+        if let Some(note) = dialed_note(&status) {
+            let name = &status.name;
+            let split = format!(
+                "{note}. So it runs no services or jobs, and grants no locks. To make it that \
+                 member again, remove its configuration and data, and join with a token from \
+                 `quorumctl token create --replace {name}`. If the other cluster is gone for good, \
+                 restore a backup or run `quorumctl undrain {name}`"
+            );
+            let drained = json!({"hosts": {name: now_ms(&node)}, "split": split});
+            // The key stays after `undrain`, so that a node is blocked only once.
+            let change =
+                Change::default().only_if(DRAINED_KEY, Revision(0)).put(DRAINED_KEY, &drained);
+            match change.submit_to(&node).await {
+                Ok(true) => return tracing::error!("{split}"),
+                Ok(false) => return,
+                Err(error) => tracing::debug!(%error, "cannot block this node; retrying"),
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Says that a member of another cluster dials this node, if one does.
+pub(super) fn dialed_note(status: &NodeStatus) -> Option<String> {
+    let (from, name) = (status.foreign_dialer?, &status.name);
+    Some(format!(
+        "{from} has another CA, and dials this node as the member {name} of its own cluster"
+    ))
+}
+
+/// Returns the time since the first start. Not every file system knows when a file was created.
+fn age(status: &NodeStatus) -> Duration {
+    let created = Path::new(&status.storage.data_dir).join("state.redb").metadata();
+    let age = created.and_then(|it| it.created()).ok().and_then(|at| at.elapsed().ok());
+    age.unwrap_or_default().max(status.uptime.as_duration())
+}
