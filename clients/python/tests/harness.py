@@ -6,8 +6,10 @@ The variable QUORUMD names the daemon's program. The default is the debug build 
 import atexit
 import contextlib
 import functools
+import importlib.util
 import os
 import select
+import shutil
 import signal
 import socket
 import subprocess
@@ -19,7 +21,7 @@ import time
 import unittest
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeVar, cast
 
 import quorumd
 
@@ -58,9 +60,16 @@ def some(value: T | None) -> T:
     return value
 
 
+def needs(module: str) -> Callable[[T], T]:
+    """Skips a test without this module, except in CI, where `.ci/python` has installed it."""
+    is_there = "QUORUMD_PYTHON_PACKAGE" in os.environ or importlib.util.find_spec(module)
+    return cast(Callable[[T], T], unittest.skipUnless(is_there, f"{module} is not installed"))
+
+
 class Node:
     def __init__(self, name: str, *command: str) -> None:
-        self.home = Path(_at_exit.enter_context(tempfile.TemporaryDirectory(prefix="q")))
+        self.home = Path(tempfile.mkdtemp(prefix="q"))
+        _at_exit.callback(shutil.rmtree, self.home)
         self.socket = self.home / "s"
         self.client = quorumd.Client(self.socket, retry_for=PATIENCE)
         # A socket that is bound and does not listen keeps the port for the daemon.
@@ -134,15 +143,16 @@ class Case(unittest.TestCase):
         """Returns the leases that were granted with `info=self.name`."""
         return [lease.lease for lease in self.other.leases().leases if lease.info == self.name]
 
-    def program(self, source: str) -> subprocess.Popen[bytes]:
-        """Starts a program that has `client` and `name`."""
+    def program(self, source: str, first: str = "") -> subprocess.Popen[bytes]:
+        """Starts a program that has `client` and `name`. The line `first` precedes the imports."""
         head = f"""
+            {first}
             import asyncio, json, os, signal, sys, time, quorumd
             signal.signal(signal.SIGINT, signal.default_int_handler)
             client, name = quorumd.Client(retry_for={PATIENCE}), {self.name!r}
         """
         process = subprocess.Popen(
-            [sys.executable, "-uc", textwrap.dedent(head) + textwrap.dedent(source)],
+            [sys.executable, "-Werror", "-uc", textwrap.dedent(head) + textwrap.dedent(source)],
             env={**os.environ, "QUORUMD_SOCKET": str(self.node.socket)},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -63,7 +63,7 @@ class Holds(Case):
             raise KeyError(hold.lost(PATIENCE))
 
     def test_holders_and_waiters_survive_restarts(self) -> None:
-        bound = self.client.lock(self.name, ttl=PATIENCE)
+        bound = quorumd.Client(self.node.socket).lock(self.name, ttl=PATIENCE)
         renewed = self.client.lead(self.name, ttl=PATIENCE, outlives_process=True)
         with self.client.acquire(self.name, ttl=PATIENCE) as waiter:
             self.assertEqual(next(waiter).position, 1)

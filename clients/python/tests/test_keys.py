@@ -12,6 +12,24 @@ from quorumd import Compare, Delete, Get, Put
 
 
 class Keys(Case):
+    def test_a_registration_leaves_its_key_alone_after_old_news_of_its_absence(self) -> None:
+        with self.client.register(self.name, "") as registration:
+            before = self.other.get(self.name)
+            quorumd._wait.block(registration._twin._restore())
+            self.other.lease(some(some(before).lease))
+            self.assertEqual(self.other.get(self.name), before)
+
+    def test_a_registration_replaces_a_missing_key_and_not_another_value(self) -> None:
+        with self.client.register(self.name, "old", info=self.name):
+            self.other.delete(self.name)
+            self.assertEqual(until(lambda: self.other.get(self.name)).text, "old")
+            with self.other.register(self.name, "new", info=self.name):
+                self.client.get(self.name)  # Afterwards the first one's daemon knows.
+                self.assertEqual(self.value(self.name), b"new")
+            self.assertEqual(until(lambda: self.other.get(self.name)).text, "old")
+        self.assertIsNone(self.other.get(self.name))
+        until(lambda: not self.leases())
+
     def test_odd_names_and_values_come_back_unchanged(self) -> None:
         for key in ODD_NAMES:
             with self.subTest(key=key):

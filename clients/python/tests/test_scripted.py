@@ -110,5 +110,5 @@ class Scripted(unittest.TestCase):
         def public(name: str) -> list[str]:
             return [member for member in dir(getattr(quorumd, name)) if member[0] != "_"]
 
-        for name in "Client", "Hold", "Acquiring", "Stream", "Watch":
+        for name in "Client", "Hold", "Acquiring", "Registration", "Stream", "Watch":
             self.assertEqual(public(name), public(f"Async{name}"))

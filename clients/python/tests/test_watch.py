@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import quorumd
-from harness import PATIENCE, Case, some, stopped, until
+from harness import PATIENCE, Case, cluster, some, stopped, until
 
 
 def next_event(watch: quorumd.Watch[quorumd.WatchMessage]) -> quorumd.WatchEvent:
@@ -72,6 +72,20 @@ class Watches(Case):
             until(reader.running)
             mirror.close()
             self.assertIsNone(reader.result())
+
+    def test_a_mirror_is_stale_without_a_leader_and_can_be_current_again(self) -> None:
+        with (
+            self.client.mirror(self.name, stale_after=0) as mirror,
+            self.client.mirror(self.name, stale_after=3600) as patient,
+        ):
+            self.assertFalse(next(mirror).stale or next(patient).stale)
+            with stopped(cluster()[0].process), stopped(cluster()[1].process):
+                self.assertTrue(some(mirror.next(PATIENCE)).stale)
+                self.assertRaises(TimeoutError, mirror.next, 0.2)
+            self.assertFalse(some(mirror.next(PATIENCE)).stale)
+            self.other.put(self.name, "new")
+            state = some(patient.next(PATIENCE))
+            self.assertEqual((state.values, state.stale), ({self.name: b"new"}, False))
 
     def test_an_election_is_followed_across_a_restart(self) -> None:
         with self.client.watch_election(self.name) as watch:

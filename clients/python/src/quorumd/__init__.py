@@ -9,8 +9,9 @@
 
 from . import messages
 from ._acquire import AsyncAcquiring, HoldOptions
-from ._blocking import Acquiring, Client, Hold, Stream, Watch
+from ._blocking import Acquiring, Client, Hold, Registration, Stream, Watch
 from ._call import ReadOptions, WriteOptions
+from ._child import RunOptions
 from ._client import AsyncClient
 from ._errors import (
     BarrierIncomplete,
@@ -29,6 +30,7 @@ from ._errors import (
     Unexpected,
 )
 from ._hold import AsyncHold, HoldNote
+from ._registration import AsyncRegistration
 from ._stream import AsyncStream
 from ._txn import Compare, Delete, Get, Put, TxnOperation
 from ._wait import now
@@ -52,6 +54,7 @@ __all__ = [
     "AsyncAcquiring",
     "AsyncClient",
     "AsyncHold",
+    "AsyncRegistration",
     "AsyncStream",
     "AsyncWatch",
     "BarrierIncomplete",
@@ -81,7 +84,9 @@ __all__ = [
     "Put",
     "ReadOptions",
     "Record",
+    "Registration",
     "Resync",
+    "RunOptions",
     "Snapshot",
     "Stream",
     "Synced",

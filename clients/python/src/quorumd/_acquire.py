@@ -20,10 +20,11 @@ from ._codec import (
 )
 from ._errors import Broken, Error, Invalid, LeaseNotFound, TimedOut
 from ._follower import HOLDING, RESUME_PAUSE, Follower, Standing
+from ._guard import AsyncOwner
 from ._hold import AsyncHold
 from ._own_lease import LEAVE_WITHIN, OwnLease
 from ._stream import AsyncStream, opening
-from ._wait import NEVER, DeadlinePassed, now, sleep_until
+from ._wait import NEVER, DeadlinePassed, now, sleep_until, unless_returned
 from .messages import Waiting
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ class HoldOptions(TypedDict, total=False):
     """True: this process renews the lease, which ends `ttl` after it is killed or stopped."""
 
 
-class AsyncAcquiring(AsyncStream[Waiting]):
+class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
     """A place in a queue. Its messages are its positions, and end when it is its turn.
 
     If the lease ends or the daemon restarts meanwhile, the caller may go to the end of the queue.
@@ -92,7 +93,8 @@ class AsyncAcquiring(AsyncStream[Waiting]):
     @opening
     async def held(self) -> AsyncHold:
         """Waits until the lock or the election is held. Leaves the queue if it is interrupted."""
-        async with self:
+        unless_returned(self._abandon)
+        try:
             while True:
                 while await self.next():
                     pass
@@ -102,6 +104,9 @@ class AsyncAcquiring(AsyncStream[Waiting]):
                     return await self._begin(self._lease, self._token)
                 except Error as error:
                     self._recover(error)
+        except BaseException:
+            await self.close()
+            raise
 
     def is_overdue(self) -> bool:
         """Returns True if the time that the caller wanted to wait is over."""
@@ -110,17 +115,23 @@ class AsyncAcquiring(AsyncStream[Waiting]):
     async def close(self) -> None:
         """Leaves the queue. Does not release a hold that `held` has returned."""
         await super().close()
-        lease, self._lease = self._lease, None
-        if lease:
+        if lease := self._lease:
             with contextlib.suppress(Error):  # It continues in the background.
-                await lease.revoke(now() + LEAVE_WITHIN)
+                await lease.revoke(LEAVE_WITHIN)
+        self._lease = None
 
     leave = close
 
+    def _abandon(self) -> None:
+        self._is_closed = True
+        self._disconnect()
+        self._drop_lease()
+
     async def _enter(self) -> Self:
         """Takes the place. Once there is a lease, a daemon that goes away does not end the wait."""
-        lease = await self._grant()
+        unless_returned(self._abandon)
         try:
+            lease = await self._grant(min(self._daemon.retry_for, max(0, self._wait_until - now())))
             try:
                 self._lines = await self._request(lease).stream()
                 self._asked_at = now()
@@ -133,8 +144,10 @@ class AsyncAcquiring(AsyncStream[Waiting]):
             raise
         return self
 
-    async def _grant(self) -> OwnLease:
-        lease = await OwnLease.grant(self._daemon, self._ttl, self._info, is_bound=self._is_bound)
+    async def _grant(self, retry_for: float) -> OwnLease:
+        lease = OwnLease(self._daemon, self._ttl, is_bound=self._is_bound)
+        lease.end_with(self)
+        await lease.grant(self._info, retry_for)
         self._lease = lease
         self._renew_at = NEVER if lease.is_bound else now() + lease.confirm_every
         return lease
@@ -171,7 +184,7 @@ class AsyncAcquiring(AsyncStream[Waiting]):
         await sleep_until(min(deadline, self._ask_at))
         if deadline < self._ask_at:
             raise DeadlinePassed
-        lease = self._lease or await self._grant()
+        lease = self._lease or await self._grant(retry_for=0)
         if now() >= self._renew_at:
             self._renew_at = now() + lease.confirm_every
             # A waiter needs no response: the stream reports the end of the lease.
@@ -208,9 +221,9 @@ class AsyncAcquiring(AsyncStream[Waiting]):
             raise error
 
     def _drop_lease(self) -> None:
-        lease, self._lease = self._lease, None
-        if lease:
-            lease.abandon()
+        if self._lease:
+            self._lease.abandon()
+        self._lease = None
 
     async def _begin(self, lease: OwnLease, token: int) -> AsyncHold:
         """Confirms the lease first, because the token may have waited in a buffer for any time."""
@@ -223,8 +236,11 @@ class AsyncAcquiring(AsyncStream[Waiting]):
         place = f"_{self._kind}/{quote(to_bytes(self._name), safe='')}/{lease.id}{suffix}"
         standing = Standing(lease, valid_until, self._grace)
         hold = AsyncHold(self._name, token, place, standing)
-        Follower(standing, token, self._request(lease), self._lines).start()
-        self._lease = self._lines = None
+        unless_returned(hold._abandon)
+        lines, self._lines = self._lines, None
+        Follower(standing, token, self._request(lease), lines).start()
+        lease.keep()
+        self._lease, self._is_closed = None, True
         return hold
 
     @staticmethod

@@ -11,7 +11,9 @@ from ._acquire import AsyncAcquiring
 from ._client import AsyncClient
 from ._codec import Duration
 from ._errors import HoldLost
+from ._guard import Guarded
 from ._hold import AsyncHold, BaseHold
+from ._registration import AsyncRegistration
 from ._stream import AsyncStream
 from ._wait import block
 from ._watch import AsyncWatch
@@ -41,7 +43,14 @@ def _wrapped(
 
     @functools.wraps(method)
     def blocking(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> W:
-        return wrap(block(method(self._twin, *args, **kwargs)))
+        undo: list[Callable[[], None]] = []
+        try:
+            return wrap(block(method(self._twin, *args, **kwargs), undo))
+        except BaseException:
+            # A signal handler can raise at any point until the result has left this function.
+            for step in undo:
+                step()
+            raise
 
     return blocking
 
@@ -95,32 +104,34 @@ class Watch(Stream[T]):
         return block(self._twin.step(timeout))
 
 
-class Hold(BaseHold):
+class Hold(BaseHold, Guarded):
     """A lock that is held, or an election that is won, until `release` or the end of `with`.
 
     Nothing interrupts the block: use `check`, `lost` or `on_lost`. If the hold was lost meanwhile,
     the end of the block raises `HoldLost`.
     """
 
+    _twin: AsyncHold
+
     def __init__(self, twin: AsyncHold) -> None:
-        super().__init__(twin.name, twin.token, twin._place, twin._standing)
-        self._twin = twin
+        BaseHold.__init__(self, twin.name, twin.token, twin._place, twin._standing)
+        Guarded.__init__(self, twin)
 
     lost = _blocking(AsyncHold.lost)
     changed = _blocking(AsyncHold.changed)
     proclaim = _blocking(AsyncHold.proclaim)
+    run = _blocking(AsyncHold.run)
     release = _blocking(AsyncHold.release)
 
-    def __enter__(self) -> Self:
+    def _enter(self) -> None:
         block(self._twin._enter())
-        return self
 
-    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+    def _exit(self, error: object) -> None:
         if (loss := block(self._twin._leave())) and error is None:
             raise HoldLost(self.name, loss)
 
 
-class Acquiring(Stream[Waiting]):
+class Acquiring(Guarded, Stream[Waiting]):
     """A place in a queue. Its messages are its positions, and end when it is its turn."""
 
     _twin: AsyncAcquiring
@@ -131,6 +142,20 @@ class Acquiring(Stream[Waiting]):
     def is_overdue(self) -> bool:
         """Returns True if the time that the caller wanted to wait is over."""
         return self._twin.is_overdue()
+
+    def _exit(self, error: object) -> None:
+        self.close()
+
+
+class Registration(Guarded):
+    """A key that is written again whenever it is missing, until `close` or the end of `with`."""
+
+    _twin: AsyncRegistration
+
+    close = _blocking(AsyncRegistration.close)
+
+    def _exit(self, error: object) -> None:
+        block(self._twin.__aexit__())
 
 
 class Client:
@@ -196,6 +221,7 @@ class Client:
     barrier = _blocking(AsyncClient.barrier)
     barriers = _blocking(AsyncClient.barriers)
     leave_barrier = _blocking(AsyncClient.leave_barrier)
+    register = _wrapped(AsyncClient.register, Registration)
     grant_lease = _blocking(AsyncClient.grant_lease)
     grant_lease_of_connection = _wrapped(
         AsyncClient.grant_lease_of_connection, Stream[LeaseMessage]

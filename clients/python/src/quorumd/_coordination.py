@@ -8,10 +8,11 @@ from urllib.parse import quote
 
 from ._acquire import AsyncAcquiring, HoldOptions
 from ._call import Call, Daemon, ReadOptions, WriteOptions
-from ._codec import Data, Duration, data_field, duration_text, to_bytes
+from ._codec import Data, Duration, data_field, duration_text, seconds, to_bytes
 from ._follower import Follower, Standing
 from ._hold import AsyncHold, HoldNote
 from ._own_lease import OwnLease
+from ._registration import AsyncRegistration
 from ._stream import AsyncStream, BarrierWait, States, opening
 from ._watch import AsyncWatch, ElectionWatch
 from .messages import (
@@ -92,7 +93,7 @@ class CoordinationRequests:
 
         The new hold renews the lease. It does not notice if only the token is released.
         """
-        lease = OwnLease(self._daemon, note["lease"], note["ttl"], is_bound=False)
+        lease = OwnLease(self._daemon, note["ttl"], is_bound=False, id=note["lease"])
         standing = Standing(lease, note["valid_until"], note["grace"])
         Follower(standing, note["token"], None, None).start()
         return AsyncHold(note["name"], note["token"], note["place"], standing)
@@ -202,6 +203,16 @@ class CoordinationRequests:
         """Removes the participant with this place from a barrier, even another user's."""
         call = self._daemon.call("DELETE", "/v1/barriers/", name, place=place)
         return await call.write(**options).answer(BarrierLeaveAnswer)
+
+    @opening
+    async def register(
+        self, key: Data, value: Data, *, ttl: Duration = 10, info: str | None = None
+    ) -> AsyncRegistration:
+        """Sets a key that ends with this process, and sets it again whenever it is missing.
+
+        The key is deleted `ttl` after this host fails. A value that another writes is left alone.
+        """
+        return await AsyncRegistration(self._daemon, key, value, seconds(ttl), info)._open()
 
     async def grant_lease(
         self,

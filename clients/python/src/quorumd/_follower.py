@@ -7,7 +7,6 @@ confirmation counts meanwhile.
 
 import contextlib
 import logging
-import threading
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
@@ -15,6 +14,7 @@ from ._call import Call, Lines, trusted_seconds
 from ._codec import Json
 from ._errors import Error, LeaseNotFound
 from ._own_lease import OwnLease
+from ._threads import native_thread
 from ._wait import NEVER, DeadlinePassed, Wakeup, in_thread, now, sleep_until
 from .messages import HoldState, Loss
 
@@ -27,7 +27,7 @@ _OPEN_CONFIRMATIONS_MAX = 4
 
 LEASE_ENDED = Loss(kind="reported", reason="its lease has ended")
 RELEASED = Loss(kind="released", reason="this program has released it")
-_EXPIRED = Loss(kind="expired", reason="its lease was not confirmed in time")
+EXPIRED = Loss(kind="expired", reason="its lease was not confirmed in time")
 _INHERITED = Loss(kind="released", reason="it belongs to the process that forked this one")
 
 
@@ -40,7 +40,7 @@ class Standing:
         self._state = HoldState(condition="held", valid_until=valid_until)
         self._listeners: list[Callable[[], None]] = []
         # Reentrant, because a signal handler may use the hold.
-        self._mutex = threading.RLock()
+        self._mutex = native_thread.RLock()
 
     def state(self) -> HoldState:
         """Reads the clock itself, because the follower may not have run since a pause."""
@@ -56,7 +56,7 @@ class Standing:
             old = self._state
             if old.loss:
                 return old
-            new = _lost(old, _EXPIRED) if now() >= old.valid_until - self.grace else change(old)
+            new = _lost(old, EXPIRED) if now() >= old.valid_until - self.grace else change(old)
             if new != old:
                 self._state = new
                 for listener in list(self._listeners):
@@ -85,7 +85,7 @@ class Standing:
 
 def _lost(state: HoldState, loss: Loss) -> HoldState:
     # Only after an expiry do others still have to wait.
-    valid_until = state.valid_until if loss is _EXPIRED else min(state.valid_until, now())
+    valid_until = state.valid_until if loss is EXPIRED else min(state.valid_until, now())
     return HoldState(condition="lost", valid_until=valid_until, reason=loss.reason, loss=loss)
 
 
@@ -102,21 +102,35 @@ class Follower:
         self._lines = lines
         self._confirm_at = now() + self._lease.confirm_every if call else 0.0
         self._reported_risk: str | None = None
-        self._free_confirmations = threading.Semaphore(_OPEN_CONFIRMATIONS_MAX)
+        self._open_confirmations: set[object] = set()
+        self._is_place_gone = False
 
     def start(self) -> None:
-        in_thread(f"hold {self._token}", self._run)
+        in_thread(self._run)
 
     async def _run(self) -> None:
+        valid_until = self._standing.state().valid_until
         try:
             while not (state := self._standing.update(self._with_risk)).loss:
-                expires = state.valid_until - self._standing.grace
+                valid_until = state.valid_until
                 if now() >= self._confirm_at:
                     self._start_confirmation()
-                await self._read(min(self._confirm_at, expires))
+                await self._read(min(self._confirm_at, valid_until - self._standing.grace))
         finally:
-            self._standing.lose(_EXPIRED)
+            self._standing.lose(EXPIRED)
             self._disconnect()
+            await self._end_lease(valid_until)
+
+    async def _end_lease(self, valid_until: float) -> None:
+        """The daemon would renew a bound lease forever. Any other lease expires by itself."""
+        if not self._lease.is_bound or self._standing.state().loss is RELEASED:
+            return
+        if not self._is_place_gone:
+            # The program has counted on this time, and needs its grace even if it was paused.
+            end = max(valid_until, now() + self._standing.grace)
+            while now() < end and not self._lease.has_ended:
+                await sleep_until(min(end, now() + 1))
+        self._lease.abandon()
 
     def _with_risk(self, state: HoldState) -> HoldState:
         reason = self._reported_risk
@@ -128,13 +142,14 @@ class Follower:
     def _start_confirmation(self) -> None:
         """Uses another thread, so that a late response still counts and delays nothing else."""
         self._confirm_at = now() + self._lease.confirm_every
-        if self._free_confirmations.acquire(blocking=False):
+        if len(self._open_confirmations) < _OPEN_CONFIRMATIONS_MAX:
+            self._open_confirmations.add(confirmation := object())
             try:
-                in_thread(f"confirm {self._token}", self._confirm)
+                in_thread(lambda: self._confirm(confirmation))
             except RuntimeError:  # The interpreter exits, or has too many threads.
-                self._free_confirmations.release()
+                self._open_confirmations.remove(confirmation)
 
-    async def _confirm(self) -> None:
+    async def _confirm(self, confirmation: object) -> None:
         try:
             until = await self._lease.confirm(NEVER)
         except Error as error:
@@ -147,7 +162,7 @@ class Follower:
                 lambda old: self._with_risk(replace(old, valid_until=max(old.valid_until, until)))
             )
         finally:
-            self._free_confirmations.release()
+            self._open_confirmations.remove(confirmation)
 
     async def _read(self, deadline: float) -> None:
         if not self._call or self._standing.state().loss:
@@ -161,6 +176,7 @@ class Follower:
         except Error as error:
             self._disconnect()
             if not error.is_transient:
+                self._is_place_gone = isinstance(error, LeaseNotFound)
                 self._standing.lose(Loss(kind="reported", reason=str(error)))
             await sleep_until(min(deadline, now() + RESUME_PAUSE))
 
@@ -173,8 +189,10 @@ class Follower:
             if until - self._standing.state().valid_until > self._lease.confirm_every:
                 self._confirm_at = 0.0
         elif state == "lost":
+            self._is_place_gone = True
             self._standing.lose(Loss(kind="reported", reason=message.get("reason", "")))
         elif state in (*HOLDING, "waiting"):
+            self._is_place_gone = True
             reason = "the place was released while the daemon did not answer"
             self._standing.lose(Loss(kind="reported", reason=reason))
 

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import sys
-import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypedDict
 
 from ._call import WriteOptions
+from ._child import Argument, Child, RunOptions
 from ._codec import Data, Duration, deadline_after, seconds, to_bytes
-from ._errors import Error, HoldLost, LeaseNotFound
+from ._errors import Error, HoldLost, Invalid, LeaseNotFound
 from ._follower import LEASE_ENDED, RELEASED, Standing
+from ._guard import AsyncOwner
 from ._own_lease import LEAVE_WITHIN
+from ._threads import start_for_program
 from ._txn import Compare
 from ._wait import NEVER, block, in_this_loop, now
 from .messages import HoldState, Loss, ReleaseAnswer
@@ -81,7 +84,7 @@ class BaseHold:
             if loss and loss.kind != "released":
                 callback(loss)
 
-        threading.Thread(target=wait, name=f"quorumd on_lost {self.token}", daemon=True).start()
+        start_for_program(f"quorumd on_lost {self.token}", wait)
 
     def note(self) -> HoldNote:
         """Returns what another process needs to take over a hold with `outlives_process`."""
@@ -96,7 +99,7 @@ class BaseHold:
         )
 
 
-class AsyncHold(BaseHold):
+class AsyncHold(BaseHold, AsyncOwner):
     """A lock that is held, or an election that is won, until `release` or the end of `async with`.
 
     If the hold is lost, `async with` cancels its block and raises `HoldLost`.
@@ -105,7 +108,6 @@ class AsyncHold(BaseHold):
     def __init__(self, name: str, token: int, place: str, standing: Standing) -> None:
         super().__init__(name, token, place, standing)
         self._seen = standing.state()
-        self._is_released = False
         self._block: _Block | None = None
 
     async def lost(self, timeout: Duration | None = None) -> Loss | None:
@@ -125,18 +127,45 @@ class AsyncHold(BaseHold):
         call.body = to_bytes(value)
         return await call.write(**options).answer(ReleaseAnswer)
 
+    async def run(
+        self,
+        args: Sequence[Argument],
+        *,
+        env: Mapping[str, str] | None = None,
+        **options: Unpack[RunOptions],
+    ) -> int:
+        """Runs a command with the token in QUORUMD_TOKEN, and returns its exit status.
+
+        The command and all its descendants end before another can hold, even if this process is
+        killed or stopped. Raises `HoldLost` if the hold has ended. Needs `outlives_process=True`.
+        """
+        if self._standing.lease.is_bound:
+            raise Invalid(
+                "run needs a hold with outlives_process=True: "
+                "otherwise the next holder starts as soon as this process is killed"
+            )
+        self.check()
+        env = {**(os.environ if env is None else env), "QUORUMD_TOKEN": str(self.token)}
+        status = await Child(self._standing).run(args, env, **options)
+        self.check()
+        assert status is not None
+        return status
+
     async def release(self) -> None:
         """Lets the next caller in. If this fails, the release continues in the background."""
         with contextlib.suppress(LeaseNotFound):
-            await self._release(NEVER)
+            await self._release(NEVER, self._standing.lease.daemon.retry_for)
 
-    async def _release(self, deadline: float) -> None:
+    async def _release(self, within: float, retry_for: float) -> None:
         try:
             self._standing.lose(RELEASED)
-        finally:  # KeyboardInterrupt must not leave the lock taken.
-            if not self._is_released:
-                self._is_released = True
-                await self._standing.lease.revoke(deadline)
+            await self._standing.lease.revoke(within, retry_for)
+        finally:
+            self._abandon()
+
+    def _abandon(self) -> None:
+        self._standing.lose(RELEASED)
+        self._standing.lease.abandon()
 
     async def _enter(self) -> None:
         if loss := self.state().loss:
@@ -145,11 +174,11 @@ class AsyncHold(BaseHold):
 
     async def _leave(self) -> Loss | None:
         """Releases the hold at the end of a block. Returns how it was lost before, if it was."""
-        had_ended = False
+        was_held, had_ended = not self.state().loss, False
         try:
-            await self._release(now() + LEAVE_WITHIN)
+            await self._release(LEAVE_WITHIN, retry_for=0)
         except LeaseNotFound:
-            had_ended = True
+            had_ended = was_held
         except Error:
             pass  # The work is done, and the release continues in the background.
         if (loss := self.state().loss) and loss.kind != "released":

@@ -4,17 +4,16 @@
 received is kept in objects, so that a read continues after a cancellation or a passed deadline.
 """
 
+import _socket
 import collections
 import contextlib
 import os
-import select
-import socket
 import weakref
 from collections.abc import Callable
 from typing import TypeVar
 
 from ._errors import Broken, Connect, Invalid, Unexpected
-from ._wait import DeadlinePassed, now, ready, sleep_until
+from ._wait import POLLIN, POLLOUT, DeadlinePassed, now, ready, sleep_until
 
 T = TypeVar("T")
 
@@ -28,24 +27,47 @@ _RECEIVE_BYTES = 64 * 1024
 _BACKLOG_PAUSE = 0.01
 
 
+class Socket(_socket.socket):
+    """A socket that gevent and eventlet have not patched, so that every thread can use it.
+
+    Finalizers here run no Python code, in which the exception of a signal handler would be lost.
+    """
+
+    __del__ = _socket.socket.close
+
+    @classmethod
+    def pair(cls) -> tuple["Socket", "Socket"]:
+        near, far = (cls(fileno=end.detach()) for end in _socket.socketpair())
+        near.setblocking(True)  # The program may have set a default timeout.
+        far.setblocking(True)
+        return near, far
+
+
+def _raise_if_from_handler(error: OSError) -> None:
+    """A time limit often raises TimeoutError from a signal handler, which is an OSError too."""
+    if isinstance(error, TimeoutError) and error.errno is None:
+        raise error
+
+
 class Connection:
     """A socket that one thread or task uses, and that any other may close."""
 
-    def __init__(self, sock: socket.socket) -> None:
+    def __init__(self, sock: Socket) -> None:
         self._socket = sock
         self.used_at = now()
         self._pid = os.getpid()
         self._is_busy = False
         self._is_closed = False
-        _connections.add(self)
-        weakref.finalize(self, sock.close).atexit = False
+        _connections.add(weakref.ref(self, _connections.discard))
 
     def close(self) -> None:
         self._is_closed = True
         if self._is_busy and self._pid == os.getpid():
             # This wakes the user of the descriptor, which then closes it.
-            with contextlib.suppress(OSError):
-                self._socket.shutdown(socket.SHUT_RDWR)
+            try:
+                self._socket.shutdown(_socket.SHUT_RDWR)
+            except OSError as error:
+                _raise_if_from_handler(error)
         else:
             self._socket.close()
 
@@ -56,6 +78,7 @@ class Connection:
         try:
             self._socket.recv(1)
         except OSError as error:
+            _raise_if_from_handler(error)
             return isinstance(error, BlockingIOError)
         return False
 
@@ -63,13 +86,13 @@ class Connection:
         rest = memoryview(data)
 
         def send_some() -> int:
-            return self._socket.send(rest, socket.MSG_NOSIGNAL)
+            return self._socket.send(rest, _socket.MSG_NOSIGNAL)
 
         while rest:
-            rest = rest[await self._when(select.POLLOUT, send_some, deadline) :]
+            rest = rest[await self._when(POLLOUT, send_some, deadline) :]
 
     async def receive(self, deadline: float) -> bytes:
-        data = await self._when(select.POLLIN, lambda: self._socket.recv(_RECEIVE_BYTES), deadline)
+        data = await self._when(POLLIN, lambda: self._socket.recv(_RECEIVE_BYTES), deadline)
         if not data:
             raise Broken("the daemon closed the connection before its answer was complete")
         return data
@@ -91,6 +114,7 @@ class Connection:
                     if is_late:
                         raise DeadlinePassed from None
                 except OSError as error:
+                    _raise_if_from_handler(error)
                     raise Broken(f"the connection to the daemon broke: {error}") from error
             raise Broken("the connection to the daemon is closed")
         finally:
@@ -99,13 +123,14 @@ class Connection:
                 self._socket.close()
 
 
-_connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+_connections: set[weakref.ref[Connection]] = set()
 
 
 def _close_inherited() -> None:
     """Keeps a child from reading its parent's answers, and from prolonging its parent's streams."""
-    for connection in list(_connections):
-        connection.close()
+    for reference in list(_connections):
+        if connection := reference():
+            connection.close()
 
 
 os.register_at_fork(after_in_child=_close_inherited)
@@ -131,13 +156,14 @@ class Pool:
         try:
             return await self._connect(deadline)
         except OSError as error:
+            _raise_if_from_handler(error)
             raise Connect(
                 f"cannot reach the daemon at {self.path}: {error.strerror or error}; "
                 "is quorumd running, and may this user open its socket?"
             ) from error
 
     async def _connect(self, deadline: float) -> Connection:
-        sock = socket.socket(socket.AF_UNIX)
+        sock = Socket(_socket.AF_UNIX)
         connection = Connection(sock)
         sock.setblocking(False)
         while True:

@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from ._call import Daemon, ReadOptions, WriteOptions
-from ._codec import Data, target, to_bytes
+from ._codec import Data, Duration, seconds, target, to_bytes
 from ._errors import Invalid, Problem
 from ._stream import AsyncStream, opening
 from ._txn import Compare, TxnOperation
-from ._watch import AsyncWatch, KeyWatch, Mirroring
+from ._watch import AsyncWatch, CurrentWatch, KeyWatch, Mirroring, StaleMirroring
 from .messages import (
     CompactAnswer,
     DeleteAnswer,
@@ -237,7 +237,16 @@ class KeyRequests:
         return await watch._open()
 
     @opening
-    async def mirror(self, prefix: Data) -> AsyncStream[Mirror]:
-        """Delivers all keys that begin with `prefix`: at once, and again after every change."""
-        watch = KeyWatch(self._daemon, {"prefix": to_bytes(prefix)}, initial=True)
-        return Mirroring(await watch._open())
+    async def mirror(
+        self, prefix: Data, *, stale_after: Duration | None = None
+    ) -> AsyncStream[Mirror]:
+        """Delivers all keys that begin with `prefix`: at once, and again after every change.
+
+        With `stale_after`, it repeats the last state with `stale` set when the daemon has been away
+        or without a leader for that long. After any interruption it skips to the current state.
+        """
+        if stale_after is None:
+            watch = KeyWatch(self._daemon, {"prefix": to_bytes(prefix)}, initial=True)
+            return Mirroring(await watch._open())
+        patience = seconds(stale_after)
+        return StaleMirroring(await CurrentWatch(self._daemon, to_bytes(prefix))._open(), patience)

@@ -1,18 +1,22 @@
-"""The lease under which this process holds a lock or an election, or waits for one."""
+"""The lease under which this process holds a lock or an election, waits for one, or keeps a key."""
 
 from __future__ import annotations
 
 import contextlib
 import logging
 import os
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+import weakref
+from typing import TYPE_CHECKING
 
 from ._call import Call, Daemon, random_key
 from ._codec import duration_text
 from ._errors import Error, LeaseNotFound
-from ._wait import NEVER, in_thread
+from ._exec import bound_leases, left_behind
+from ._wait import NEVER, block, in_thread, now, unless_returned
 from .messages import KeepaliveAnswer, LeaseAnswer, LeaseView
+
+if TYPE_CHECKING:
+    from ._child import Child
 
 _log = logging.getLogger("quorumd")
 
@@ -21,42 +25,57 @@ LEAVE_WITHIN = 3.0
 # A daemon that is away for longer than this and the time to live has not kept the lease.
 _AWAY_MAX = 10 * 60.0
 
+# The garbage collector calls back only through a weak reference that is not garbage itself.
+_owners: dict[OwnLease, weakref.ref[object]] = {}
 
-@dataclass(frozen=True)
+
 class OwnLease:
-    daemon: Daemon
-    id: str
-    ttl: float
-    is_bound: bool
-    """True if the daemon renews the lease while this process runs, False if this process does."""
-    pid: int = field(default_factory=os.getpid)
+    """It exists before it is granted, so that its owner can end it wherever `grant` is interrupted.
 
-    @classmethod
-    async def grant(
-        cls, daemon: Daemon, ttl: float, info: str | None, *, is_bound: bool
-    ) -> OwnLease:
-        call = daemon.call("POST", "/v1/leases").write(random_key())
-        call.json(ttl=duration_text(ttl), bind="process" if is_bound else "none", info=info)
+    Ending it is harmless at any time, from any thread, and any number of times.
+    """
 
-        async def ask() -> OwnLease:
-            return cls(daemon, (await call.with_validity(LeaseAnswer)).lease, ttl, is_bound)
+    def __init__(self, daemon: Daemon, ttl: float, *, is_bound: bool, id: str = "") -> None:
+        self.daemon = daemon
+        self.id = id
+        self.ttl = ttl
+        self.is_bound = is_bound
+        """True if the daemon renews the lease for as long as this process runs."""
+        self.children: list[Child] = []
+        """The commands that must end before the lease does."""
+        self._pid = os.getpid()
+        self._grant: Call | None = None
+        self._revocation_key = random_key()
+        self.is_abandoned = False
+        self.has_ended = False
 
-        async def find_and_revoke() -> None:
-            call.within(retry_for=_AWAY_MAX)
-            await (await ask()).revoke(NEVER)
-
+    async def grant(self, info: str | None, retry_for: float) -> None:
+        unless_returned(self.abandon)
+        call = self.daemon.call("POST", "/v1/leases").write(random_key(), retry_for=retry_for)
+        call.json(
+            ttl=duration_text(self.ttl), bind="process" if self.is_bound else "none", info=info
+        )
+        self._grant = call if self.is_bound else None
         try:
-            return await ask()
+            self.id = (await call.with_validity(LeaseAnswer)).lease
         except BaseException as error:
-            # A lease that nobody knows would last as long as this process. The same idempotency
-            # key returns the same lease.
-            if is_bound and not (isinstance(error, Error) and error.applied == "no"):
-                _clean_up(find_and_revoke)
+            if isinstance(error, Error) and error.applied == "no":
+                self._grant = None
+            self.abandon()
             raise
+        if self.is_bound:
+            bound_leases().add(self.daemon.pool.path, self.id)
+
+    def end_with(self, owner: object) -> None:
+        """Abandons the lease when `owner` is garbage, unless `keep` was called before."""
+        _owners[self] = weakref.ref(owner, lambda _: self.abandon())
+
+    def keep(self) -> None:
+        _owners.pop(self, None)
 
     @property
     def is_inherited(self) -> bool:
-        return self.pid != os.getpid()
+        return self._pid != os.getpid()
 
     @property
     def confirm_every(self) -> float:
@@ -70,33 +89,58 @@ class OwnLease:
         call = self._call("POST", "/keepalive")
         return (await call.with_validity(KeepaliveAnswer, deadline)).valid_until
 
-    async def revoke(self, deadline: float) -> None:
+    async def revoke(self, within: float, retry_for: float = 0) -> None:
         """Ends the lease. If that fails or is interrupted, it continues in the background."""
         try:
-            if not self.is_inherited:
-                await self._call("DELETE").fetch(deadline)
-        except LeaseNotFound:
-            raise
-        except BaseException:
+            if self.id and not (self.has_ended or self.is_inherited):
+                # With the key, LeaseNotFound means that somebody else has ended the lease.
+                call = self._call("DELETE").write(self._revocation_key, retry_for=retry_for)
+                await self._delete(call, within)
+        finally:
             self.abandon()
-            raise
 
     def abandon(self) -> None:
         """Ends the lease in the background."""
-        if not self.is_inherited:
-            _clean_up(self._call("DELETE").within(retry_for=self.ttl + _AWAY_MAX).fetch)
+        self.keep()
+        is_over = self.has_ended or self.is_abandoned or self.is_inherited
+        if (self.id or self._grant) and not is_over:
+            with contextlib.suppress(RuntimeError):  # The interpreter exits, and starts no thread.
+                in_thread(self._revoke_patiently)
+                self.is_abandoned = True
+
+    async def _revoke_patiently(self) -> None:
+        patience = self.ttl + _AWAY_MAX
+        try:
+            if not self.id and (grant := self._grant):
+                # A bound lease that nobody knows would last as long as this process. The same
+                # idempotency key returns the same lease.
+                self.id = (await grant.within(retry_for=patience).with_validity(LeaseAnswer)).lease
+            if self.id:
+                await self._delete(self._call("DELETE").within(retry_for=patience), NEVER)
+        except LeaseNotFound:
+            pass
+        except Error as error:
+            _log.warning("a lease that is no longer needed could not be revoked: %s", error)
+
+    async def _delete(self, call: Call, within: float) -> None:
+        for child in list(self.children):
+            await child.stop()
+        try:
+            await call.fetch(now() + within)
+        except LeaseNotFound:
+            self._note_end()
+            raise
+        self._note_end()
+
+    def _note_end(self) -> None:
+        bound_leases().discard(self.daemon.pool.path, self.id)
+        self.has_ended = True
 
     def _call(self, method: str, rest: str = "") -> Call:
         return self.daemon.call(method, f"/v1/leases/{self.id}{rest}")
 
 
-def _clean_up(request: Callable[[], Awaitable[object]]) -> None:
-    async def run() -> None:
-        try:
-            with contextlib.suppress(LeaseNotFound):
-                await request()
-        except Error as error:
-            _log.warning("a lease that is no longer needed could not be revoked: %s", error)
-
-    with contextlib.suppress(RuntimeError):  # The interpreter exits, and starts no thread.
-        in_thread("revoke", run)
+def revoke_after_exec() -> None:
+    """Is the process that `_exec.py` starts."""
+    for socket, id in left_behind():
+        block(OwnLease(Daemon(socket, 5, 0), 0, is_bound=True, id=id)._revoke_patiently())

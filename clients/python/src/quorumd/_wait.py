@@ -5,25 +5,30 @@ suspend as usual. Under `block` the same waits block the thread, so that a corou
 start to its end without a loop, and KeyboardInterrupt unwinds it as a cancellation would.
 """
 
+import _queue
+import _socket
 import asyncio
 import contextlib
 import contextvars
 import math
-import queue
 import select
-import socket
-import threading
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar, cast
+from typing import Any, Literal, TypeVar, cast
+
+from ._threads import is_green, native_select, start_native
 
 T = TypeVar("T")
 
+POLLIN, POLLOUT = native_select.POLLIN, native_select.POLLOUT
 NEVER = math.inf
 # Timers stand still while the host is suspended, so every wait reads the clock this often.
 _NAP_MAX = 1.0
+# Another thread cannot wake a greenlet, which therefore looks for news this often.
+_GREEN_NAP_MAX = 0.02
 
-_is_blocking = contextvars.ContextVar("quorumd.is_blocking", default=False)
+_waiter = contextvars.ContextVar[Literal["task", "thread", "greenlet"]]("waiter", default="task")
+_undo = contextvars.ContextVar[list[Callable[[], None]] | None]("undo", default=None)
 
 
 class DeadlinePassed(TimeoutError):
@@ -35,20 +40,33 @@ def now() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-def block(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine of this package in the calling thread."""
+def block(coroutine: Coroutine[Any, Any, T], undo: list[Callable[[], None]] | None = None) -> T:
+    """Runs a coroutine of this package in the calling thread. `unless_returned` adds to `undo`."""
     context = contextvars.copy_context()
-    context.run(_is_blocking.set, True)
+    context.run(_waiter.set, "greenlet" if is_green() else "thread")
+    context.run(_undo.set, undo)
+    return _run(context, coroutine)
+
+
+def unless_returned(undo: Callable[[], None]) -> None:
+    """Calls a function if the current blocking call fails, even after its coroutine has ended."""
+    if (steps := _undo.get()) is not None:
+        steps.append(undo)
+
+
+def in_thread(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Runs a coroutine in a thread that does not keep the process from exiting."""
+    context = contextvars.Context()
+    context.run(_waiter.set, "thread")
+    start_native(lambda: _run(context, function()))
+
+
+def _run(context: contextvars.Context, coroutine: Coroutine[Any, Any, T]) -> T:
     try:
         context.run(coroutine.send, None)
     except StopIteration as end:
         return cast(T, end.value)
     raise AssertionError("a coroutine has waited without this module")
-
-
-def in_thread(name: str, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Runs a coroutine in a thread that does not keep the process from exiting."""
-    threading.Thread(target=lambda: block(function()), name=f"quorumd {name}", daemon=True).start()
 
 
 def _nap(deadline: float) -> float:
@@ -65,21 +83,27 @@ async def _nap_in_loop(event: asyncio.Event, deadline: float) -> None:
 
 async def sleep_until(deadline: float) -> None:
     while nap := _nap(deadline):
-        if _is_blocking.get():
-            time.sleep(nap)
-        else:
-            await asyncio.sleep(nap)
+        match _waiter.get():
+            case "task":
+                await asyncio.sleep(nap)
+            case "thread":
+                native_select.poll().poll(nap * 1000)
+            case "greenlet":
+                time.sleep(nap)
 
 
-async def ready(sock: socket.socket, direction: int, deadline: float) -> None:
+async def ready(sock: _socket.socket, direction: int, deadline: float) -> None:
     """Waits for POLLIN or POLLOUT, until the deadline at most. May return early."""
-    if _is_blocking.get():
-        poll = select.poll()
+    reads, waiter = direction == POLLIN, _waiter.get()
+    if waiter == "greenlet" and not hasattr(select, "poll"):  # eventlet removes it.
+        select.select([sock] if reads else [], [] if reads else [sock], [], _nap(deadline))
+        return
+    if waiter != "task":
+        poll = select.poll() if waiter == "greenlet" else native_select.poll()
         poll.register(sock, direction)
         poll.poll(_nap(deadline) * 1000)
         return
     loop, event, descriptor = asyncio.get_running_loop(), asyncio.Event(), sock.fileno()
-    reads = direction == select.POLLIN
     (loop.add_reader if reads else loop.add_writer)(descriptor, event.set)
     try:
         await _nap_in_loop(event, deadline)
@@ -104,16 +128,19 @@ class Wakeup:
     def __init__(self) -> None:
         self._event = asyncio.Event()
         # Unlike `threading.Event`, this queue may be used in a signal handler.
-        self._queue = queue.SimpleQueue[None]()
-        self.wake = self._put if _is_blocking.get() else in_this_loop(self._event.set)
+        self._queue = _queue.SimpleQueue[None]()
+        self.wake = in_this_loop(self._event.set) if _waiter.get() == "task" else self._put
 
     def _put(self) -> None:
         self._queue.put(None)
 
     async def wait(self, deadline: float) -> None:
         """Waits for `wake`, until the deadline at most. May return early."""
-        if _is_blocking.get():
-            with contextlib.suppress(queue.Empty):
-                self._queue.get(timeout=_nap(deadline))
-        else:
-            await _nap_in_loop(self._event, deadline)
+        match _waiter.get():
+            case "task":
+                await _nap_in_loop(self._event, deadline)
+            case "thread":
+                with contextlib.suppress(_queue.Empty):
+                    self._queue.get(timeout=_nap(deadline))
+            case "greenlet":
+                time.sleep(min(_nap(deadline), _GREEN_NAP_MAX))

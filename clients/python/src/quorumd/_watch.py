@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import abc
 import logging
+from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
 from ._call import Call, Daemon, pauses
 from ._codec import Data, Duration, Json, deadline_after, decode
 from ._errors import Compacted, Error, TimedOut
 from ._stream import AsyncStream
-from ._wait import DeadlinePassed, now, sleep_until
+from ._wait import NEVER, DeadlinePassed, now, sleep_until
 from .messages import (
     Changes,
     ElectionMessage,
@@ -189,6 +190,39 @@ class KeyWatch(AsyncWatch[WatchMessage]):
         return message
 
 
+class CurrentWatch(KeyWatch):
+    """A watch whose every connection begins with a snapshot that is known to be current.
+
+    A daemon's own state can be old after a restart or a partition. A linearizable read before each
+    snapshot waits until the daemon has caught up, and the stream ends when it loses its leader.
+    """
+
+    def __init__(self, daemon: Daemon, prefix: bytes) -> None:
+        super().__init__(daemon, {"prefix": prefix, "require_leader": True}, initial=True)
+        self._read = daemon.call("GET", "/v1/kv", prefix=prefix, limit=1, keys_only=True)
+        self._has_caught_up = False
+
+    async def _open(self) -> Self:
+        await self._read.fetch()
+        self._has_caught_up = True
+        return await super()._open()
+
+    def _call(self) -> Call:
+        return super()._call() if self._has_caught_up else self._read
+
+    def _survives(self, error: Error) -> bool:
+        self._has_caught_up = False
+        self._from, self._in_snapshot, self._owes_resync = None, False, True
+        return super()._survives(error)
+
+    def _take(self, document: Json) -> WatchMessage | None:
+        if "type" in document:
+            return super()._take(document)
+        self._has_caught_up = True  # This is the response to the read.
+        self._disconnect()
+        return None
+
+
 class ElectionWatch(AsyncWatch[ElectionMessage]):
     def __init__(self, daemon: Daemon, name: Data) -> None:
         super().__init__(daemon)
@@ -212,23 +246,69 @@ class Mirroring(AsyncStream[Mirror]):
         self._is_complete = False
 
     async def close(self) -> None:
-        await self._watch.close()
+        self.interrupt()
+
+    def interrupt(self) -> None:
+        """As `close`, for a caller that is no coroutine."""
+        self._watch._is_closed = True
+        self._watch._disconnect()
 
     async def _next(self, deadline: float) -> Mirror | None:
         while message := await self._watch._next(deadline):
-            match message:
-                case Resync():
-                    self._values, self._is_complete = {}, False
-                case Snapshot():
-                    self._values.update((record.key, record.value) for record in message.keys)
-                case Synced() if not self._is_complete:
-                    self._is_complete = True
-                    return Mirror(revision=message.revision, values=dict(self._values))
-                case Changes():
-                    for event in message.events:
-                        if event.kind == "put":
-                            self._values[event.key] = event.value
-                        else:
-                            self._values.pop(event.key, None)
-                    return Mirror(revision=message.revision, values=dict(self._values))
+            if state := self._take(message):
+                return state
         return None
+
+    def _take(self, message: WatchMessage) -> Mirror | None:
+        match message:
+            case Resync():
+                self._values, self._is_complete = {}, False
+            case Snapshot():
+                self._values.update((record.key, record.value) for record in message.keys)
+            case Synced() if not self._is_complete:
+                self._is_complete = True
+                return Mirror(revision=message.revision, values=dict(self._values))
+            case Changes():
+                for event in message.events:
+                    if event.kind == "put":
+                        self._values[event.key] = event.value
+                    else:
+                        self._values.pop(event.key, None)
+                return Mirror(revision=message.revision, values=dict(self._values))
+        return None
+
+
+class StaleMirroring(Mirroring):
+    """A mirror that also delivers a state when it becomes stale, and when it is current again."""
+
+    def __init__(self, watch: CurrentWatch, stale_after: float) -> None:
+        super().__init__(watch)
+        self._stale_after = stale_after
+        self._stale_at = NEVER
+        self._last: Mirror | None = None
+
+    async def _next(self, deadline: float) -> Mirror | None:
+        while True:
+            if self._last and now() >= self._stale_at:
+                self._stale_at, self._last = NEVER, replace(self._last, stale=True)
+                return _copy(self._last)
+            try:
+                step = await self._watch._step(min(deadline, self._stale_at))
+            except DeadlinePassed:
+                if now() >= deadline:
+                    raise
+                continue
+            if step is None:
+                return None
+            if isinstance(step, Interrupted):
+                if self._last and not self._last.stale:
+                    self._stale_at = min(self._stale_at, now() + self._stale_after)
+            elif state := self._take(step):
+                last, self._last, self._stale_at = self._last, state, NEVER
+                is_same = last and not last.stale and last.values == state.values
+                if isinstance(step, Changes) or not is_same:
+                    return _copy(state)
+
+
+def _copy(state: Mirror) -> Mirror:
+    return replace(state, values=dict(state.values))

@@ -192,3 +192,5 @@ class Mirror:
 
     revision: int
     values: dict[str, bytes]
+    stale: bool = False
+    """True if changes may be missing. Only a mirror with `stale_after` sets it."""

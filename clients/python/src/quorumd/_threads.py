@@ -1,0 +1,82 @@
+"""Background threads, which must run even if the program's own code never yields.
+
+gevent and eventlet turn threads into greenlets, so that one busy greenlet would keep all leases
+from being confirmed. The background therefore uses its own, unpatched copies of two modules.
+"""
+
+import _thread
+import importlib.util
+import select
+import sys
+import threading
+from collections.abc import Callable
+from types import ModuleType
+from typing import TYPE_CHECKING
+
+
+def _unpatched(module: ModuleType) -> ModuleType:
+    assert module.__spec__ and module.__spec__.loader
+    copy = importlib.util.module_from_spec(module.__spec__)
+    module.__spec__.loader.exec_module(copy)
+    return copy
+
+
+if TYPE_CHECKING:
+    native_select, native_thread = select, _thread
+else:
+    native_select, native_thread = _unpatched(select), _unpatched(_thread)
+
+
+def is_green() -> bool:
+    """Returns True if gevent or eventlet has patched this process."""
+    return select.select.__module__ != "select"
+
+
+def start_native(function: Callable[[], object]) -> None:
+    """Starts a thread of the operating system that does not keep the process from exiting."""
+    try:
+        native_thread.start_new_thread(function, ())
+    except RuntimeError as error:
+        _start_despite(error, function)
+
+
+def start_for_program(name: str, function: Callable[[], object]) -> None:
+    """Starts a daemon thread for the program's own code: a greenlet, if its threads are."""
+    try:
+        threading.Thread(target=function, name=name, daemon=True).start()
+    except RuntimeError as error:
+        _start_despite(error, function)
+
+
+def _start_despite(error: RuntimeError, function: Callable[[], object]) -> None:
+    """Python 3.12.0 to 3.12.2 refuse new threads once the main thread has ended, even while other
+    threads keep the program running. The C API has no such check."""
+    if "interpreter shutdown" not in str(error) or sys.is_finalizing():
+        raise error
+    started = native_thread.allocate_lock()
+    started.acquire()
+
+    def run() -> None:
+        started.release()
+        function()
+
+    if not _start_in_c(run):
+        raise error
+    started.acquire()  # A thread that begins after the interpreter has ended would crash.
+
+
+# What the threads of `_start_in_c` run. It is never freed, since a thread returns through it.
+_entry_point: list[object] = []
+_pending: list[Callable[[], None]] = []
+
+
+def _start_in_c(function: Callable[[], None]) -> bool:
+    import ctypes
+
+    if not _entry_point:
+        _entry_point.append(ctypes.CFUNCTYPE(None, ctypes.c_void_p)(lambda _: _pending.pop()()))
+    _pending.append(function)
+    if ctypes.pythonapi.PyThread_start_new_thread(_entry_point[0], None) != -1:
+        return True
+    _pending.pop()
+    return False

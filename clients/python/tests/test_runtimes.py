@@ -1,0 +1,59 @@
+"""Holds work under gevent and eventlet, and in a thread that outlives the main thread."""
+
+from harness import PATIENCE, Case, needs, until
+
+GREEN = """
+    import threading
+    holds = [client.lock(name, ttl=2), client.lead(name, ttl=2, outlives_process=True)]
+    waiter = threading.Thread(target=lambda: client.lock(name).release())
+    waiter.start()
+    while not client.lock_view(name).waiters:
+        pass
+    for hold, before in [(hold, hold.valid_until()) for hold in holds]:
+        while hold.valid_until() <= before:  # No other greenlet runs meanwhile.
+            hold.check()
+    print(holds[1].run(["true"]))
+    holds[0].on_lost(lambda loss: holds[1].release())
+    threading.Thread(target=client.release_lock, args=[name, holds[0].token]).start()
+    print(holds[1].lost().kind)
+    waiter.join()
+    client.lock(name, ttl=3600, info=name)
+    signal.signal(signal.SIGALRM, lambda *_: os.execvp("cat", ["cat"]))  # Runs in the event loop.
+    print("sleeps")
+    signal.setitimer(signal.ITIMER_REAL, 0.05)
+    time.sleep(3600)
+"""
+
+
+class Runtimes(Case):
+    def green(self, patch: str) -> None:
+        process = self.program(GREEN, first=patch)
+        self.assertEqual([self.said(process) for _ in range(3)], ["0", "released", "sleeps"])
+        until(lambda: not self.leases())
+        self.assertIsNone(process.poll())
+
+    @needs("gevent")
+    def test_gevent(self) -> None:
+        self.green("import gevent.monkey; gevent.monkey.patch_all()")
+
+    @needs("eventlet")
+    def test_eventlet(self) -> None:
+        # eventlet warns that it is deprecated.
+        quiet = "import warnings; warnings.filterwarnings('ignore', r'\\s*Eventlet is deprecated')"
+        self.green(f"{quiet}; import eventlet; eventlet.monkey_patch()")
+
+    def test_a_thread_that_outlives_the_main_thread(self) -> None:
+        """Python 3.12.0 to 3.12.2 refuse to start threads then."""
+        process = self.program("""
+            import threading
+            def work():
+                threading.main_thread().join()
+                hold, told = quorumd.Client().lock(name, ttl=2), threading.Event()
+                hold.on_lost(lambda loss: told.set())
+                print(hold.changed().condition)
+                client.release_lock(name, hold.token)
+                print(told.wait())
+            threading.Thread(target=work).start()
+        """)
+        self.assertEqual([self.said(process), self.said(process)], ["held", "True"])
+        self.assertEqual(process.wait(PATIENCE), 0)
