@@ -2295,7 +2295,7 @@ components:
     HealthNote:
       description: "A problem, or a note, that an operator should know about."
       properties:
-        code: {"description":"The kind of the problem: `access_empty`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`, `starting`, `store_nearly_full` or `waiting_to_be_added`. The kinds of notes are `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
+        code: {"description":"The kind of the problem: `access_empty`, `access_unknown`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
         detail: {"description":"A description for people, often with the command that helps.","type":"string"}
       required: ["code","detail"]
       type: "object"
@@ -2880,15 +2880,17 @@ components:
 
         - `down`: A service works on no host, and is not paused.
         - `no_standby`: A service has several candidates, but none of them could take it over.
+        - `address_conflict`: Another machine answers for a virtual IP of a service.
         - `failed`: A job has failed, or a file cannot be rendered.
         - `interrupted`: A job was interrupted.
         - `overdue`: A job is overdue.
-      enum: ["down","no_standby","failed","interrupted","overdue"]
+      enum: ["down","no_standby","address_conflict","failed","interrupted","overdue"]
       type: "string"
     ServiceReport:
       additionalProperties: false
       description: "What a supervisor says about its service on this host."
       properties:
+        conflict: {"description":"Describes another machine that answers for a virtual IP of the service.","type":["string","null"]}
         detail: {"description":"The reason for the state.","type":"string"}
         failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure. If it is missing, that of the previous report is kept."}
         follows: {"description":"The lock or election that the service follows, and whose pause therefore stops it.","type":["string","null"]}
@@ -3000,9 +3002,10 @@ components:
     TokenAnswer:
       description: "The answer to `POST /v1/tokens`."
       examples:
-      - {"expires_ms":1767225600000,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open","token":"q1.k3v9.example-secret"}
+      - {"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open","token":"q1.k3v9.example-secret"}
       properties:
         expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970.","type":"integer"}
+        hosts_left: {"description":"How many hosts have yet to use the token. 0 if it is used up or revoked.","type":"integer"}
         id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
         name: {"description":"The only name under which a host may join with this token. Absent if any name will do.","type":"string"}
         remaining_ms: {"description":"Time until the token expires, in milliseconds. 0 if it has expired.","type":"integer"}
@@ -3011,7 +3014,7 @@ components:
         state: {"$ref":"#/components/schemas/TokenPhase","description":"The state of the token."}
         token: {"description":"The token itself. It is a secret that no later request returns.","type":"string"}
         used_by: {"description":"The name of the host that joined with this token. Absent if none has.","type":"string"}
-      required: ["token","id","role","replace","state","expires_ms","remaining_ms"]
+      required: ["token","id","role","replace","state","expires_ms","remaining_ms","hosts_left"]
       type: "object"
     TokenPhase:
       description: |-
@@ -3037,10 +3040,11 @@ components:
     TokenView:
       description: "A join token without its secret."
       examples:
-      - {"expires_ms":1767225600000,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open"}
-      - {"expires_ms":1767225600000,"id":"p7x2","remaining_ms":0,"replace":false,"role":"learner","state":"used","used_by":"web3"}
+      - {"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open"}
+      - {"expires_ms":1767225600000,"hosts_left":0,"id":"p7x2","remaining_ms":0,"replace":false,"role":"learner","state":"used","used_by":"web3"}
       properties:
         expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970.","type":"integer"}
+        hosts_left: {"description":"How many hosts have yet to use the token. 0 if it is used up or revoked.","type":"integer"}
         id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
         name: {"description":"The only name under which a host may join with this token. Absent if any name will do.","type":"string"}
         remaining_ms: {"description":"Time until the token expires, in milliseconds. 0 if it has expired.","type":"integer"}
@@ -3048,12 +3052,12 @@ components:
         role: {"$ref":"#/components/schemas/MemberRole","description":"The highest role that the host may get: `learner` or `voter`."}
         state: {"$ref":"#/components/schemas/TokenPhase","description":"The state of the token."}
         used_by: {"description":"The name of the host that joined with this token. Absent if none has.","type":"string"}
-      required: ["id","role","replace","state","expires_ms","remaining_ms"]
+      required: ["id","role","replace","state","expires_ms","remaining_ms","hosts_left"]
       type: "object"
     TokensAnswer:
       description: "The answer to `GET /v1/tokens`."
       examples:
-      - {"tokens":[{"expires_ms":1767225600000,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open"}]}
+      - {"tokens":[{"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open"}]}
       properties:
         tokens: {"description":"The tokens, in order of their ids.","items":{"$ref":"#/components/schemas/TokenView"},"type":"array"}
       required: ["tokens"]

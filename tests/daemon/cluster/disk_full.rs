@@ -212,6 +212,10 @@ fn follower_with_a_full_disk_serves_or_refuses_at_once() {
         assert!(answer.expect(503).text().contains("the disk of this host is full"));
     }
     full.get("/v1/kv/small?consistency=local").expect(200);
+    wait_until("the leader says so too", || {
+        let mut all = cluster.nodes.iter().filter_map(Node::status);
+        all.find(|status| has_note(status, "voter_cannot_write"))
+    });
     disk.free();
     until_writes_succeed(&cluster, "again");
 }

@@ -108,6 +108,39 @@ fn a_restored_backup_neither_takes_nor_returns_a_slot() {
     assert!(expect_failure(new.socket(0), &BEGIN_NOW, 4).contains("has no slots"));
 }
 
+#[test]
+fn an_upgrade_keeps_the_majority_and_a_failed_one_stops_all_others() {
+    let mut cluster = Cluster::start();
+    let leader = cluster.leader();
+    let [other, third] = cluster.others(leader);
+    let [one, two, three] = [leader, other, third].map(|node| cluster.socket(node).to_owned());
+    let upgrade = |wait, command| ["reboot", "upgrade", wait, "--", command, "restarted"];
+    assert_eq!(expect_success(&one, &upgrade("--wait=1m", "echo")), "restarted\n");
+
+    assert!(expect_failure(&one, &upgrade("--wait=0s", "false"), 1).contains("does not work"));
+    assert!(
+        expect_failure(&two, &upgrade("--wait=0s", "echo"), 4).contains("upgrade has failed on")
+    );
+    expect_success(&one, &upgrade("--wait=1m", "echo"));
+
+    cluster.nodes[third].kill();
+    until_status_says(&one, "not connected to");
+    assert!(expect_failure(&one, &upgrade("--wait=0s", "echo"), 4).contains("majority"));
+    assert_eq!(expect_success(&three, &upgrade("--wait=0s", "echo")), "restarted\n");
+    assert_eq!(expect_success(&one, &["reboot", "list"]), "no host reboots\n");
+}
+
+#[test]
+fn a_removed_host_loses_its_slot() {
+    let cluster = Cluster::start();
+    let leader = cluster.leader();
+    let [removed, _] = cluster.others(leader);
+    expect_success(cluster.socket(removed), &BEGIN_NOW);
+    let socket = cluster.socket(leader);
+    expect_success(socket, &["members", "remove", &cluster.nodes[removed].name]);
+    expect_success(socket, &["reboot", "begin", "--wait=1m"]);
+}
+
 struct FleetLock {
     base_url: String,
     _process: Process,
@@ -127,7 +160,9 @@ impl FleetLock {
     fn curl(&self, endpoint: &str, header: &str, body: &str) -> Command {
         let mut command = Command::new("curl");
         command.args(["-sS", "--noproxy", "*", "-w", "%{http_code}", "-H", header, "-d", body]);
-        command.arg(format!("{}v1/{endpoint}", self.base_url));
+        // Flatcar's client doubles the slash.
+        let slash = if endpoint == "pre-reboot" { "/" } else { "" };
+        command.arg(format!("{}{slash}v1/{endpoint}", self.base_url));
         command
     }
 

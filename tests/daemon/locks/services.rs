@@ -251,6 +251,36 @@ fn a_drain_waits_for_jobs_and_moves_services_and_leadership() {
 }
 
 #[test]
+fn a_reboot_waits_until_services_work_elsewhere_and_jobs_have_ended() {
+    let site = Site::start();
+    let reboot = || site.run(0, "reboot begin --wait 0s");
+    let waits_for = |text: &str| {
+        let Output { status, stderr, .. } = reboot();
+        let said = String::from_utf8(stderr).unwrap();
+        assert!(status.code() == Some(4) && said.contains(text), "{said}");
+    };
+    let _alone = site.spawn(0, "elect alone -- sleep 1d");
+    let _first = site.serve(0, "units: [a]\nCHECK");
+    site.until("db", "running [n1] []");
+    site.sicken("n2");
+    let _second = site.serve(1, "units: [a]\nCHECK");
+    site.until("db", "running [n1] [n2]");
+    waits_for("n2 is sick");
+    site.until("db", "running [n1] [n2]");
+
+    fs::remove_file(site.path("n2.sick")).unwrap();
+    fs::write(site.path("job"), "until [ -e go ]; do sleep 0.05; done").unwrap();
+    let mut job = site.spawn(0, "once report --every 1s -- sh job");
+    site.until("report", "running [n1] []");
+    waits_for("job/report still runs");
+    assert_eq!(site.entry("db")["hosts"][0], "n2");
+    fs::write(site.path("go"), "").unwrap();
+    assert!(job.until_ended().success());
+    assert!(reboot().status.success(), "a service without another host stops with this one");
+    assert!(site.run(0, "once other --every 1s -- false").status.success(), "it must not start");
+}
+
+#[test]
 fn a_service_and_the_units_that_it_replaces_exclude_each_other() {
     let site = Site::start();
     for line in ["elect a", "lock db", "lock data"] {

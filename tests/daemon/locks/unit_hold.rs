@@ -101,7 +101,7 @@ fn unit_stops_before_its_lease_is_released_even_if_quorumctl_is_killed() {
     fixture.until_runs(1, 0);
     assert!(stop.until_ended().success());
     let history = &fixture.cluster.nodes[1].get("/v1/elections/e").json()["history"];
-    assert_eq!(history[0]["end"], "released", "{history}");
+    assert_eq!(history[0]["end"], "failed", "{history}");
     let mut again = Process::spawn(fixture.command(0).arg("unit-stop"));
     assert!(again.until_ended().success(), "a second `unit-stop` must do nothing");
 

@@ -5,6 +5,7 @@ pub mod hosts;
 mod hung_disk;
 pub mod messages;
 mod recoveries;
+mod unattended;
 
 use std::fs;
 use std::io::{Read, Write};

@@ -75,8 +75,7 @@ impl Upgrade {
     /// Waits for as long as other hosts upgrade, but only for `--wait` for anything else.
     async fn take_turn(&self, client: &Client) -> Result<(), Failure> {
         let (mut since, mut printed) = (Instant::now(), None);
-        let ask =
-            async || slots::ask(client, Some(UPGRADE), UPGRADE, self.wait + READY_WITHIN).await;
+        let ask = async || slots::ask(client, Some(UPGRADE), UPGRADE, self.wait * 2).await;
         while let Decision::Wait(obstacle) = retry_unavailable(self.wait, ask).await? {
             if let Obstacle::Taken(_) = obstacle {
                 let read = async || key(client).read().await;

@@ -1,0 +1,87 @@
+//! Tests what a playbook or cloud-init does: repeats `init` and `join`, shares a token, waits for
+//! the daemon, and runs `init` on a host that was reinstalled.
+
+use std::fs;
+use std::process::Output;
+
+use super::hosts::{Hosts, problem, said, until_problem};
+use crate::support::harness::{Node, Process, quorumctl, wait_until};
+
+fn run(node: &Node, line: &str) -> Output {
+    quorumctl(&node.socket).args(line.split(' ')).output().unwrap()
+}
+
+#[track_caller]
+fn expect(status: i32, output: &Output) -> String {
+    assert_eq!(output.status.code(), Some(status), "{}", said(output));
+    said(output)
+}
+
+#[test]
+fn set_up_can_be_repeated_and_one_token_admits_several_learners() {
+    let mut hosts = Hosts::init(&[]);
+    assert!(expect(0, &hosts.init_again(&["--if-missing"])).contains("nothing was changed"));
+    expect(1, &run(&hosts.nodes[0], "token create --hosts 2 --role voter"));
+    let token = hosts.token(0, &["--hosts", "2"]);
+    let [two, three, four] = ["web2", "web3", "web4"].map(|name| hosts.host(name));
+    for node in [two, three, two] {
+        expect(0, &hosts.join(node, &token, &["--if-missing"]));
+    }
+    expect(3, &hosts.join(two, &token, &[]));
+    hosts.join_must_fail(four, &token, &[], "used");
+
+    expect(5, &run(&hosts.nodes[two], "status --wait 0s"));
+    let mut waiting =
+        Process::spawn(quorumctl(&hosts.nodes[two].socket).args(["status", "--wait"]));
+    hosts.time(two);
+    hosts.nodes[two].run();
+    assert!(waiting.until_ended().success());
+    assert!(!expect(0, &run(&hosts.nodes[0], "status")).contains("differ"));
+    let doctor = said(&run(&hosts.nodes[0], "doctor"));
+    assert!(doctor.contains("only web1 has the key of the CA"), "{doctor}");
+}
+
+#[test]
+fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
+    let mut hosts = Hosts::init(&[]);
+    let second = hosts.join_new_host("web2", true);
+    hosts.join_new_host("web3", true);
+    let backup = hosts.nodes[second].home.join("backup").display().to_string();
+    expect(0, &run(&hosts.nodes[second], &format!("backup save {backup}")));
+    for remedy in ["undrain web1".to_owned(), format!("backup restore --yes {backup}")] {
+        let first = &mut hosts.nodes[0];
+        first.kill();
+        for folder in [&first.home.join("etc"), &first.data] {
+            fs::remove_dir_all(folder).unwrap();
+        }
+        expect(0, &hosts.init_again(&["--if-missing"]));
+        hosts.time(0);
+        hosts.nodes[0].run();
+        let (first, other) = (&hosts.nodes[0], &hosts.nodes[second]);
+        until_problem(first, "split_cluster", "token create --replace web1");
+        assert!(expect(5, &run(first, "lock l --wait 0s -- true")).contains("another CA"));
+        assert!(expect(4, &run(first, "elect e --wait 0s -- true")).contains("drained"));
+        until_problem(other, "peer_unreachable", "second cluster");
+        wait_until("the old cluster works", || {
+            run(other, "lock l -- true").status.success().then_some(())
+        });
+
+        expect(0, &run(first, &remedy));
+        expect(0, &run(first, "elect e -- true"));
+        assert!(expect(0, &run(first, "status")).contains("note: 127.0.0.1 has another CA"));
+        assert_eq!(problem(first, "split_cluster"), None);
+    }
+}
+
+#[test]
+fn a_rule_for_a_deleted_user_matches_nobody_and_is_reported() {
+    let mut hosts = Hosts::init(&[]);
+    let node = &mut hosts.nodes[0];
+    node.stop();
+    let rule = "access:\n  app: {user: no-such-user-here, uid: 4711, read: ['*']}\n";
+    fs::write(&node.config, fs::read_to_string(&node.config).unwrap() + rule).unwrap();
+    node.run();
+    node.until_ready();
+    until_problem(node, "access_unknown", "no user \"no-such-user-here\"");
+    expect(4, &run(node, "access check --uid 4711 read a"));
+}
