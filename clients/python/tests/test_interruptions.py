@@ -10,7 +10,7 @@ import warnings
 from collections.abc import Callable
 from types import FrameType
 
-from harness import Case, until
+from harness import Case, Node, until
 
 # The modules that own leases or connections. Any other code counts as one step of its caller.
 OWNERS = re.compile(r"quorumd\._(acquire|blocking|follower|guard|hold|http|own_lease|registration)")
@@ -72,6 +72,8 @@ class Interruptions(Case):
             with self.client.register(self.name, "", ttl=3600, info=self.name):
                 pass
 
+        # Hundreds of runs are faster on a cluster of one node.
+        self.client = self.other = Node("alone", "init").client
         stepper = Stepper()
         self.addCleanup(
             signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, stepper.handle)
