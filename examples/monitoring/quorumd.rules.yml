@@ -110,6 +110,17 @@ groups:
           summary: "{{ $labels.kind }}/{{ $labels.service }} has no host that could take over"
           runbook: docs/troubleshooting.md#quorumdservicenostandby
 
+      - alert: QuorumdAddressConflict
+        expr: >-
+          max by (job, kind, service) (quorumd_service_problem{problem="address_conflict"}
+          and on (job, instance) quorumd_ready == 1)
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: >-
+            Another machine answers for a virtual IP of {{ $labels.kind }}/{{ $labels.service }}
+          runbook: docs/troubleshooting.md#quorumdaddressconflict
+
       - alert: QuorumdServiceFailed
         expr: >-
           max by (job, kind, service) (quorumd_service_problem{problem="failed"}
