@@ -93,10 +93,6 @@ class Readme(Case):
         until(lambda: self.lines("handle") and self.other.lock_view("stock").waiters)
         self.until_all_work()
 
-        with self.node.down(signal.SIGTERM):
-            self.change()
-        self.until_all_work()
-
         with self.node.down(signal.SIGKILL):
             self.take_over()
             until(lambda: self.lines("configure")[-1].endswith("True"))
@@ -104,6 +100,8 @@ class Readme(Case):
 
         with stopped(self.node.process):
             self.take_over()
+        with self.node.down(signal.SIGTERM):  # A planned restart, while the recipes recover.
+            self.change()
         self.until_all_work()
 
         with contextlib.ExitStack() as pauses:
