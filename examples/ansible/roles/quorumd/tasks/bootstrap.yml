@@ -1,0 +1,37 @@
+# Bootstraps a cluster, but only with proof that there is none: two clusters would both run every
+# service. A host that does not respond proves nothing.
+
+- name: Look for the configuration, certificates or data of a node on every host
+  ansible.builtin.shell: >-
+    for file in /etc/quorumd/quorumd.yaml /etc/quorumd/tls/* /etc/quorumd/ca/* /var/lib/quorumd/raft.log;
+    do if [ -e "$file" ]; then echo "has $file"; exit; fi; done; echo empty
+  delegate_to: "{{ item }}"
+  loop: "{{ quorumd_voters + quorumd_learners }}"
+  register: quorumd_traces
+  ignore_unreachable: true
+  changed_when: false
+
+- name: Check that no cluster exists
+  ansible.builtin.assert:
+    that: quorumd_traces.results | map(attribute='stdout', default='') | unique == ['empty']
+    fail_msg: >-
+      {{ inventory_hostname }} cannot join, because no other voter responds, and does not bootstrap,
+      because a cluster may exist:
+      {% for host in quorumd_traces.results if host.stdout | default('') != 'empty' -%}
+      {{ host.item }} {{ host.stdout | default('is unreachable') }}{{ '.' if loop.last else ',' }}
+      {% endfor -%}
+      Start the voters and run the playbook again, or see docs/recovery.md.
+    quiet: true
+
+# Otherwise two runs at the same time, each with its own --limit, could both bootstrap.
+- name: Check that this host is the first voter
+  ansible.builtin.assert:
+    that: inventory_hostname == quorumd_voters[0]
+    fail_msg: "There is no cluster yet: run the playbook on {{ quorumd_voters[0] }} first."
+    quiet: true
+
+- name: Bootstrap the cluster
+  ansible.builtin.command: >-
+    quorumd init --cluster {{ quorumd_cluster | quote }} --name {{ inventory_hostname | quote }}
+    --listen {{ quorumd_listen | quote }} --advertise {{ quorumd_advertise | quote }}
+  changed_when: true
