@@ -1,0 +1,280 @@
+# The part of `scenario` that runs the role of examples/ansible. It reinstalls all machines, and
+# leaves a cluster of the current package.
+#
+# It upgrades from the package of the commit RELEASED: the file QUORUMD_RELEASED_DEB, or else one
+# that it builds once from the git history, below target/.
+
+RELEASED=138b8c2
+
+# Prints the path of the released package.
+released_package() {
+    local repository=$here/../.. source time
+    source=$repository/target/released-$RELEASED
+    if [ -z "${QUORUMD_RELEASED_DEB:-}" ] && [ ! -e "$source/target/quorumd.deb" ]; then
+        mkdir -p "$source"
+        git -C "$repository" archive "$RELEASED" | tar --extract --directory="$source" || return
+        # packaging/version would describe the repository around the extracted tree.
+        time=$(TZ=UTC git -C "$repository" log -1 --format=%cd --date=format-local:%Y%m%d.%H%M%S "$RELEASED")
+        QUORUMD_VERSION=0.1.0+$time.$RELEASED CARGO_TARGET_DIR=target \
+            "$source/packaging/build-deb" --profile dev >&2 || return
+    fi
+    readlink -ev "${QUORUMD_RELEASED_DEB:-$source/target/quorumd.deb}"
+}
+
+# Writes the inventory, and a replacement for ssh that enters a machine. The replacement records its
+# arguments, and fails as ssh does while the machine has the file `unreachable`.
+prepare_ansible() {
+    command -v ansible-playbook >/dev/null ||
+        { apt-get update -qq && apt-get install -qq -y --no-install-recommends ansible-core >/dev/null; }
+    mkdir -p "$RUN/ansible"
+    install /dev/stdin "$RUN/ansible/ssh" <<END
+#!/bin/bash
+RUN=$RUN
+$(declare -f inside)
+echo "\$*" >>"\$RUN/shared/arguments"
+name=\${*: -2:1}
+[ ! -e "\$RUN/\$name/unreachable" ] || { echo "ssh: \$name: No route to host" >&2 && exit 255; }
+inside "\$name" env -i HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin sh -c "\${*: -1}"
+END
+    printf '%s\n' '[quorumd_voters]' web1 web2 web3 '[all:vars]' "quorumd_deb=$PACKAGE" \
+        quorumd_cluster=blue ansible_python_interpreter=/usr/bin/python3 ansible_pipelining=true \
+        ansible_user=root "ansible_ssh_executable=$RUN/ansible/ssh" ansible_ssh_transfer_method=piped \
+        >"$RUN/ansible/voters.ini"
+}
+
+# play OPTION...: runs the playbook at its most verbose. Ansible refuses non-blocking descriptors.
+play() {
+    local status=0 inventories=("$RUN"/ansible/*.ini)
+    LC_ALL=C.UTF-8 ANSIBLE_HOME=$RUN/ansible/home ANSIBLE_SSH_ARGS=-C ANSIBLE_NOCOLOR=1 \
+        ansible-playbook -vvv "${inventories[@]/#/--inventory=}" "$@" \
+        "$here/../../examples/ansible/playbook.yml" </dev/null >"$RUN/ansible/last" 2>&1 || status=$?
+    cat "$RUN/ansible/last" >>"$RUN/ansible/log"
+    return $status
+}
+last_play() { grep -A 40 -E '^(fatal|failed|ERROR)' "$RUN/ansible/last" | tail -n 80 || recap; }
+recap() { sed -n '/^PLAY RECAP/,$p' "$RUN/ansible/last"; }
+play_succeeds() { play "$@" || failed "the playbook failed: $(last_play)"; }
+
+# play_fails TEXT OPTION...: fails unless the playbook fails with this text.
+play_fails() {
+    ! play "${@:2}" || failed "the playbook succeeded: $(recap)"
+    grep -qF -- "$1" "$RUN/ansible/last" || failed "the playbook did not say \"$1\": $(last_play)"
+}
+
+play_changes_nothing() {
+    local before
+    before=$(daemons_and_files)
+    play_succeeds
+    is "$(wc -w <<<"$MACHINES")" "recap | grep -c ' changed=0 '" || failed "changes: $(recap)"
+    is "$before" daemons_and_files || failed "a daemon was restarted, or a file was written"
+}
+daemons_and_files() {
+    on_all systemctl show --property=InvocationID quorumd.service
+    on_all find /etc/quorumd -type f ! -name '*.member' -printf '%p %C@\n'
+}
+
+discard_machine() {
+    power_off "$1"
+    umount "$RUN/$1/root"
+    rm -rf "${RUN:?}/$1"
+}
+
+# blank_machine NAME: boots a machine with an empty disk, in place of the one with this name.
+blank_machine() {
+    local other
+    [ ! -e "$RUN/$1/nspawn" ] || discard_machine "$1"
+    boot "$1" "$(number "$1")"
+    for other in web1 web2 web3 web4; do
+        echo "$NET.$(number "$other") $other"
+    done | inside "$1" tee -a /etc/hosts >/dev/null
+}
+
+# Records what the list of processes would show of `quorumd` and `quorumctl`.
+record_arguments() {
+    local program
+    for program in quorumd quorumctl; do
+        printf '%s\n' '#!/bin/sh' "[ -e /usr/bin/$program ] || exit 127" \
+            "echo \"$program \$*\" >>/shared/arguments" "exec /usr/bin/$program \"\$@\"" |
+            inside "$1" install /dev/stdin "/usr/local/bin/$program"
+    done
+}
+
+# json_of MACHINE EXPRESSION COMMAND...: prints a Python expression of `it`, the output of quorumctl.
+json_of() {
+    inside "$1" quorumctl "${@:3}" --output json |
+        /usr/bin/python3 -c "import json, sys; it = json.load(sys.stdin); print($2)"
+}
+member_roles() { json_of "$1" '*sorted(m["name"] + "=" + m["role"] for m in it["members"])' members; }
+key_holders() { json_of "$1" '*sorted(it["signers"])' ca status; }
+cluster_id() { json_of "$1" 'it["cluster_id"]' status; }
+installed_version() { inside "$1" dpkg-query --show --showformat='${Version}' quorumd; }
+has_no_node() { is "" "find $RUN/$1/etc $RUN/$1/lib -type f"; }
+
+role_bootstraps() {
+    local name
+    for name in $MACHINES; do
+        blank_machine "$name"
+        record_arguments "$name"
+    done
+    play_succeeds
+    is "web1=voter web2=voter web3=voter" "member_roles web3"
+    is "web1 web2" "key_holders web3"
+    inside web1 quorumctl doctor >&2
+    shown "the role installs three voters, two of which have the CA key, and doctor finds no problem"
+    play_changes_nothing
+    shown "a second run changes nothing"
+}
+
+role_adds_learner() {
+    blank_machine web4
+    record_arguments web4
+    printf '%s\n' '[quorumd_learners]' web4 >"$RUN/ansible/learners.ini"
+    play_fails 'must be an IP address with a port' --limit web4 --extra-vars 'quorumd_listen="a b"'
+    play_succeeds --limit web4
+    is "web1=voter web2=voter web3=voter web4=learner" "member_roles web4"
+    shown "a failed join shows its error, and the next run adds the host as a learner"
+}
+
+role_replaces_first_host() {
+    local cluster
+    cluster=$(cluster_id web1)
+    inside web1 quorumctl put before reinstall >/dev/null
+    journal web1 -o export >>"$RUN/ansible/journals"
+    blank_machine web1
+    record_arguments web1
+    touch "$RUN"/web{2,3,4}/unreachable
+    play_fails 'No route to host'
+    play_fails 'web2 is unreachable, web3 is unreachable, web4 is unreachable.' --limit web1
+    has_no_node web1
+    rm "$RUN"/web{2,3,4}/unreachable
+    MACHINES="web2 web3" on_all systemctl stop quorumd.socket quorumd.service
+    play_fails 'web2 has /etc/quorumd/quorumd.yaml'
+    has_no_node web1
+    shown "the reinstalled first host does not bootstrap while the others are unreachable or stopped"
+
+    MACHINES="web2 web3" on_all systemctl start quorumd.service
+    until_so 30 "web2 is ready" ready web2
+    play_succeeds
+    is "$cluster" "cluster_id web1"
+    is reinstall "inside web1 quorumctl get before"
+    is "web1=voter web2=voter web3=voter web4=learner" "member_roles web1"
+    is "web1 web2" "key_holders web1"
+    cmp "$RUN"/web{1,2}/etc/ca/ca.key
+    play_changes_nothing
+    shown "the role replaces the first host in the same cluster, and gives it the CA key again"
+}
+
+role_follows_rotation() {
+    local old
+    old=$(cat "$RUN/web1/etc/ca/ca.key")
+    inside web2 quorumctl ca rotate >/dev/null
+    play_succeeds --limit web1,web2
+    cmp "$RUN"/web{1,2}/etc/ca/ca.key
+    [ "$(cat "$RUN/web1/etc/ca/ca.key")" != "$old" ] || failed "the role has restored the old CA key"
+    is "web1 web2" "key_holders web3"
+    shown "after a rotation of the CA, the role replaces the old key with the new one"
+}
+
+role_keeps_secrets() {
+    local name records=("$RUN"/ansible/{log,journals} "$RUN/shared/arguments")
+    for name in $MACHINES; do journal "$name" -o export; done >>"$RUN/ansible/journals"
+    grep -q '^quorumd join ' "$RUN/shared/arguments"
+    grep -q '^MESSAGE=.*Invoked with ' "$RUN/ansible/journals"
+    # The role transfers the key as a tar archive in base64, which begins with the name of its folder.
+    ! grep -lF -e qd1.blue. -e 'PRIVATE KEY' -e "$(printf 'ca/\0\0\0' | base64)" "${records[@]}" ||
+        failed "a token or a key was recorded"
+    shown "no token or key is in Ansible's verbose output, in a journal or on a command line"
+}
+
+# Sets up a cluster of the released package by hand, with an elected service and a virtual IP.
+released_cluster() {
+    local name LIFE=1h
+    for name in $MACHINES; do
+        blank_machine "$name"
+        inside "$name" dpkg -i /shared/released.deb >"$RUN/$name/dpkg" 2>&1 ||
+            failed "dpkg on $name: $(cat "$RUN/$name/dpkg")"
+    done
+    differences
+    for name in $MACHINES; do
+        case $name in web1) first_node ;; *) join_cluster "$name" ;; esac
+        inside "$name" systemctl enable --quiet --now quorumd.service
+        until_so 30 "$name is ready" ready "$name"
+    done
+    until_so 20 "all three vote" is 3 voters
+    elect rollout
+    put_file /etc/quorumd/addresses/rollout.yaml "address: $NET.100/24" 'interface: eth0'
+    on_all systemctl enable --quiet --now quorumd-address@rollout
+    until_so 20 "one machine has the virtual IP" is 1 'owners | wc -l'
+}
+
+# Writes on every machine until /shared/enough exists, with a line for each write in /shared/writes.*.
+start_writers() {
+    rm -f "$RUN"/shared/{enough,writes.*}
+    on_all systemd-run --quiet --collect --unit=writer sh -c '
+        until [ -e /shared/enough ]; do
+            quorumctl put "load/$(uname -n)" "$(date +%T.%N)" >/dev/null && echo ok || echo failed
+            sleep 0.1
+        done >"/shared/writes.$(uname -n)" 2>&1'
+}
+
+# Ends the writers, and fails if a write has failed.
+no_failed_write() {
+    local name
+    for name in $MACHINES; do active "$name" writer; done
+    touch "$RUN/shared/enough"
+    until_so 30 "the writers have ended" is "" "holders writer"
+    for name in $MACHINES; do grep -qx ok "$RUN/shared/writes.$name"; done
+    ! grep -vx ok "$RUN"/shared/writes.* >&2 || failed "writes failed during the upgrade"
+}
+
+role_upgrades() {
+    local name released current owner
+    released=$(dpkg-deb --field "$RUN/shared/released.deb" Version)
+    current=$(dpkg-deb --field "$PACKAGE" Version)
+    released_cluster
+    owner=$(owners)
+    record_addresses
+    start_writers
+
+    echo 'lisen: ":7400"' >>"$RUN/web2/etc/quorumd.yaml"
+    play_fails lisen
+    is "$current" "installed_version web1"
+    is "$released" "installed_version web3"
+    for name in $MACHINES; do ready "$name" >/dev/null; done
+    shown "a typo in the configuration of web2 stops the upgrade before web3, and all daemons still run"
+
+    sed -i /^lisen/d "$RUN/web2/etc/quorumd.yaml"
+    play_succeeds
+    for name in $MACHINES; do
+        is "$current" "installed_version $name"
+        inside "$name" cmp /usr/bin/quorumd "/proc/$(property "$name" quorumd.service MainPID)/exe"
+    done
+    play_changes_nothing
+    no_failed_write
+    on_all systemctl stop addresses
+    ! grep -F "Deleted" "$RUN"/shared/addresses.* || failed "the upgrade removed an address"
+    is "$owner" owners
+    is 1 "starts rollout"
+    works rollout
+    is "web1 web2" "key_holders web3"
+    shown "the role upgrades from $RELEASED: none of $(cat "$RUN"/shared/writes.* | wc -l) writes failed, and neither the service nor the virtual IP moved"
+
+    on_all systemctl disable --quiet --now quorumd-address@rollout
+    on_all rm /etc/quorumd/addresses/rollout.yaml
+    retire rollout
+}
+
+ansible_role() {
+    local released
+    released=$(released_package)
+    cp "$released" "$RUN/shared/released.deb"
+    prepare_ansible
+    role_bootstraps
+    role_adds_learner
+    MACHINES="$MACHINES web4" role_replaces_first_host
+    role_follows_rotation
+    MACHINES="$MACHINES web4" role_keeps_secrets
+    discard_machine web4
+    rm "$RUN/ansible/learners.ini"
+    role_upgrades
+}
