@@ -40,6 +40,12 @@ moves() {
 # refused MACHINE COMMAND...: fails if `systemctl COMMAND...` succeeds.
 refused() { ! inside "$1" systemctl "${@:2}" 2>/dev/null || failed "not refused: $*"; }
 
+# skipped MACHINE COMMAND UNIT: fails unless `systemctl COMMAND UNIT` succeeds and starts nothing.
+skipped() {
+    inside "$1" systemctl "${@:2}"
+    is inactive "property $1 '$3' ActiveState" || failed "not skipped: $*"
+}
+
 short_times() { put_file "$1.service.d/test.conf" '[Service]' "Environment=TTL=${TTL}s PAUSE=1s"; }
 
 # elect NAME LINE...: runs a service with these further lines under an election. Sets `holder`, which
@@ -94,7 +100,7 @@ elections() {
     former=$holder
     inside "$holder" systemctl stop $unit
     moves backup "$unit is stopped"
-    refused "$former" start backup.service
+    skipped "$former" start backup.service
     retire backup
 }
 
@@ -118,9 +124,9 @@ strays() {
     local name=my-db@15-main
     put_file needs.service '[Unit]' "Requires=$name.service" '[Service]' ExecStart=/bin/true
     elect $name
-    refused web1 start $name
-    refused web1 restart $name
-    inside web1 systemctl start needs.service 2>/dev/null || true
+    skipped web1 start $name
+    skipped web1 restart $name
+    refused web1 start needs.service
     is 1 "starts $name"
     shown "$name starts on a waiting host neither by hand nor as a dependency"
     retire $name
@@ -131,10 +137,13 @@ strays() {
     inside web2 systemctl start quorumd-elect@$name
     until_so 10 "$name runs" works $name
     inside web1 systemctl start quorumd-elect@$name
-    refused web1 start $name
+    skipped web1 start $name
     shown "it is free after disable and daemon-reload, and tied again by an election that is started but not enabled"
 
-    MACHINES=web1 put_file $name.service.d/z.conf '[Unit]' AssertPathExists=
+    MACHINES=web1 put_file $name.service.d/z.conf '[Unit]' ConditionPathExists=
+    inside web1 systemctl daemon-reload
+    refused web1 start $name
+    MACHINES=web1 put_file $name.service.d/z.conf '[Unit]' {Assert,Condition}PathExists=
     inside web1 systemctl daemon-reload
     inside web1 systemctl start $name
     until_so 10 "web1 reports the start" says web1 quorumd-elect@$name "ran although"
@@ -209,6 +218,7 @@ reboots() {
         until_so 10 "$former waits" says "$former" quorumd-elect@web-server "runs on $holder"
     done
     is 3 "starts web-server"
+    ! active "$former" front || failed "front runs on $former without the service that it requires"
     shown "a host that boots starts neither the enabled service, nor one that requires it"
     on_all systemctl disable --quiet web-server front
     retire web-server
@@ -231,7 +241,7 @@ locks() {
     on_all timeout 20 systemctl enable --quiet --now quorumd-lock@data
     until_so 10 "one machine holds the lock" works user
     is "$holder" "holders quorumd-lock@data"
-    refused "$(other_than "$holder")" start user
+    skipped "$(other_than "$holder")" start user
     lease=$(inside "$holder" sed -n 's/QUORUMD_LEASE=//p' /run/quorumd-lock/data/environment)
     inside "$holder" quorumctl lease get "$lease" -o json | grep -F "\"ttl_ms\":${TTL}000," >/dev/null
     shown "enable --now returns on all; quorumd-lock@data is active only on $holder, with its TTL"
@@ -270,7 +280,8 @@ bound_units() {
     on_all systemctl enable --quiet --no-reload on-disk
     on_all systemctl enable --quiet --now quorumd-lock@$lock
     until_so 10 "one machine holds the lock" works on-disk
-    refused "$(other_than "$holder")" start job.service
+    skipped "$(other_than "$holder")" start job.service
+    refused "$(other_than "$holder")" start on-disk.service
 
     inside "$holder" systemctl restart quorumd-lock@$lock
     moves on-disk "the lock unit is restarted"
