@@ -1,11 +1,15 @@
 # The parts of `scenario` that follow the instructions in examples/, as the package installs them.
 
+# The examples name version 15, which Debian 12 has.
+pg_version() { ls "$TREE/usr/lib/postgresql"; }
+
 # follow EXAMPLE: adapts the example's files to each machine, and runs the commands of its README.
 follow() {
     local name
     for name in $MACHINES; do
         inside "$name" cp -r "/usr/share/doc/quorumd/examples/$1" /srv
         inside "$name" find "/srv/$1" -type f -exec sed -i \
+            -e "s/\b15\([-/ ]\(main\|bin\)\)/$(pg_version)\1/" -e \
             "s/web1/$name/; s/10\.0\.0\.1:/$NET.$(number "$name"):/; s/10\.0\.0\./$NET./" {} +
         inside "$name" env --chdir="/srv/$1" SYSTEMD_LOG_LEVEL=warning sh -ec \
             "$(inside "$name" sed -n '/^```sh/,/^```/{/^```/!p}' "/srv/$1/README.md")"
@@ -115,7 +119,7 @@ shared_disk() {
     shown "examples/active-passive: the mount, PostgreSQL and the address move from $former to $holder"
 
     former=$holder
-    inside "$former" systemctl kill --signal=STOP postgresql@15-main
+    inside "$former" systemctl kill --signal=STOP "postgresql@$(pg_version)-main"
     until_so 60 "the database leaves $former" primary_moved "$former"
     sql "$holder" "insert into orders values (3)"
     shown "PostgreSQL hangs on $former, and $holder takes over"
@@ -125,7 +129,7 @@ shared_disk() {
     shut_down "$former"
     until_so 20 "the database leaves $former" primary_moved "$former"
     boot_again "$former"
-    prints 'database system was shut down at' inside "$holder" tail -n 5 /var/log/postgresql/postgresql-15-main.log
+    prints 'database system was shut down at' inside "$holder" tail -n 5 "/var/log/postgresql/postgresql-$(pg_version)-main.log"
     shown "$former shuts down, and $holder starts the database without a crash recovery"
 
     former=$holder
@@ -138,7 +142,7 @@ shared_disk() {
     is "$holder" "holders $mount"
     shown "$former loses power, and $holder has all rows; $former does not mount the disk when it boots"
     end_service db
-    on_all rm -r /etc/systemd/system/{$mount,$mount.d,postgresql@15-main.service.d}
+    on_all rm -r /etc/systemd/system/{$mount,$mount.d,"postgresql@$(pg_version)-main.service.d"}
     on_all systemctl daemon-reload
 }
 
@@ -151,7 +155,7 @@ replicated() {
 postgresql() {
     local former standby
     on_all cp -p /etc/quorumd/quorumd.yaml /srv/without-patroni.yaml
-    on_all env LC_ALL=C pg_dropcluster --stop 15 main
+    on_all env LC_ALL=C pg_dropcluster --stop "$(pg_version)" main
     follow patroni
     until_so 90 "the primary answers" primary_moved nobody
     until_so 90 "two replicas follow" replicated

@@ -9,7 +9,11 @@
 PACKAGES=systemd,systemd-sysv,dbus,iproute2,curl,procps
 # For the examples and for benches/failover. Their services are disabled.
 PACKAGES+=,nginx,postgresql,patroni,python3-etcd,etcd-server,vip-manager,keepalived
-TREE=${QUORUMD_TREE:-/var/tmp/quorumd-tree-$(cksum <<<$PACKAGES | cut -d ' ' -f 1)}
+# What an administrator runs beside quorumd.
+PACKAGES+=,needrestart,network-manager
+# The Debian release of the machines.
+SUITE=${SUITE:-$(. /etc/os-release && echo "$VERSION_CODENAME")}
+TREE=${QUORUMD_TREE:-/var/tmp/quorumd-tree-$SUITE-$(cksum <<<$PACKAGES | cut -d ' ' -f 1)}
 NET=10.78.0
 # Several runs on one host differ in this part of their names.
 ID=${RUN##*.}
@@ -20,17 +24,17 @@ tree() {
     [ -e "$TREE/.done" ] && return
     rm -rf "$TREE"
     mkdir -p "$(dirname "$TREE")"
-    local suite source
-    suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
+    local source
     source=$(awk '/^URIs:/ {print $2; exit}' /etc/apt/sources.list.d/debian.sources)
     mmdebstrap --variant=minbase --mode=root --quiet --include=$PACKAGES \
-        --dpkgopt='path-exclude=/usr/share/locale/*' "$suite" "$TREE" "$source"
+        --dpkgopt='path-exclude=/usr/share/locale/*' "$SUITE" "$TREE" "$source"
     local unit
     for unit in console-getty apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer \
         fstrim.timer dpkg-db-backup.timer systemd-networkd-wait-online; do
         chroot "$TREE" systemctl mask "$unit" >/dev/null 2>&1 || true
     done
-    systemctl --root="$TREE" --quiet disable nginx postgresql patroni etcd vip-manager keepalived
+    systemctl --root="$TREE" --quiet disable nginx postgresql patroni etcd vip-manager keepalived \
+        NetworkManager systemd-networkd
     # Otherwise all machines would have the name of this host.
     rm -f "$TREE/etc/hostname"
     touch "$TREE/.done"
@@ -61,11 +65,13 @@ boot() {
         for group in "" systemd unified memory; do
             echo $$ >"/sys/fs/cgroup/$group/$1/cgroup.procs"
         done 2>/dev/null
+        # systemd 256 and later do not boot with cgroup v1, which nspawn would copy from the host.
+        [ "$4" = bookworm ] || export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
         exec systemd-nspawn --quiet --register=no --keep-unit --console=read-only --machine="$1" \
             --hostname="$0" --network-namespace-path="/run/netns/$1" --link-journal=no \
             --capability=CAP_NET_ADMIN --resolv-conf=off --timezone=off --bind="$2/lib:/var/lib/quorumd" \
             --bind="$2/etc:/etc/quorumd" --bind="$3/shared:/shared" -D "$2/root" --boot' \
-        "$name" "$space" "$dir" "$RUN" >"$dir/console" 2>&1 </dev/null &
+        "$name" "$space" "$dir" "$RUN" "$SUITE" >"$dir/console" 2>&1 </dev/null &
     echo $! >"$dir/nspawn"
     begun=$SECONDS
     until [ $((SECONDS - begun)) -gt 30 ]; do

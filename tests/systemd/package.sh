@@ -1,4 +1,5 @@
-# The parts of `scenario` that upgrade, remove and purge the package. `package` must be the last.
+# The parts of `scenario` that upgrade, remove and purge the package. `package` destroys the cluster,
+# so only `ansible_role`, which reinstalls the machines, may follow it.
 
 # Prints when the daemon of a machine last started and was ready, in microseconds since the boot of
 # the host, which all machines share.
@@ -34,13 +35,12 @@ package() {
         inside "$name" dpkg -i /shared/quorumd.deb >"$RUN/$name/dpkg" 2>&1 &
         upgrades="$upgrades $!"
     done
-    # shellcheck disable=SC2086
-    wait $upgrades
+    for name in $upgrades; do wait "$name" || failed "dpkg: $(cat "$RUN"/*/dpkg)"; done
     touch "$RUN/stop"
     wait "$writer"
     [ ! -s "$RUN/refused" ] || failed "writes failed: $(head -3 "$RUN/refused")"
     for name in $MACHINES; do
-        ! grep 'old version\|not ready' "$RUN/$name/dpkg" || failed "$name was not restarted"
+        ! grep 'not restarted\|has failed' "$RUN/$name/dpkg" || failed "$name was not restarted"
         [ "$(started "$name")" != "$(cat "$RUN/$name/started")" ] || failed "$name runs the old program"
     done
     for at in $(for name in $MACHINES; do started "$name"; done | sort -n); do
@@ -65,5 +65,6 @@ package() {
     inside "$holder" dpkg --purge quorumd >/dev/null 2>&1
     is "" "inside $holder find /var/lib/quorumd /etc/quorumd -type f"
     inside "$holder" test ! -e /var/lib/quorumd-backup
+    inside "$holder" test ! -e /etc/needrestart/conf.d/quorumd.conf
     shown "purging the package removes data, backups and configuration, also from mount points"
 }
