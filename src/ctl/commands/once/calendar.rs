@@ -1,4 +1,5 @@
-//! Calendar expressions as in `OnCalendar=` (systemd.time(7)), with whole seconds.
+//! Calendar expressions as in `OnCalendar=` (systemd.time(7)), with whole seconds, or as in
+//! crontab(5).
 
 use std::collections::BTreeSet;
 use std::iter::successors;
@@ -8,23 +9,27 @@ use std::str::FromStr;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 
-const SHORTHANDS: [(&[&str], &str); 8] = [
+use super::cron;
+
+const SHORTHANDS: [(&[&str], &str); 9] = [
     (&["minutely"], "*:*"),
-    (&["hourly"], "*:00"),
-    (&["daily"], "00:00"),
+    (&["hourly", "@hourly"], "*:00"),
+    (&["daily", "@daily", "@midnight"], "00:00"),
     (&["weekly"], "Mon"),
-    (&["monthly"], "*-01"),
+    (&["@weekly"], "Sun"),
+    (&["monthly", "@monthly"], "*-01"),
     (&["quarterly"], "01/3-01"),
     (&["semiannually", "semi-annually"], "01,07-01"),
-    (&["yearly", "annually"], "01-01"),
+    (&["yearly", "annually", "@yearly", "@annually"], "01-01"),
 ];
 const WEEKDAYS: [&str; 7] =
     ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 const FORM: &str = "write [WEEKDAYS] [[YEAR-]MONTH-DAY] [HOUR:MINUTE[:SECOND]] [ZONE], such as \
-                    \"Mon..Fri 02:30\" or \"*:0/15\"";
+                    \"Mon..Fri 02:30\" or \"*:0/15\", or five fields as for cron; for an interval, \
+                    use --every";
 
 /// The values that one part of a date or time may have.
-type Values = BTreeSet<i16>;
+pub(super) type Values = BTreeSet<i16>;
 
 /// A set of dates and times on a wall clock.
 #[derive(Clone, Debug)]
@@ -35,6 +40,8 @@ pub(crate) struct Calendar {
     months: Values,
     /// The last day of a month is also -1.
     days: Values,
+    /// True if a date needs only one of `weekdays` and `days`.
+    has_either_day: bool,
     hours: Values,
     minutes: Values,
     seconds: Values,
@@ -58,11 +65,16 @@ impl Calendar {
 
     fn has_date(&self, date: Date) -> bool {
         let has = |values: &Values, value: i8| values.contains(&value.into());
+        let weekday = has(&self.weekdays, date.weekday().to_monday_zero_offset());
+        let day =
+            has(&self.days, date.day()) || has(&self.days, date.day() - date.days_in_month() - 1);
         self.years.contains(&date.year())
             && has(&self.months, date.month())
-            && has(&self.weekdays, date.weekday().to_monday_zero_offset())
-            && (has(&self.days, date.day())
-                || has(&self.days, date.day() - date.days_in_month() - 1))
+            && if self.has_either_day { weekday || day } else { weekday && day }
+    }
+
+    pub(super) fn has_every_hour(&self) -> bool {
+        self.hours.len() == 24
     }
 
     fn latest_time(&self, limit: Time) -> Option<Time> {
@@ -84,10 +96,36 @@ impl FromStr for Calendar {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_name = |word: &str| word.starts_with(|first: char| first.is_ascii_alphabetic());
         let mut words: Vec<&str> = text.split_whitespace().collect();
-        let has_several = words.len() > 1;
-        let zone = words.pop_if(|last| has_several && is_name(last)).map(time_zone).transpose()?;
+        // The last of five fields is a weekday.
+        let may_have_zone = words.len() > 1 && words.len() != 5;
+        let zone = words.pop_if(|last| may_have_zone && is_name(last));
+        let calendar = match words[..].try_into() {
+            Ok(fields) => Self::from_cron(fields)?,
+            Err(_) => Self::from_systemd(words)?,
+        };
+        calendar.latest(DateTime::MAX).ok_or("there is no such date")?;
+        Ok(Self { zone: zone.map(time_zone).transpose()?, ..calendar })
+    }
+}
+
+impl Calendar {
+    fn from_cron([minutes, hours, days, months, weekdays]: [&str; 5]) -> Result<Self, String> {
+        let from_sunday = cron::values(weekdays, 0..=7, &cron::WEEKDAYS)?;
+        Ok(Self {
+            weekdays: from_sunday.into_iter().map(|day| (day + 6) % 7).collect(),
+            years: Part::Year.range().collect(),
+            months: cron::values(months, Part::Month.range(), &cron::MONTHS)?,
+            days: cron::values(days, Part::Day.range(), &[])?,
+            has_either_day: !days.starts_with('*') && !weekdays.starts_with('*'),
+            hours: cron::values(hours, Part::Hour.range(), &[])?,
+            minutes: cron::values(minutes, Part::Minute.range(), &[])?,
+            seconds: [0].into(),
+            zone: None,
+        })
+    }
+
+    fn from_systemd(mut words: Vec<&str>) -> Result<Self, String> {
         match &mut words[..] {
             [] => return Err(FORM.to_owned()),
             [word] => {
@@ -109,19 +147,22 @@ impl FromStr for Calendar {
         let (months, days) = date.rsplit_once(['-', '~']).ok_or(FORM)?;
         let (years, months) = months.split_once('-').unwrap_or(("*", months));
         let day = if date.contains('~') && days != "*" { Part::DayFromEnd } else { Part::Day };
-        let calendar = Self {
+        Ok(Self {
             weekdays,
             years: Part::Year.values(years)?,
             months: Part::Month.values(months)?,
             days: day.values(days)?,
+            has_either_day: false,
             hours: Part::Hour.values(hours)?,
             minutes: Part::Minute.values(minutes)?,
             seconds: Part::Second.values(seconds)?,
-            zone,
-        };
-        calendar.latest(DateTime::MAX).ok_or("there is no such date")?;
-        Ok(calendar)
+            zone: None,
+        })
     }
+}
+
+fn is_name(word: &str) -> bool {
+    word.starts_with(|first: char| first.is_ascii_alphabetic())
 }
 
 /// Finds a time zone by its name, such as `Europe/Berlin`.
@@ -216,6 +257,6 @@ impl Part {
     }
 }
 
-fn number(text: &str) -> Option<i16> {
+pub(super) fn number(text: &str) -> Option<i16> {
     text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
 }

@@ -34,11 +34,11 @@ fn expressions_mean_what_they_mean_to_systemd() {
         return;
     }
     let single = "minutely|hourly|Daily|weekly|monthly|quarterly|semiannually|yearly|annually|\
-        daily UTC|weekly Pacific/Auckland|02:30 Europe/Berlin|*:0/20 Europe/Berlin|\
+        daily UTC|weekly Pacific/Auckland|02:30 Europe/Berlin|1..4:0/20 Europe/Berlin|\
         hourly Asia/Kolkata|*:*:*|Wed, 17:48|mon-wed|*-02-29|30-1-1|2028/3-1-1|*-*~*|*-*~2..7/2|\
         |never|24:00|*:60|*:*/5|*:0/0|*:0/90|5..3:00|+1:00|1:2:3:4|12|*-13-01|*-02-30|*-*~29|\
         *~1-1|1969-1-1|2200-1-1|Fri..Mon|Mo|Mon,,Tue|1,:00|daily Mars/Olympus|daily 02:00|\
-        30 2 * * *|02:00 *-*-*|٢:00|99999999999:00";
+        02:00 *-*-*|٢:00|99999999999:00";
     let mut expressions: Vec<String> = single.split('|').map(str::to_owned).collect();
     for weekdays in ["", "Sunday,tue..Thu "] {
         for date in ["", "*-*-31 ", "2..11/3-1,15 ", "*-02~03 ", "*~07/2 ", "2028..2030-*-5/10 "] {
@@ -63,5 +63,39 @@ fn expressions_mean_what_they_mean_to_systemd() {
                 assert_eq!(last_due(*time), previous, "{text:?}");
             }
         }
+    }
+}
+
+#[test]
+fn five_fields_mean_what_they_mean_to_cron() {
+    let last_dues = |texts: &str| {
+        let schedule =
+            Schedule::Calendars(texts.split('|').map(|it| it.parse().unwrap()).collect());
+        let times = (0..2_000).map(|step| utc(BASE) + (step * 317).minutes());
+        times.map(|now| schedule.last_due(now, &TimeZone::UTC)).collect::<Vec<_>>()
+    };
+    for (cron, systemd) in [
+        ("15 4 * * SUN", "Sun 04:15"),
+        ("0 8 * * mon-fri", "Mon..Fri 08:00"),
+        ("0 0 * * fri-sun,1", "Mon,Fri..Sun"),
+        ("0 0 * * 0,7", "Sun"),
+        ("*/20 8-17/3 * jan,6-8 * Asia/Tokyo", "01,06..08-* 8..17/3:0/20 Asia/Tokyo"),
+        ("30 2 1,15 * 5", "*-1,15 02:30|Fri 02:30"),
+        ("0 0 */2 * 1", "Mon *-1/2"),
+        ("@weekly", "Sun"),
+    ] {
+        assert!(last_dues(cron) == last_dues(systemd), "{cron}");
+    }
+    for (text, wanted) in [
+        ("60 * * * *", "from 0 to 59"),
+        ("*/90 * * * *", "from 0 to 59"),
+        ("*/0 * * * *", "from 0 to 59"),
+        ("0 0 * * fri-mon", "from 0 to 7"),
+        ("0 0 30 2 *", "no such date"),
+        ("0 0 0 * * *", "five fields"),
+        ("10 minutes", "--every"),
+    ] {
+        let error = text.parse::<Calendar>().unwrap_err();
+        assert!(error.contains(wanted), "{text}: {error}");
     }
 }

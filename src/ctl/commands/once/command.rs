@@ -39,7 +39,7 @@ pub(crate) struct Once {
     /// The job is due at this interval; 1d: at midnight, 7d: on Mondays
     #[arg(long, value_name = "DURATION", value_parser = interval)]
     every: Option<Duration>,
-    /// The job is due at these times, written as for OnCalendar= of systemd; can be repeated
+    /// The job is due at these times, written as for cron or for OnCalendar=; can be repeated
     #[arg(long, alias = "on-calendar", value_name = "EXPRESSION")]
     calendar: Vec<Calendar>,
     /// The job is due at the times in OnCalendar= of this systemd timer

@@ -108,7 +108,7 @@ impl Job<'_> {
             return Ok(Some(pause));
         }
         let runs = self.key.read().await?;
-        let Some(due) = self.schedule.last_due(called, &self.zone(&runs)?) else {
+        let Some(due) = self.owed(called, &runs, &self.zone(&runs)?) else {
             return Ok(Some("the job has not been due yet".to_owned()));
         };
         if let Some(Run { due, node, .. }) = runs.final_run(due, called, self.guarantee) {
@@ -167,7 +167,7 @@ impl Job<'_> {
             }
             let zone = self.zone(runs)?;
             // `called` is the later one if the clock was corrected during the wait.
-            let dues = [called.min(started), started].map(|at| self.schedule.last_due(at, &zone));
+            let dues = [called.min(started), started].map(|at| self.owed(at, runs, &zone));
             let [Some(started_for), Some(due)] = dues else { return Ok(None) };
             let written_in = runs.store.filter(|old| !is_kept || old.cluster != store.cluster);
             let forgotten_until = written_in.and_then(|old| forgotten_until(old, store, &lock));
@@ -211,6 +211,12 @@ impl Job<'_> {
             )),
             _ => Ok(()),
         }
+    }
+
+    fn owed(&self, now: Timestamp, runs: &Runs, zone: &TimeZone) -> Option<Timestamp> {
+        let last_zone = runs.time_zone.as_deref().and_then(|name| time_zone(name).ok());
+        let last = runs.runs.first().map(|run| (run.due, last_zone.as_ref().unwrap_or(zone)));
+        self.schedule.owed(now, zone, last)
     }
 
     pub(super) fn zone(&self, runs: &Runs) -> Result<TimeZone, Failure> {

@@ -8,6 +8,7 @@
 
 mod calendar;
 mod command;
+mod cron;
 mod history;
 mod job;
 mod listed;

@@ -1,7 +1,7 @@
 //! When a job was last due, also in the nights in which the clocks change.
 //!
-//! A time that a wall clock shows twice is due the first time. A time that it skips is due at the
-//! moment of the jump, which is when cron starts such a job.
+//! A time that a wall clock shows twice is due the first time, and both times if the job runs in
+//! every hour. A time that it skips is due at the moment of the jump. cron does the same.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use super::calendar::Calendar;
 /// Intervals count from here. It is a Monday, so that `7d` is a week of the calendar.
 const ORIGIN: DateTime = date(1970, 1, 5).at(0, 0, 0, 0);
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
+const SHORTEST_DAY: SignedDuration = SignedDuration::from_hours(22);
 /// A job may be one interval late before it is overdue, within these bounds.
 const SLACK_MIN: SignedDuration = SignedDuration::from_secs(5);
 const SLACK_MAX: SignedDuration = SignedDuration::from_mins(15);
@@ -32,7 +33,8 @@ impl Schedule {
             Self::Calendars(calendars) => {
                 let last_due = |calendar: &Calendar| {
                     let zone = calendar.zone.as_ref().unwrap_or(zone);
-                    first_reached(calendar.latest(highest_shown(now, zone)?)?, zone)
+                    let first = first_reached(calendar.latest(highest_shown(now, zone)?)?, zone);
+                    first.max(repeated(calendar, now, zone))
                 };
                 calendars.iter().filter_map(last_due).max()
             }
@@ -44,6 +46,28 @@ impl Schedule {
                 first_reached(round_down(highest_shown(now, zone)?, *interval)?, zone)
             }
         }
+    }
+
+    /// Returns the due time for which a job must have run at `now`. After an edit of the schedule,
+    /// that is its `last` one if the new one only moves it: within the same day, or for a more
+    /// frequent job, by less than half an interval.
+    pub(super) fn owed(
+        &self,
+        now: Timestamp,
+        zone: &TimeZone,
+        last: Option<(Timestamp, &TimeZone)>,
+    ) -> Option<Timestamp> {
+        let due = self.last_due(now, zone)?;
+        let is_from_another_schedule = |last| last < due && self.last_due(last, zone) != Some(last);
+        let Some((last, last_zone)) = last.filter(|(it, _)| is_from_another_schedule(*it)) else {
+            return Some(due);
+        };
+        let interval = self.last_due(due - SECOND, zone).map(|before| due.duration_since(before));
+        let is_moved = match interval {
+            Some(interval) if interval < SHORTEST_DAY => due.duration_since(last) < interval / 2,
+            _ => zone.to_datetime(due).date() <= last_zone.to_datetime(last).date(),
+        };
+        Some(if is_moved { last } else { due })
     }
 
     /// Returns the first due time after `now`, to the second, unless it is years away.
@@ -82,6 +106,14 @@ fn round_down(time: DateTime, interval: Duration) -> Option<DateTime> {
     ORIGIN.checked_add(SignedDuration::from_secs(seconds - excess)).ok()
 }
 
+/// Returns the latest due time in the second pass of a repeated hour, for a job of every hour.
+fn repeated(calendar: &Calendar, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+    let time = calendar.has_every_hour().then(|| calendar.latest(zone.to_datetime(now)))??;
+    let moments = zone.to_ambiguous_timestamp(time);
+    let is_repeated = matches!(moments.offset(), AmbiguousOffset::Fold { .. });
+    moments.later().ok().filter(|later| is_repeated && *later <= now)
+}
+
 /// Returns the highest time that the wall clock has shown until `now`.
 fn highest_shown(now: Timestamp, zone: &TimeZone) -> Option<DateTime> {
     let shown = zone.to_datetime(now);
@@ -106,6 +138,46 @@ fn first_reached(time: DateTime, zone: &TimeZone) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn at(time: &str) -> Timestamp {
+        format!("2027-10-{time}:00Z").parse().unwrap()
+    }
+
+    fn calendar(text: &str) -> Schedule {
+        Schedule::Calendars(vec![text.parse().unwrap()])
+    }
+
+    #[test]
+    fn only_a_job_of_every_hour_runs_again_in_the_repeated_hour() {
+        let berlin = TimeZone::get("Europe/Berlin").unwrap();
+        for (text, now, wanted) in [
+            ("minutely", "31T01:10", "31T01:10"),
+            ("30 * * * *", "31T00:40", "31T00:30"),
+            ("30 * * * *", "31T01:10", "31T00:30"),
+            ("30 * * * *", "31T02:10", "31T01:30"),
+            ("30 2 * * *", "31T02:10", "31T00:30"),
+        ] {
+            assert_eq!(calendar(text).last_due(at(now), &berlin), Some(at(wanted)), "{text} {now}");
+        }
+    }
+
+    #[test]
+    fn an_edit_of_the_schedule_neither_repeats_nor_drops_a_run() {
+        for (text, zone, now, wanted) in [
+            ("20:00", "UTC", "05T21:00", "05T02:30"),
+            ("20:00", "UTC", "06T21:00", "06T20:00"),
+            ("01:00", "UTC", "06T01:00", "06T01:00"),
+            ("02:30", "America/New_York", "05T07:00", "05T02:30"),
+            ("02:30", "Asia/Tokyo", "05T18:00", "05T17:30"),
+            ("02,04:30", "UTC", "05T04:30", "05T04:30"),
+            ("*:40", "UTC", "05T02:41", "05T02:30"),
+            ("*:40", "UTC", "05T03:41", "05T03:40"),
+        ] {
+            let (zone, last) = (TimeZone::get(zone).unwrap(), (at("05T02:30"), &TimeZone::UTC));
+            let owed = calendar(text).owed(at(now), &zone, Some(last));
+            assert_eq!(owed, Some(at(wanted)), "{text} {now}");
+        }
+    }
 
     #[test]
     fn a_job_is_overdue_a_little_after_its_next_usual_start() {
