@@ -1721,11 +1721,11 @@ components:
   headers:
     Quorumd-Revision:
       description: The store's revision that the answer reflects.
-      schema: {type: integer}
+      schema: {type: integer, format: int64}
       example: 42
     Quorumd-Epoch:
       description: The epoch that the revision belongs to. A restored backup starts a new epoch.
-      schema: {type: integer}
+      schema: {type: integer, format: int64}
       example: 1
     ETag:
       description: The revision that last changed the key, in double quotes.
@@ -1733,15 +1733,15 @@ components:
       example: '"42"'
     Quorumd-Create-Revision:
       description: The revision that created the key.
-      schema: {type: integer}
+      schema: {type: integer, format: int64}
       example: 12
     Quorumd-Mod-Revision:
       description: The revision that last changed the key.
-      schema: {type: integer}
+      schema: {type: integer, format: int64}
       example: 42
     Quorumd-Version:
       description: Number of writes since the key was created.
-      schema: {type: integer}
+      schema: {type: integer, format: int64}
       example: 3
     Quorumd-Lease:
       description: The lease that the key is attached to. Absent if there is none.
@@ -1753,7 +1753,7 @@ components:
       example: no-store
     Retry-After:
       description: Seconds to wait before the next attempt. Only with status 429 and 503.
-      schema: {type: integer}
+      schema: {type: integer, format: int64}
       example: 1
     Allow:
       description: The methods of the path. Only with status 405.
@@ -1774,6 +1774,7 @@ components:
     Number:
       description: "A revision, a token or another number: decimal digits only."
       type: integer
+      format: int64
       minimum: 0
       maximum: 18446744073709551615
       examples: [42]
@@ -1806,11 +1807,11 @@ components:
       - {"right":"admin"}
       properties:
         cgroup: {"description":"The control group of that user's process.","type":["string","null"]}
-        gids: {"description":"The ids of all groups of that user's process.","items":{"maximum":4294967295,"minimum":0,"type":"integer"},"type":"array"}
+        gids: {"description":"The ids of all groups of that user's process.","items":{"format":"int64","maximum":4294967295,"minimum":0,"type":"integer"},"type":"array"}
         name: {"description":"The name of the key, lock or election. Absent for `admin`.","type":["string","null"]}
         prefix: {"description":"With `read` or `write`: check all keys that begin with `name`.","type":"boolean"}
         right: {"$ref":"#/components/schemas/AccessRight","description":"The right to check."}
-        uid: {"description":"The id of the user to check. Default: the caller.","maximum":4294967295,"minimum":0,"type":["integer","null"]}
+        uid: {"description":"The id of the user to check. Default: the caller.","format":"int64","maximum":4294967295,"minimum":0,"type":["integer","null"]}
         unit: {"description":"The systemd unit of that user's process. Default: the unit that `cgroup` names.","type":["string","null"]}
       required: ["right"]
       type: "object"
@@ -1831,11 +1832,11 @@ components:
         admin: {"description":"True if the process may administer the cluster.","type":"boolean"}
         campaign: {"description":"Patterns for elections in which the process may take part.","items":{"type":"string"},"type":"array"}
         cgroup: {"description":"A control group. The process must be in it or below it.","type":"string"}
-        gids: {"description":"Ids of groups. The process must be in all of them.","items":{"type":"integer"},"type":"array"}
+        gids: {"description":"Ids of groups. The process must be in all of them.","items":{"format":"int64","type":"integer"},"type":"array"}
         lock: {"description":"Patterns for locks and barriers that the process may use.","items":{"type":"string"},"type":"array"}
         name: {"description":"The name of the rule.","type":"string"}
         read: {"description":"Patterns for keys that the process may read.","items":{"type":"string"},"type":"array"}
-        uids: {"description":"Ranges of user ids, each with its first and last id. The user must be in all of these ranges.","items":{"maxItems":2,"minItems":2,"prefixItems":[{"type":"integer"},{"type":"integer"}],"type":"array"},"type":"array"}
+        uids: {"description":"Ranges of user ids, each with its first and last id. The user must be in all of these ranges.","items":{"maxItems":2,"minItems":2,"prefixItems":[{"format":"int64","type":"integer"},{"format":"int64","type":"integer"}],"type":"array"},"type":"array"}
         unit: {"description":"A pattern for the systemd unit of the process.","type":"string"}
         write: {"description":"Patterns for keys that the process may write.","items":{"type":"string"},"type":"array"}
       required: ["name","admin"]
@@ -1844,8 +1845,8 @@ components:
       description: "The properties of a process that access rules look at."
       properties:
         cgroup: {"description":"The control group of the process. Null if unknown.","type":["string","null"]}
-        gids: {"description":"The ids of all groups of the process.","items":{"type":"integer"},"type":"array"}
-        uid: {"description":"The id of the user.","type":"integer"}
+        gids: {"description":"The ids of all groups of the process.","items":{"format":"int64","type":"integer"},"type":"array"}
+        uid: {"description":"The id of the user.","format":"int64","type":"integer"}
         unit: {"description":"The systemd unit of the process. Null if it has none.","type":["string","null"]}
       required: ["uid","gids","cgroup","unit"]
       type: "object"
@@ -1860,8 +1861,8 @@ components:
         info: {"description":"A description for people, which others can read.","type":["string","null"]}
         lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The id of an existing lease under which to hold the lock. Default: a new lease, which `ttl`, `bind` and `pid` describe."}
         mode: {"anyOf":[{"$ref":"#/components/schemas/Mode"},{"type":"null"}],"description":"The mode in which to hold the lock. Default: `exclusive`."}
-        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","maximum":4294967295,"minimum":0,"type":["integer","null"]}
-        slots: {"description":"Number of holders that the lock can have at once. All callers must pass the same number. Default: 1.","maximum":10000,"minimum":1,"type":["integer","null"]}
+        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","format":"int64","maximum":4294967295,"minimum":0,"type":["integer","null"]}
+        slots: {"description":"Number of holders that the lock can have at once. All callers must pass the same number. Default: 1.","format":"int64","maximum":10000,"minimum":1,"type":["integer","null"]}
         ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live of the new lease, from `1s` to `24h`. Default: `10s`."}
         wait: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The longest time to wait for the lock; `0s` does not wait. Default: no limit."}
       type: "object"
@@ -1879,8 +1880,8 @@ components:
       examples:
       - {"place":57,"revision":61}
       properties:
-        place: {"description":"The place that was removed.","type":"integer"}
-        revision: {"description":"The store's revision after the removal.","type":"integer"}
+        place: {"description":"The place that was removed.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision after the removal.","format":"int64","type":"integer"}
       required: ["place","revision"]
       type: "object"
     BarrierMessage:
@@ -1907,19 +1908,19 @@ components:
         type: "object"
       - description: "All participants have arrived, and the barrier has opened for all of them. This is the last message."
         properties:
-          count: {"description":"Number of participants that the barrier released.","type":"integer"}
-          place: {"description":"The place that this participant had in the queue.","type":"integer"}
+          count: {"description":"Number of participants that the barrier released.","format":"int64","type":"integer"}
+          place: {"description":"The place that this participant had in the queue.","format":"int64","type":"integer"}
           state: {"const":"ready","type":"string"}
-          token: {"description":"The number of this opening. It is the same for all participants that the barrier released together, and greater for each later opening.","type":"integer"}
+          token: {"description":"The number of this opening. It is the same for all participants that the barrier released together, and greater for each later opening.","format":"int64","type":"integer"}
         required: ["state","token","count","place"]
         title: "ready"
         type: "object"
       - description: "The barrier waits for more participants."
         properties:
-          count: {"description":"Number of participants that the barrier waits for.","type":"integer"}
+          count: {"description":"Number of participants that the barrier waits for.","format":"int64","type":"integer"}
           lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
-          place: {"description":"The place of this participant in the queue. A request can remove the participant by this number.","type":"integer"}
-          present: {"description":"Number of participants that have arrived, including this one.","type":"integer"}
+          place: {"description":"The place of this participant in the queue. A request can remove the participant by this number.","format":"int64","type":"integer"}
+          present: {"description":"Number of participants that have arrived, including this one.","format":"int64","type":"integer"}
           state: {"const":"waiting","type":"string"}
         required: ["state","present","count","place","lease"]
         title: "waiting"
@@ -1930,13 +1931,13 @@ components:
       - {"count":3,"lease":"1f","name":"start","place":57,"revision":60,"token":60}
       - {"count":3,"lease":"20","name_base64":"/w==","place":58,"revision":61,"token":61}
       properties:
-        count: {"description":"Number of participants that the barrier released.","type":"integer"}
+        count: {"description":"Number of participants that the barrier released.","format":"int64","type":"integer"}
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
         name: {"description":"The name of the barrier.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        place: {"description":"The place of this participant. It stays in the queue until it is removed or its lease ends.","type":"integer"}
-        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
-        token: {"description":"The number of this opening. It is the same for all participants that the barrier released together, and greater for each later opening.","type":"integer"}
+        place: {"description":"The place of this participant. It stays in the queue until it is removed or its lease ends.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
+        token: {"description":"The number of this opening. It is the same for all participants that the barrier released together, and greater for each later opening.","format":"int64","type":"integer"}
       required: ["token","count","place","lease","revision"]
       type: "object"
     BarrierRequest:
@@ -1947,10 +1948,10 @@ components:
       - {"count":3,"lease":"1f"}
       properties:
         bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`."}
-        count: {"description":"Number of participants that the barrier waits for, from 1 to 1000. All participants must pass the same number.","maximum":1000,"minimum":1,"type":"integer"}
+        count: {"description":"Number of participants that the barrier waits for, from 1 to 1000. All participants must pass the same number.","format":"int64","maximum":1000,"minimum":1,"type":"integer"}
         info: {"description":"A description for people, which others can read.","type":["string","null"]}
         lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The id of an existing lease under which to wait. Default: a new lease, which `ttl`, `bind`, `pid` and `info` describe."}
-        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","maximum":4294967295,"minimum":0,"type":["integer","null"]}
+        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","format":"int64","maximum":4294967295,"minimum":0,"type":["integer","null"]}
         ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live of the new lease, from `1s` to `24h`. Default: `10s`."}
         wait: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The longest time to wait for the other participants. With `0s`, the caller takes part only if it is the last one. Default: no limit."}
       required: ["count"]
@@ -1961,11 +1962,11 @@ components:
       - {"count":3,"name":"start","ready":[],"revision":57,"waiting":[{"info":"","lease":"1f","node":"n1","pid":4711,"token":57,"uid":1000}]}
       - {"count":null,"name_base64":"/w==","ready":[],"revision":57,"waiting":[]}
       properties:
-        count: {"description":"Number of participants that the barrier waits for. Null if it has no participants.","type":["integer","null"]}
+        count: {"description":"Number of participants that the barrier waits for. Null if it has no participants.","format":"int64","type":["integer","null"]}
         name: {"description":"The name of the barrier.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
         ready: {"description":"The participants that the barrier has released and that have not left yet.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
-        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
         waiting: {"description":"The participants that wait, in order of arrival. The `token` of each is its place.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
       required: ["count","waiting","ready","revision"]
       type: "object"
@@ -1976,7 +1977,7 @@ components:
       properties:
         barriers: {"description":"The barriers of this page that have participants, in order of their names.","items":{"$ref":"#/components/schemas/BarrierView"},"type":"array"}
         more: {"description":"True if more barriers follow after the last one of this page.","type":"boolean"}
-        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
       required: ["barriers","more","revision"]
       type: "object"
     Bind:
@@ -2014,7 +2015,7 @@ components:
       properties:
         issuer: {"description":"The pin (hash of the public key) of the authority that signed the certificate. Absent if the member has not reported it.","type":"string"}
         name: {"description":"The name of the member.","type":"string"}
-        not_after_ms: {"description":"The time at which the certificate expires, in milliseconds since 1970. Absent if the member has not reported it.","type":"integer"}
+        not_after_ms: {"description":"The time at which the certificate expires, in milliseconds since 1970. Absent if the member has not reported it.","format":"int64","type":"integer"}
         waits: {"description":"True if the current phase of the rotation waits for this member.","type":"boolean"}
       required: ["name","waits"]
       type: "object"
@@ -2037,7 +2038,7 @@ components:
         bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`."}
         info: {"description":"A description for people, which others can read.","type":["string","null"]}
         lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The id of an existing lease under which to campaign. Default: a new lease, which `ttl`, `bind`, `pid` and `info` describe."}
-        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","maximum":4294967295,"minimum":0,"type":["integer","null"]}
+        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","format":"int64","maximum":4294967295,"minimum":0,"type":["integer","null"]}
         ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live of the new lease, from `1s` to `24h`. Default: `10s`."}
         value: {"description":"The value that the candidate publishes. Default: empty.","type":"string"}
         value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
@@ -2072,7 +2073,7 @@ components:
     CertificateView:
       description: "A certificate that a node uses."
       properties:
-        not_after_ms: {"description":"When the certificate expires, in milliseconds since 1970.","type":"integer"}
+        not_after_ms: {"description":"When the certificate expires, in milliseconds since 1970.","format":"int64","type":"integer"}
         own: {"description":"True for the certificate of the node, false for the certificate of a trusted authority.","type":"boolean"}
         subject: {"description":"The subject of the certificate.","type":"string"}
       required: ["own","subject","not_after_ms"]
@@ -2082,7 +2083,7 @@ components:
       examples:
       - {"index":14,"learners":{},"voters":{"n1":"4be1f0c27d3a9e55"},"warnings":[]}
       properties:
-        index: {"description":"The log index of the entry that set the new members.","type":"integer"}
+        index: {"description":"The log index of the entry that set the new members.","format":"int64","type":"integer"}
         learners: {"additionalProperties":{"$ref":"#/components/schemas/Incarnation"},"description":"The incarnation of each learner, by name.","type":"object"}
         voters: {"additionalProperties":{"$ref":"#/components/schemas/Incarnation"},"description":"The incarnation of each voter, by name.","type":"object"}
         warnings: {"description":"Advice for the operator, such as to use an odd number of voters.","items":{"type":"string"},"type":"array"}
@@ -2109,7 +2110,7 @@ components:
       description: "One member in the answer to `GET /v1/cluster`."
       properties:
         address: {"description":"The address at which other members connect to this one: `host:port`.","type":"string"}
-        clock_difference_ms: {"description":"How far the clock of the member is ahead of the clock of the node that asked, in milliseconds. Negative if it is behind. 0 if the difference is not longer than the request.","type":"integer"}
+        clock_difference_ms: {"description":"How far the clock of the member is ahead of the clock of the node that asked, in milliseconds. Negative if it is behind. 0 if the difference is not longer than the request.","format":"int64","type":"integer"}
         error: {"description":"The reason why the member did not answer. Null if it answered.","type":["string","null"]}
         name: {"description":"The name of the member.","type":"string"}
         role: {"$ref":"#/components/schemas/MemberRole","description":"The role of the member."}
@@ -2149,8 +2150,8 @@ components:
       examples:
       - {"compact_revision":40,"revision":43}
       properties:
-        compact_revision: {"description":"The oldest revision that can still be read.","type":"integer"}
-        revision: {"description":"The store's newest revision.","type":"integer"}
+        compact_revision: {"description":"The oldest revision that can still be read.","format":"int64","type":"integer"}
+        revision: {"description":"The store's newest revision.","format":"int64","type":"integer"}
       required: ["compact_revision","revision"]
       type: "object"
     CompactRequest:
@@ -2159,7 +2160,7 @@ components:
       examples:
       - {"revision":40}
       properties:
-        revision: {"description":"The oldest revision that stays readable. The history before it is deleted.","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+        revision: {"description":"The oldest revision that stays readable. The history before it is deleted.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}
       required: ["revision"]
       type: "object"
     Compare:
@@ -2174,7 +2175,7 @@ components:
         key: {"description":"The key whose field is compared.","type":"string"}
         key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
         op: {"$ref":"#/components/schemas/CompareOp","description":"The comparison operator."}
-        value: {"anyOf":[{"type":"string"},{"description":"A JSON number.","maximum":18446744073709551615,"minimum":0,"type":"integer"}],"description":"The right operand: a number for revisions and `version`, an id as a string for `lease`, and a string or `value_base64` for `value`."}
+        value: {"anyOf":[{"type":"string"},{"description":"A JSON number.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}],"description":"The right operand: a number for revisions and `version`, an id as a string for `lease`, and a string or `value_base64` for `value`."}
         value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
       required: ["field","op"]
       type: "object"
@@ -2193,8 +2194,8 @@ components:
       examples:
       - {"deleted":1,"revision":43}
       properties:
-        deleted: {"description":"Number of keys that were deleted.","type":"integer"}
-        revision: {"description":"The store's revision after the deletion.","type":"integer"}
+        deleted: {"description":"Number of keys that were deleted.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision after the deletion.","format":"int64","type":"integer"}
       required: ["deleted","revision"]
       type: "object"
     DurationText:
@@ -2221,14 +2222,14 @@ components:
       - description: "The leader, or the value that it publishes, has changed. The first message is the present leader."
         properties:
           leader: {"anyOf":[{"$ref":"#/components/schemas/Place"},{"type":"null"}],"description":"The place of the leader, with the value that it publishes. Null if there is no leader."}
-          revision: {"description":"The store's revision that this message reflects.","type":"integer"}
+          revision: {"description":"The store's revision that this message reflects.","format":"int64","type":"integer"}
           type: {"const":"leader","type":"string"}
         required: ["type","leader","revision"]
         title: "leader"
         type: "object"
       - description: "Nothing has changed. The message shows that the stream is alive."
         properties:
-          revision: {"description":"The revision up to which the stream is complete.","type":"integer"}
+          revision: {"description":"The revision up to which the stream is complete.","format":"int64","type":"integer"}
           type: {"const":"progress","type":"string"}
         required: ["type","revision"]
         title: "progress"
@@ -2244,7 +2245,7 @@ components:
         leader: {"anyOf":[{"$ref":"#/components/schemas/Place"},{"type":"null"}],"description":"The place of the leader, with the value that it publishes. Null if there is no leader."}
         name: {"description":"The name of the election.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
       required: ["leader","candidates","revision"]
       type: "object"
     ElectionsAnswer:
@@ -2254,7 +2255,7 @@ components:
       properties:
         elections: {"description":"The elections of this page that have a leader, in order of their names.","items":{"$ref":"#/components/schemas/ElectionView"},"type":"array"}
         more: {"description":"True if more elections follow after the last one of this page.","type":"boolean"}
-        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
       required: ["elections","more","revision"]
       type: "object"
     EndReason:
@@ -2289,7 +2290,7 @@ components:
       properties:
         bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the lease alive. Default: `none`."}
         info: {"description":"A description for people, which others can read.","type":["string","null"]}
-        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","maximum":4294967295,"minimum":0,"type":["integer","null"]}
+        pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","format":"int64","maximum":4294967295,"minimum":0,"type":["integer","null"]}
         ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live: the lease expires if it is not renewed for so long. From `1s` to `24h`; default `10s`."}
       type: "object"
     HealthNote:
@@ -2308,9 +2309,9 @@ components:
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
         name: {"description":"The name of the lock or election.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
-        token: {"description":"The fencing token of the place. Every later holder has a greater one.","type":"integer"}
-        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which the caller may rely on its place.","type":"integer"}
+        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
+        token: {"description":"The fencing token of the place. Every later holder has a greater one.","format":"int64","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which the caller may rely on its place.","format":"int64","type":"integer"}
       required: ["token","lease","valid_for_ms","revision"]
       type: "object"
     HexId:
@@ -2326,8 +2327,8 @@ components:
       - {"lease":"1f","ttl_ms":10000,"valid_for_ms":9375}
       properties:
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that was renewed."}
-        ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","type":"integer"}
-        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which nobody else can acquire what the lease protects.","type":"integer"}
+        ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which nobody else can acquire what the lease protects.","format":"int64","type":"integer"}
       required: ["lease","ttl_ms","valid_for_ms"]
       type: "object"
     KeyChange:
@@ -2335,10 +2336,10 @@ components:
       properties:
         lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The lease that the key was attached to by this change. Null if none."}
         node: {"description":"The name of the node that received the request. Null if there was no request, or if that node is no longer a member.","type":["string","null"]}
-        revision: {"description":"The revision of the change.","type":"integer"}
-        time_ms: {"description":"The time on the leader's clock, in milliseconds since 1970. Null if the change was made in format 1, which stores neither time, node nor user.","type":["integer","null"]}
+        revision: {"description":"The revision of the change.","format":"int64","type":"integer"}
+        time_ms: {"description":"The time on the leader's clock, in milliseconds since 1970. Null if the change was made in format 1, which stores neither time, node nor user.","format":"int64","type":["integer","null"]}
         type: {"$ref":"#/components/schemas/KeyChangeKind","description":"What happened to the key."}
-        uid: {"description":"The id of the user on that node. Null if no user asked for the change.","type":["integer","null"]}
+        uid: {"description":"The id of the user on that node. Null if no user asked for the change.","format":"int64","type":["integer","null"]}
         value: {"description":"The new value. Absent if the key was deleted.","type":"string"}
         value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
       required: ["revision","type","lease","time_ms","node","uid"]
@@ -2368,7 +2369,7 @@ components:
       - {"leader":"n2","term":8}
       properties:
         leader: {"description":"The name of the new leader.","type":"string"}
-        term: {"description":"The term of the new leader.","type":"integer"}
+        term: {"description":"The term of the new leader.","format":"int64","type":"integer"}
       required: ["leader","term"]
       type: "object"
     LeaderRequest:
@@ -2386,9 +2387,9 @@ components:
       properties:
         bind: {"$ref":"#/components/schemas/Bind","description":"Determines what keeps the lease alive."}
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the new lease."}
-        revision: {"description":"The store's revision after the lease was granted.","type":"integer"}
-        ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","type":"integer"}
-        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which nobody else can acquire what the lease protects.","type":"integer"}
+        revision: {"description":"The store's revision after the lease was granted.","format":"int64","type":"integer"}
+        ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which nobody else can acquire what the lease protects.","format":"int64","type":"integer"}
       required: ["lease","ttl_ms","valid_for_ms","bind","revision"]
       type: "object"
     LeaseMessage:
@@ -2401,10 +2402,10 @@ components:
         bind: {"$ref":"#/components/schemas/Bind","description":"Determines what keeps the lease alive. Only in the first message after a grant."}
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
         reason: {"description":"The reason for the state, unless the lease is simply active.","type":"string"}
-        revision: {"description":"The store's revision after the grant. Only in the first message after a grant.","type":"integer"}
+        revision: {"description":"The store's revision after the grant. Only in the first message after a grant.","format":"int64","type":"integer"}
         state: {"$ref":"#/components/schemas/LeaseState","description":"The state of the lease."}
-        ttl_ms: {"description":"Time to live in milliseconds. Only in the first message after a grant.","type":"integer"}
-        valid_for_ms: {"description":"Time in milliseconds, from this message on, during which nobody else can acquire what the lease protects. 0 if the state is `lost` or `error`, or if this node has promised nothing.","type":"integer"}
+        ttl_ms: {"description":"Time to live in milliseconds. Only in the first message after a grant.","format":"int64","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this message on, during which nobody else can acquire what the lease protects. 0 if the state is `lost` or `error`, or if this node has promised nothing.","format":"int64","type":"integer"}
       required: ["state","lease","valid_for_ms"]
       type: "object"
     LeaseState:
@@ -2427,11 +2428,11 @@ components:
         keys: {"description":"The keys that are attached to the lease and deleted when it ends. Empty in lists.","items":{"$ref":"#/components/schemas/KeyName"},"type":"array"}
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
-        pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","type":["integer","null"]}
-        remaining_ms: {"description":"Time in milliseconds until the lease expires if it is not renewed. Null if this node has promised nothing about the lease, or if the promise has ended.","type":["integer","null"]}
-        ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","type":"integer"}
-        uid: {"description":"The id of the user who requested the lease.","type":"integer"}
-        valid_for_ms: {"description":"Time in milliseconds during which this node promises that nobody else can acquire what the lease protects. 0 if the promise has ended, null if this node has promised nothing.","type":["integer","null"]}
+        pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
+        remaining_ms: {"description":"Time in milliseconds until the lease expires if it is not renewed. Null if this node has promised nothing about the lease, or if the promise has ended.","format":"int64","type":["integer","null"]}
+        ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
+        uid: {"description":"The id of the user who requested the lease.","format":"int64","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds during which this node promises that nobody else can acquire what the lease protects. 0 if the promise has ended, null if this node has promised nothing.","format":"int64","type":["integer","null"]}
       required: ["lease","ttl_ms","remaining_ms","valid_for_ms","bind","node","pid","uid","info","keys"]
       type: "object"
     LeasesAnswer:
@@ -2441,7 +2442,7 @@ components:
       properties:
         leases: {"description":"The leases of this page, in order of their ids, without their keys.","items":{"$ref":"#/components/schemas/LeaseView"},"type":"array"}
         more: {"description":"True if more leases follow after the last one of this page.","type":"boolean"}
-        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
       required: ["leases","more","revision"]
       type: "object"
     LinkView:
@@ -2457,10 +2458,10 @@ components:
       examples:
       - {"count":1,"keys":[{"create_revision":12,"key":"config/port","lease":null,"mod_revision":42,"value":"8080","version":3}],"more":false,"revision":42}
       properties:
-        count: {"description":"Number of keys on this page. With `count_only`: number of all keys that have the prefix.","type":"integer"}
+        count: {"description":"Number of keys on this page. With `count_only`: number of all keys that have the prefix.","format":"int64","type":"integer"}
         keys: {"description":"The keys of this page, in byte order. Empty with `count_only`.","items":{"$ref":"#/components/schemas/Record"},"type":"array"}
         more: {"description":"True if more keys follow after the last one of this page.","type":"boolean"}
-        revision: {"description":"The revision that was read. Pass it as `revision` to read the next page of the same state.","type":"integer"}
+        revision: {"description":"The revision that was read. Pass it as `revision` to read the next page of the same state.","format":"int64","type":"integer"}
       required: ["revision","count","keys","more"]
       type: "object"
     LockView:
@@ -2473,8 +2474,8 @@ components:
         holders: {"description":"The places that hold the lock, oldest first.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
         name: {"description":"The name of the lock.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
-        slots: {"description":"Number of holders that the lock can have at once. 1 if nobody holds or waits.","type":"integer"}
+        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
+        slots: {"description":"Number of holders that the lock can have at once. 1 if nobody holds or waits.","format":"int64","type":"integer"}
         waiters: {"description":"The places that wait for the lock, in the order in which they will hold it.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
       required: ["slots","holders","waiters","revision"]
       type: "object"
@@ -2485,7 +2486,7 @@ components:
       properties:
         locks: {"description":"The locks of this page that somebody holds or waits for, in order of their names.","items":{"$ref":"#/components/schemas/LockView"},"type":"array"}
         more: {"description":"True if more locks follow after the last one of this page.","type":"boolean"}
-        revision: {"description":"The store's revision that this answer reflects.","type":"integer"}
+        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
       required: ["locks","more","revision"]
       type: "object"
     LogAnswer:
@@ -2493,7 +2494,7 @@ components:
       properties:
         changes: {"description":"The changes, the newest first, without a gap. Empty if none is remembered.","items":{"$ref":"#/components/schemas/KeyChange"},"type":"array"}
         more: {"description":"True if older changes are remembered too.","type":"boolean"}
-        revision: {"description":"The store's newest revision.","type":"integer"}
+        revision: {"description":"The store's newest revision.","format":"int64","type":"integer"}
       required: ["changes","more","revision"]
       type: "object"
     MemberAddress:
@@ -2520,7 +2521,7 @@ components:
         becomes: {"$ref":"#/components/schemas/RoleAfterChange","description":"The role that the member will have after the current change. Absent if its role does not change."}
         incarnation: {"$ref":"#/components/schemas/Incarnation","description":"The incarnation of the member: the identity of its data directory."}
         leader: {"description":"True if this member is the leader.","type":"boolean"}
-        matched_index: {"description":"The last log index that is known to be durable on this member. Only in the answer of the leader.","type":"integer"}
+        matched_index: {"description":"The last log index that is known to be durable on this member. Only in the answer of the leader.","format":"int64","type":"integer"}
         name: {"description":"The name of the member. While a member is being replaced, the old and the new one have the same name.","type":"string"}
         role: {"$ref":"#/components/schemas/MemberRole","description":"The role of the member."}
       required: ["name","incarnation","role","address","leader"]
@@ -2530,12 +2531,12 @@ components:
       examples:
       - {"index":12,"joint":false,"members":[{"active":true,"address":"10.0.0.1:7400","incarnation":"4be1f0c27d3a9e55","leader":true,"matched_index":90,"name":"n1","role":"voter"}],"newcomers":[{"caught_up":false,"connected":true,"incarnation":"07c1d2aa90b3e4f8","last_index":90,"matched_index":40,"name":"n4","snapshot":false}],"phase":"catching_up","revision":42}
       properties:
-        index: {"description":"The log index of the entry that set these members.","type":"integer"}
+        index: {"description":"The log index of the entry that set these members.","format":"int64","type":"integer"}
         joint: {"description":"True while decisions need a majority of both the previous and the new voters.","type":"boolean"}
         members: {"description":"The members, in order of their names.","items":{"$ref":"#/components/schemas/MemberView"},"type":"array"}
         newcomers: {"description":"The members that will vote but do not yet. Only in the answer of the leader.","items":{"$ref":"#/components/schemas/NewcomerView"},"type":"array"}
         phase: {"$ref":"#/components/schemas/ChangePhase","description":"The phase of the current change. Absent if there is none."}
-        revision: {"description":"The store's revision.","type":"integer"}
+        revision: {"description":"The store's revision.","format":"int64","type":"integer"}
       required: ["members","joint","index","revision"]
       type: "object"
     MembersMessage:
@@ -2548,7 +2549,7 @@ components:
       oneOf:
       - description: "The new voters receive the log. They get their votes when they have caught up."
         properties:
-          index: {"description":"The log index of the entry that set the present members.","type":"integer"}
+          index: {"description":"The log index of the entry that set the present members.","format":"int64","type":"integer"}
           members: {"description":"The progress of each new voter.","items":{"$ref":"#/components/schemas/NewcomerView"},"type":"array"}
           state: {"const":"catching_up","type":"string"}
           waits: {"description":"The condition that the change waits for, with advice. Absent if no operator has to act.","type":"string"}
@@ -2571,7 +2572,7 @@ components:
         type: "object"
       - description: "The new members are in force, but the change is not committed, or still needs a majority of the previous voters too."
         properties:
-          index: {"description":"The log index of the entry that set the present members.","type":"integer"}
+          index: {"description":"The log index of the entry that set the present members.","format":"int64","type":"integer"}
           state: {"const":"joint","type":"string"}
           waits: {"description":"The condition that the change waits for, with advice. Absent if no operator has to act.","type":"string"}
         required: ["state","index"]
@@ -2584,7 +2585,7 @@ components:
       - {"force":false,"index":12,"learners":["n3"],"supersede":false,"voters":["n1","n2",{"address":"10.0.0.4:7400","name":"n4"}]}
       properties:
         force: {"description":"Change the members even if too few of the new voters answer to commit anything afterwards.","type":"boolean"}
-        index: {"description":"The `index` of the members that the request is based on. The request fails if they have changed since then. Default: the present members.","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
+        index: {"description":"The `index` of the members that the request is based on. The request fails if they have changed since then. Default: the present members.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
         learners: {"description":"All members that will receive the log but not vote.","items":{"$ref":"#/components/schemas/WantedMember"},"type":"array"}
         supersede: {"description":"Replace a current change whose new voters have not caught up yet.","type":"boolean"}
         voters: {"description":"All members that will vote.","items":{"$ref":"#/components/schemas/WantedMember"},"type":"array"}
@@ -2603,8 +2604,8 @@ components:
         caught_up: {"description":"True if the member has caught up with the log, so that it may vote.","type":"boolean"}
         connected: {"description":"True if the member answers the leader.","type":"boolean"}
         incarnation: {"$ref":"#/components/schemas/Incarnation","description":"The incarnation of the member: the identity of its data directory."}
-        last_index: {"description":"The last log index of the leader.","type":"integer"}
-        matched_index: {"description":"The last log index that is known to be durable on this member.","type":"integer"}
+        last_index: {"description":"The last log index of the leader.","format":"int64","type":"integer"}
+        matched_index: {"description":"The last log index that is known to be durable on this member.","format":"int64","type":"integer"}
         name: {"description":"The name of the member.","type":"string"}
         snapshot: {"description":"True if the member needs a snapshot of the state before it can receive the log.","type":"boolean"}
       required: ["name","incarnation","connected","matched_index","last_index","snapshot","caught_up"]
@@ -2638,12 +2639,12 @@ components:
         end: {"$ref":"#/components/schemas/EndReason","description":"The reason of the end."}
         info: {"description":"A description for people.","type":"string"}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
-        pid: {"description":"The pid of the process that the lease was bound to, or else of the process that requested it. Null if unknown.","type":["integer","null"]}
+        pid: {"description":"The pid of the process that the lease was bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
         revoked_by: {"$ref":"#/components/schemas/Revoker","description":"Who ended it. Present only with the reason `revoked`."}
-        since_ms: {"description":"When the holder began to hold, in milliseconds since 1970.","type":"integer"}
-        token: {"description":"The fencing token of the holder.","type":"integer"}
-        uid: {"description":"The id of the user who requested the lease.","type":"integer"}
-        until_ms: {"description":"When the holder ceased to hold, in milliseconds since 1970.","type":"integer"}
+        since_ms: {"description":"When the holder began to hold, in milliseconds since 1970.","format":"int64","type":"integer"}
+        token: {"description":"The fencing token of the holder.","format":"int64","type":"integer"}
+        uid: {"description":"The id of the user who requested the lease.","format":"int64","type":"integer"}
+        until_ms: {"description":"When the holder ceased to hold, in milliseconds since 1970.","format":"int64","type":"integer"}
       required: ["token","node","pid","uid","info","since_ms","until_ms","end"]
       type: "object"
     Place:
@@ -2653,10 +2654,10 @@ components:
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to. The place ends with it."}
         mode: {"$ref":"#/components/schemas/Mode","description":"The mode in which a lock is held. Absent in other queues."}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
-        pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","type":["integer","null"]}
-        since_ms: {"description":"When the place began to hold, in milliseconds since 1970. Absent while it waits, for shared places, and in barriers.","type":"integer"}
-        token: {"description":"The fencing token of the place. Every later place in the queue has a greater one.","type":"integer"}
-        uid: {"description":"The id of the user who requested the lease. Null if the lease has ended.","type":["integer","null"]}
+        pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
+        since_ms: {"description":"When the place began to hold, in milliseconds since 1970. Absent while it waits, for shared places, and in barriers.","format":"int64","type":"integer"}
+        token: {"description":"The fencing token of the place. Every later place in the queue has a greater one.","format":"int64","type":"integer"}
+        uid: {"description":"The id of the user who requested the lease. Null if the lease has ended.","format":"int64","type":["integer","null"]}
         value: {"description":"The value that a candidate of an election publishes. Absent in other queues.","type":"string"}
         value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
       required: ["token","lease","node","pid","uid","info"]
@@ -2676,8 +2677,8 @@ components:
           lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
           reason: {"description":"The reason why the lease is at risk.","type":"string"}
           state: {"const":"at_risk","type":"string"}
-          token: {"description":"The fencing token of the place.","type":"integer"}
-          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","type":"integer"}
+          token: {"description":"The fencing token of the place.","format":"int64","type":"integer"}
+          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","format":"int64","type":"integer"}
         required: ["state","token","lease","valid_for_ms"]
         title: "at_risk"
         type: "object"
@@ -2691,20 +2692,20 @@ components:
       - description: "The lock is held. The message is repeated with a new `valid_for_ms` as long as that is true."
         properties:
           lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
-          revision: {"description":"The store's revision that this message reflects.","type":"integer"}
+          revision: {"description":"The store's revision that this message reflects.","format":"int64","type":"integer"}
           state: {"const":"held","type":"string"}
-          token: {"description":"The fencing token of the place. Every later holder has a greater one.","type":"integer"}
-          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","type":"integer"}
+          token: {"description":"The fencing token of the place. Every later holder has a greater one.","format":"int64","type":"integer"}
+          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","format":"int64","type":"integer"}
         required: ["state","token","lease","valid_for_ms","revision"]
         title: "held"
         type: "object"
       - description: "The election is won. The message is repeated with a new `valid_for_ms` as long as that is true."
         properties:
           lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
-          revision: {"description":"The store's revision that this message reflects.","type":"integer"}
+          revision: {"description":"The store's revision that this message reflects.","format":"int64","type":"integer"}
           state: {"const":"leader","type":"string"}
-          token: {"description":"The fencing token of the place. Every later leader has a greater one.","type":"integer"}
-          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","type":"integer"}
+          token: {"description":"The fencing token of the place. Every later leader has a greater one.","format":"int64","type":"integer"}
+          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","format":"int64","type":"integer"}
         required: ["state","token","lease","valid_for_ms","revision"]
         title: "leader"
         type: "object"
@@ -2719,9 +2720,9 @@ components:
         properties:
           holders: {"description":"The places that hold now.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
           lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
-          position: {"description":"Number of places that must leave the queue before this one holds; at least 1.","type":"integer"}
+          position: {"description":"Number of places that must leave the queue before this one holds; at least 1.","format":"int64","type":"integer"}
           state: {"const":"waiting","type":"string"}
-          token: {"description":"The token of the place. It is the fencing token once the place holds.","type":"integer"}
+          token: {"description":"The token of the place. It is the fencing token once the place holds.","format":"int64","type":"integer"}
         required: ["state","position","token","lease","holders"]
         title: "waiting"
         type: "object"
@@ -2735,13 +2736,13 @@ components:
       properties:
         applied: {"$ref":"#/components/schemas/Applied","description":"States if the failed write was applied. Absent for reads."}
         code: {"$ref":"#/components/schemas/Code","description":"The kind of the error, for programs."}
-        compact_revision: {"description":"With code `compacted`: the oldest revision that can still be read.","type":"integer"}
+        compact_revision: {"description":"With code `compacted`: the oldest revision that can still be read.","format":"int64","type":"integer"}
         detail: {"description":"A description for people: what happened, why, and often what to do next.","type":"string"}
         holders: {"description":"With code `lock_held`: the places that hold the lock.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
-        mod_revision: {"description":"With code `precondition_failed`: the revision that last changed the key, or 0 if the key does not exist. Absent if the request was not about a key.","type":"integer"}
-        revision: {"description":"With code `lagged`: the last revision that was sent. With `key_not_found`: the revision that was read. With `compacted`: the store's newest revision, if known.","type":"integer"}
+        mod_revision: {"description":"With code `precondition_failed`: the revision that last changed the key, or 0 if the key does not exist. Absent if the request was not about a key.","format":"int64","type":"integer"}
+        revision: {"description":"With code `lagged`: the last revision that was sent. With `key_not_found`: the revision that was read. With `compacted`: the store's newest revision, if known.","format":"int64","type":"integer"}
         rule: {"description":"With code `forbidden`: an access rule that applies to the caller but does not allow the request. Absent if no rule applies.","type":"string"}
-        status: {"description":"The HTTP status of the error. In a stream, the status of the response itself is a success.","maximum":65535,"minimum":0,"type":"integer"}
+        status: {"description":"The HTTP status of the error. In a stream, the status of the response itself is a success.","format":"int64","maximum":65535,"minimum":0,"type":"integer"}
         title: {"description":"A short description of the code.","type":"string"}
         type: {"description":"`/problems/<code>`. In the last message of a stream, `type` is `error` or absent.","type":"string"}
       required: ["title","status","detail","code"]
@@ -2752,12 +2753,12 @@ components:
       - {"create_revision":12,"key":"config/port","mod_revision":42,"revision":42,"version":3}
       - {"create_revision":43,"key_base64":"/w==","mod_revision":43,"revision":43,"version":1}
       properties:
-        create_revision: {"description":"The revision that created the key.","type":"integer"}
+        create_revision: {"description":"The revision that created the key.","format":"int64","type":"integer"}
         key: {"description":"The key that was set.","type":"string"}
         key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        mod_revision: {"description":"The revision that last changed the key, which is this write.","type":"integer"}
-        revision: {"description":"The store's revision after this write.","type":"integer"}
-        version: {"description":"Number of writes since the key was created; 1 if this write created it.","type":"integer"}
+        mod_revision: {"description":"The revision that last changed the key, which is this write.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision after this write.","format":"int64","type":"integer"}
+        version: {"description":"Number of writes since the key was created; 1 if this write created it.","format":"int64","type":"integer"}
       required: ["revision","create_revision","mod_revision","version"]
       type: "object"
     Record:
@@ -2766,14 +2767,14 @@ components:
       - {"create_revision":12,"key":"config/port","lease":null,"mod_revision":42,"value":"8080","version":3}
       - {"create_revision":12,"key_base64":"/w==","lease":null,"mod_revision":42,"value_base64":"/wA=","version":3}
       properties:
-        create_revision: {"description":"The revision that created the key. A key that was deleted and set again has a new one.","type":"integer"}
+        create_revision: {"description":"The revision that created the key. A key that was deleted and set again has a new one.","format":"int64","type":"integer"}
         key: {"description":"The name of the key.","type":"string"}
         key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
         lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The lease that the key is attached to. The key is deleted when this lease ends. Null if none."}
-        mod_revision: {"description":"The revision that last changed the key.","type":"integer"}
+        mod_revision: {"description":"The revision that last changed the key.","format":"int64","type":"integer"}
         value: {"description":"The value. Absent if only keys were requested.","type":"string"}
         value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        version: {"description":"Number of writes since the key was created; 1 after the first.","type":"integer"}
+        version: {"description":"Number of writes since the key was created; 1 after the first.","format":"int64","type":"integer"}
       required: ["create_revision","mod_revision","version","lease"]
       type: "object"
     ReleaseAnswer:
@@ -2781,8 +2782,8 @@ components:
       examples:
       - {"revision":61,"token":58}
       properties:
-        revision: {"description":"The store's revision after the request.","type":"integer"}
-        token: {"description":"The token that the request named.","type":"integer"}
+        revision: {"description":"The store's revision after the request.","format":"int64","type":"integer"}
+        token: {"description":"The token that the request named.","format":"int64","type":"integer"}
       required: ["token","revision"]
       type: "object"
     ReloadAnswer:
@@ -2817,9 +2818,9 @@ components:
       examples:
       - {"epoch":2,"keys":1234,"revision":1000000300}
       properties:
-        epoch: {"description":"The epoch that begins with this revision.","type":"integer"}
-        keys: {"description":"The number of keys in the backup.","type":"integer"}
-        revision: {"description":"The revision of the restored store.","type":"integer"}
+        epoch: {"description":"The epoch that begins with this revision.","format":"int64","type":"integer"}
+        keys: {"description":"The number of keys in the backup.","format":"int64","type":"integer"}
+        revision: {"description":"The revision of the restored store.","format":"int64","type":"integer"}
       required: ["keys","revision","epoch"]
       type: "object"
     RevokeAnswer:
@@ -2828,14 +2829,14 @@ components:
       - {"lease":"1f","revision":43}
       properties:
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that was revoked."}
-        revision: {"description":"The store's revision after the lease was revoked.","type":"integer"}
+        revision: {"description":"The store's revision after the lease was revoked.","format":"int64","type":"integer"}
       required: ["lease","revision"]
       type: "object"
     Revoker:
       description: "The user who ended the hold of another one."
       properties:
         node: {"description":"The name of the node that received the request. Null if that node is no longer a member.","type":["string","null"]}
-        uid: {"description":"The id of the user.","type":"integer"}
+        uid: {"description":"The id of the user.","format":"int64","type":"integer"}
       required: ["node","uid"]
       type: "object"
     RoleAfterChange:
@@ -2850,7 +2851,7 @@ components:
     ServiceFailure:
       description: "A failure of a service on one host."
       properties:
-        at_ms: {"description":"When it happened, in milliseconds since 1970.","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+        at_ms: {"description":"When it happened, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}
         detail: {"description":"A description for people.","type":"string"}
       required: ["at_ms","detail"]
       type: "object"
@@ -2894,8 +2895,8 @@ components:
         detail: {"description":"The reason for the state.","type":"string"}
         failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure. If it is missing, that of the previous report is kept."}
         follows: {"description":"The lock or election that the service follows, and whose pause therefore stops it.","type":["string","null"]}
-        overdue_at_ms: {"description":"When a job is overdue unless it has run again, in milliseconds since 1970.","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
-        since_ms: {"description":"Since when, in milliseconds since 1970.","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+        overdue_at_ms: {"description":"When a job is overdue unless it has run again, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
+        since_ms: {"description":"Since when, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}
         state: {"$ref":"#/components/schemas/CandidateState","description":"What this host does."}
       required: ["state","since_ms"]
       type: "object"
@@ -2924,7 +2925,7 @@ components:
         name: {"description":"Its name, which is unique within its kind.","type":"string"}
         note: {"description":"What is unusual but intended, such as a pause or a drained standby.","type":["string","null"]}
         problem: {"anyOf":[{"$ref":"#/components/schemas/ServiceProblem"},{"type":"null"}],"description":"What an operator must attend to. Null if all is well."}
-        since_ms: {"description":"Since when it has this state, in milliseconds since 1970. Null if unknown.","type":["integer","null"]}
+        since_ms: {"description":"Since when it has this state, in milliseconds since 1970. Null if unknown.","format":"int64","type":["integer","null"]}
         standbys: {"description":"The hosts that can take it over, the next one first.","items":{"type":"string"},"type":"array"}
         state: {"$ref":"#/components/schemas/ServiceState","description":"What it does now."}
       required: ["kind","name","state","hosts","since_ms","standbys","problem","note","candidates","history"]
@@ -2940,13 +2941,13 @@ components:
     SnapshotView:
       description: "A snapshot of the state that is being sent to or received from another member."
       properties:
-        index: {"description":"The log index up to which the snapshot contains all changes. 0 if not known yet.","type":"integer"}
+        index: {"description":"The log index up to which the snapshot contains all changes. 0 if not known yet.","format":"int64","type":"integer"}
         member: {"description":"The name of the other member.","type":"string"}
         outgoing: {"description":"True if this node sends the snapshot, false if it receives it.","type":"boolean"}
         phase: {"description":"The phase of the transfer: `waiting`, `transferring`, `installing` or `failed`. A failed transfer is retried.","type":"string"}
         refusal: {"description":"The reason why the last snapshot was rejected. Null if it was not.","type":["string","null"]}
-        rows: {"description":"Number of rows in the snapshot.","type":"integer"}
-        rows_done: {"description":"Number of rows that the receiver has.","type":"integer"}
+        rows: {"description":"Number of rows in the snapshot.","format":"int64","type":"integer"}
+        rows_done: {"description":"Number of rows that the receiver has.","format":"int64","type":"integer"}
       required: ["member","outgoing","phase","index","rows","rows_done","refusal"]
       type: "object"
     StatusAnswer:
@@ -2954,34 +2955,34 @@ components:
       examples:
       - {"applied_index":90,"bound_processes":1,"certificates":[{"not_after_ms":1767225600000,"own":true,"subject":"spiffe://blue/node/n1"}],"cluster":"blue","cluster_id":"5d2c91","commit_index":90,"compact_revision":1,"digest":"8f03b1c2","epoch":1,"format":1,"health":[],"incarnation":"4be1f0c27d3a9e55","leader":"n1","leases":3,"links":[{"connected":false,"last_error":"connection refused","name":"n2"}],"members":[{"active":true,"address":"10.0.0.1:7400","incarnation":"4be1f0c27d3a9e55","leader":true,"matched_index":90,"name":"n1","role":"voter"}],"node":"n1","notes":[],"pending":0,"ready":true,"revision":42,"role":"leader","snapshots":[],"state":"member","storage":{"data_dir":"/var/lib/quorumd","free_bytes":21474836480,"history_bytes":81920,"last_write_ms":2,"live_bytes":40960,"log_bytes":65536,"raft_bytes":1048576,"reserve_bytes":268435456,"state_bytes":2097152},"term":7,"time_ms":1767139200000,"uptime_ms":60000,"version":"0.1.0"}
       properties:
-        applied_index: {"description":"The highest log index that this node has applied.","type":"integer"}
-        bound_processes: {"description":"Number of processes on this host that have leases bound to them.","type":"integer"}
+        applied_index: {"description":"The highest log index that this node has applied.","format":"int64","type":"integer"}
+        bound_processes: {"description":"Number of processes on this host that have leases bound to them.","format":"int64","type":"integer"}
         certificates: {"description":"The certificates that this node uses: first its own, then those of the trusted authorities.","items":{"$ref":"#/components/schemas/CertificateView"},"type":"array"}
         cluster: {"description":"The name of the cluster.","type":"string"}
         cluster_id: {"$ref":"#/components/schemas/HexId","description":"The id of the cluster."}
-        commit_index: {"description":"The highest log index that this node knows to be committed.","type":"integer"}
-        compact_revision: {"description":"The oldest revision that can still be read.","type":"integer"}
+        commit_index: {"description":"The highest log index that this node knows to be committed.","format":"int64","type":"integer"}
+        compact_revision: {"description":"The oldest revision that can still be read.","format":"int64","type":"integer"}
         digest: {"$ref":"#/components/schemas/HexId","description":"A hash of the whole state. It is equal on all nodes that have the same `applied_index`. Zero for a caller who may not read all keys."}
-        epoch: {"description":"The epoch of the store. Revisions of different epochs cannot be compared. `quorumd recover` starts a new epoch.","type":"integer"}
-        format: {"description":"The format in which the members write. It rises when all of them run a version that can read the next one.","type":"integer"}
+        epoch: {"description":"The epoch of the store. Revisions of different epochs cannot be compared. `quorumd recover` starts a new epoch.","format":"int64","type":"integer"}
+        format: {"description":"The format in which the members write. It rises when all of them run a version that can read the next one.","format":"int64","type":"integer"}
         health: {"description":"Problems that an operator should know about. Empty if there are none.","items":{"$ref":"#/components/schemas/HealthNote"},"type":"array"}
         incarnation: {"$ref":"#/components/schemas/Incarnation","description":"The incarnation of this node: the identity of its data directory."}
         leader: {"description":"The name of the leader. Null if this node knows none.","type":["string","null"]}
-        leases: {"description":"Number of leases in the cluster.","type":"integer"}
+        leases: {"description":"Number of leases in the cluster.","format":"int64","type":"integer"}
         links: {"description":"The connections from this node to the other members.","items":{"$ref":"#/components/schemas/LinkView"},"type":"array"}
         members: {"description":"All members of the cluster, in order of their names.","items":{"$ref":"#/components/schemas/MemberView"},"type":"array"}
         node: {"description":"The name of this node.","type":"string"}
         notes: {"description":"Notes that need no action.","items":{"$ref":"#/components/schemas/HealthNote"},"type":"array"}
-        pending: {"description":"Number of requests that wait for their outcome on this node.","type":"integer"}
+        pending: {"description":"Number of requests that wait for their outcome on this node.","format":"int64","type":"integer"}
         ready: {"description":"True if there is a leader and this node has caught up with it.","type":"boolean"}
-        revision: {"description":"The store's revision on this node.","type":"integer"}
+        revision: {"description":"The store's revision on this node.","format":"int64","type":"integer"}
         role: {"$ref":"#/components/schemas/NodeRole","description":"The role of this node in consensus."}
         snapshots: {"description":"The snapshots that this node is sending or receiving.","items":{"$ref":"#/components/schemas/SnapshotView"},"type":"array"}
         state: {"$ref":"#/components/schemas/NodeState","description":"The relation of this node to its cluster."}
         storage: {"$ref":"#/components/schemas/StorageView","description":"The disk space and the memory that this node uses."}
-        term: {"description":"The current Raft term.","type":"integer"}
-        time_ms: {"description":"The time of day on this node when it answered, in milliseconds since 1970.","type":"integer"}
-        uptime_ms: {"description":"Time since the process started, in milliseconds.","type":"integer"}
+        term: {"description":"The current Raft term.","format":"int64","type":"integer"}
+        time_ms: {"description":"The time of day on this node when it answered, in milliseconds since 1970.","format":"int64","type":"integer"}
+        uptime_ms: {"description":"Time since the process started, in milliseconds.","format":"int64","type":"integer"}
         version: {"description":"The version of the daemon.","type":"string"}
       required: ["node","incarnation","cluster","cluster_id","version","state","role","leader","term","commit_index","applied_index","revision","compact_revision","epoch","format","ready","uptime_ms","leases","bound_processes","digest","pending","members","links","snapshots","health","notes","storage","certificates","time_ms"]
       type: "object"
@@ -2989,14 +2990,14 @@ components:
       description: "The disk space and the memory that this node uses."
       properties:
         data_dir: {"description":"The path of the data directory.","type":"string"}
-        free_bytes: {"description":"Free space on the disk of the data directory, in bytes.","type":"integer"}
-        history_bytes: {"description":"Memory for the history of changes, in bytes.","type":"integer"}
-        last_write_ms: {"description":"Duration of the last write to the log file, in milliseconds, rounded down.","type":"integer"}
-        live_bytes: {"description":"Memory for the present keys and values, in bytes.","type":"integer"}
-        log_bytes: {"description":"Memory for log entries, in bytes.","type":"integer"}
-        raft_bytes: {"description":"Size of the log file in bytes.","type":"integer"}
-        reserve_bytes: {"description":"Writes are refused if less than this number of bytes is free on the disk.","type":"integer"}
-        state_bytes: {"description":"Size of the state file in bytes.","type":"integer"}
+        free_bytes: {"description":"Free space on the disk of the data directory, in bytes.","format":"int64","type":"integer"}
+        history_bytes: {"description":"Memory for the history of changes, in bytes.","format":"int64","type":"integer"}
+        last_write_ms: {"description":"Duration of the last write to the log file, in milliseconds, rounded down.","format":"int64","type":"integer"}
+        live_bytes: {"description":"Memory for the present keys and values, in bytes.","format":"int64","type":"integer"}
+        log_bytes: {"description":"Memory for log entries, in bytes.","format":"int64","type":"integer"}
+        raft_bytes: {"description":"Size of the log file in bytes.","format":"int64","type":"integer"}
+        reserve_bytes: {"description":"Writes are refused if less than this number of bytes is free on the disk.","format":"int64","type":"integer"}
+        state_bytes: {"description":"Size of the state file in bytes.","format":"int64","type":"integer"}
       required: ["data_dir","raft_bytes","state_bytes","free_bytes","reserve_bytes","live_bytes","history_bytes","log_bytes","last_write_ms"]
       type: "object"
     TokenAnswer:
@@ -3004,11 +3005,11 @@ components:
       examples:
       - {"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open","token":"q1.k3v9.example-secret"}
       properties:
-        expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970.","type":"integer"}
-        hosts_left: {"description":"How many hosts have yet to use the token. 0 if it is used up or revoked.","type":"integer"}
+        expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970.","format":"int64","type":"integer"}
+        hosts_left: {"description":"How many hosts have yet to use the token. 0 if it is used up or revoked.","format":"int64","type":"integer"}
         id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
         name: {"description":"The only name under which a host may join with this token. Absent if any name will do.","type":"string"}
-        remaining_ms: {"description":"Time until the token expires, in milliseconds. 0 if it has expired.","type":"integer"}
+        remaining_ms: {"description":"Time until the token expires, in milliseconds. 0 if it has expired.","format":"int64","type":"integer"}
         replace: {"description":"True if the host will replace the present member that has this name.","type":"boolean"}
         role: {"$ref":"#/components/schemas/MemberRole","description":"The highest role that the host may get: `learner` or `voter`."}
         state: {"$ref":"#/components/schemas/TokenPhase","description":"The state of the token."}
@@ -3043,11 +3044,11 @@ components:
       - {"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open"}
       - {"expires_ms":1767225600000,"hosts_left":0,"id":"p7x2","remaining_ms":0,"replace":false,"role":"learner","state":"used","used_by":"web3"}
       properties:
-        expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970.","type":"integer"}
-        hosts_left: {"description":"How many hosts have yet to use the token. 0 if it is used up or revoked.","type":"integer"}
+        expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970.","format":"int64","type":"integer"}
+        hosts_left: {"description":"How many hosts have yet to use the token. 0 if it is used up or revoked.","format":"int64","type":"integer"}
         id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
         name: {"description":"The only name under which a host may join with this token. Absent if any name will do.","type":"string"}
-        remaining_ms: {"description":"Time until the token expires, in milliseconds. 0 if it has expired.","type":"integer"}
+        remaining_ms: {"description":"Time until the token expires, in milliseconds. 0 if it has expired.","format":"int64","type":"integer"}
         replace: {"description":"True if the host will replace the present member that has this name.","type":"boolean"}
         role: {"$ref":"#/components/schemas/MemberRole","description":"The highest role that the host may get: `learner` or `voter`."}
         state: {"$ref":"#/components/schemas/TokenPhase","description":"The state of the token."}
@@ -3068,7 +3069,7 @@ components:
       - {"results":[{"put":{"create_revision":12,"mod_revision":43,"version":4}},{"delete":{"deleted":2}}],"revision":43,"succeeded":true}
       properties:
         results: {"description":"The results of the executed operations, in the same order.","items":{"$ref":"#/components/schemas/TxnResult"},"type":"array"}
-        revision: {"description":"The store's revision after the transaction.","type":"integer"}
+        revision: {"description":"The store's revision after the transaction.","format":"int64","type":"integer"}
         succeeded: {"description":"True if all conditions held, so that `then` was executed; false if `else` was.","type":"boolean"}
       required: ["succeeded","revision","results"]
       type: "object"
@@ -3134,22 +3135,22 @@ components:
         delete:
           description: "The result of `delete`."
           properties:
-            deleted: {"description":"Number of keys that were deleted.","type":"integer"}
+            deleted: {"description":"Number of keys that were deleted.","format":"int64","type":"integer"}
           required: ["deleted"]
           type: "object"
         get:
           description: "The result of `get`."
           properties:
-            count: {"description":"Number of keys that were read.","type":"integer"}
+            count: {"description":"Number of keys that were read.","format":"int64","type":"integer"}
             keys: {"description":"The keys that were read, in byte order.","items":{"$ref":"#/components/schemas/Record"},"type":"array"}
           required: ["count","keys"]
           type: "object"
         put:
           description: "The result of `put`."
           properties:
-            create_revision: {"description":"The revision that created the key.","type":"integer"}
-            mod_revision: {"description":"The revision that last changed the key, which is this transaction.","type":"integer"}
-            version: {"description":"Number of writes since the key was created; 1 if this transaction created it.","type":"integer"}
+            create_revision: {"description":"The revision that created the key.","format":"int64","type":"integer"}
+            mod_revision: {"description":"The revision that last changed the key, which is this transaction.","format":"int64","type":"integer"}
+            version: {"description":"Number of writes since the key was created; 1 if this transaction created it.","format":"int64","type":"integer"}
           required: ["create_revision","mod_revision","version"]
           type: "object"
       type: "object"
@@ -3166,16 +3167,16 @@ components:
       - {"key":"config/host","type":"delete"}
       - {"create_revision":12,"key_base64":"/w==","lease":null,"mod_revision":42,"type":"put","value_base64":"/wA=","version":3}
       properties:
-        create_revision: {"description":"The revision that created the key. A key that was deleted and set again has a new one.","type":"integer"}
+        create_revision: {"description":"The revision that created the key. A key that was deleted and set again has a new one.","format":"int64","type":"integer"}
         key: {"description":"The name of the key.","type":"string"}
         key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
         lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The lease that the key is attached to. The key is deleted when this lease ends. Null if none."}
-        mod_revision: {"description":"The revision that last changed the key.","type":"integer"}
+        mod_revision: {"description":"The revision that last changed the key.","format":"int64","type":"integer"}
         prev: {"anyOf":[{"$ref":"#/components/schemas/Record"},{"type":"null"}],"description":"The key before the change. Only with `prev=true`, and only if the key existed."}
         type: {"$ref":"#/components/schemas/WatchEventKind","description":"The kind of the change."}
         value: {"description":"The value. Absent if only keys were requested.","type":"string"}
         value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        version: {"description":"Number of writes since the key was created; 1 after the first.","type":"integer"}
+        version: {"description":"Number of writes since the key was created; 1 after the first.","format":"int64","type":"integer"}
       required: ["type"]
       type: "object"
     WatchEventKind:
@@ -3200,7 +3201,7 @@ components:
       - description: "All changes of one revision to the watched keys."
         properties:
           events: {"description":"The changes, in the order of the keys.","items":{"$ref":"#/components/schemas/WatchEvent"},"type":"array"}
-          revision: {"description":"The revision that made the changes.","type":"integer"}
+          revision: {"description":"The revision that made the changes.","format":"int64","type":"integer"}
           type: {"const":"changes","type":"string"}
         required: ["type","revision","events"]
         title: "changes"
@@ -3221,33 +3222,33 @@ components:
         type: "object"
       - description: "Nothing has changed for a while. The message shows that the stream is alive."
         properties:
-          revision: {"description":"The revision up to which everything was sent. To resume the watch, start after it.","type":"integer"}
+          revision: {"description":"The revision up to which everything was sent. To resume the watch, start after it.","format":"int64","type":"integer"}
           type: {"const":"progress","type":"string"}
         required: ["type","revision"]
         title: "progress"
         type: "object"
       - description: "The reader was too slow, and the history no longer has the next change. A new snapshot follows. Keys that are not in it have been deleted."
         properties:
-          compact_revision: {"description":"The oldest revision that can still be read.","type":"integer"}
-          revision: {"description":"The store's newest revision.","type":"integer"}
+          compact_revision: {"description":"The oldest revision that can still be read.","format":"int64","type":"integer"}
+          revision: {"description":"The store's newest revision.","format":"int64","type":"integer"}
           type: {"const":"resync","type":"string"}
         required: ["type","compact_revision","revision"]
         title: "resync"
         type: "object"
       - description: "A part of the present keys."
         properties:
-          epoch: {"description":"The epoch that the revision belongs to. Pass it as `epoch` to resume the watch.","type":"integer"}
+          epoch: {"description":"The epoch that the revision belongs to. Pass it as `epoch` to resume the watch.","format":"int64","type":"integer"}
           keys: {"description":"The keys of this part, in byte order.","items":{"$ref":"#/components/schemas/Record"},"type":"array"}
           more: {"description":"True if another part follows.","type":"boolean"}
-          revision: {"description":"The revision of the whole snapshot.","type":"integer"}
+          revision: {"description":"The revision of the whole snapshot.","format":"int64","type":"integer"}
           type: {"const":"snapshot","type":"string"}
         required: ["type","revision","epoch","keys","more"]
         title: "snapshot"
         type: "object"
       - description: "Everything up to this revision was sent. From now on, changes follow as they happen."
         properties:
-          epoch: {"description":"The epoch that the revision belongs to. Pass it as `epoch` to resume the watch.","type":"integer"}
-          revision: {"description":"The revision up to which everything was sent.","type":"integer"}
+          epoch: {"description":"The epoch that the revision belongs to. Pass it as `epoch` to resume the watch.","format":"int64","type":"integer"}
+          revision: {"description":"The revision up to which everything was sent.","format":"int64","type":"integer"}
           type: {"const":"synced","type":"string"}
         required: ["type","revision","epoch"]
         title: "synced"

@@ -183,9 +183,12 @@ fn limit_integer(schema: &mut Schema) {
     schema.ensure_object().entry("maximum").or_insert(maximum.into());
 }
 
-/// Removes the width of integers, and the defaults with which our client reads older answers.
+/// Replaces the widths of integers, and removes the defaults with which our client reads older
+/// answers. Generators make 32 bits of an integer without a format, and know no unsigned ones.
 fn remove_rust_details(schema: &mut Schema) {
-    schema.remove("format");
+    if schema.remove("format").is_some_and(|it| it.as_str().is_some_and(|it| it.contains("int"))) {
+        schema.insert("format".to_owned(), "int64".into());
+    }
     schema.remove("default");
     if schema.get("maximum").is_none() && schema.as_value()["minimum"] == 0 {
         schema.remove("minimum");
