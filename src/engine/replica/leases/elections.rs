@@ -94,8 +94,9 @@ impl Replica {
             Body::VoteResponse { campaign, .. } if *campaign != Campaign::PreVote => {
                 return self.with_ages(message);
             }
-            // A voter that still followed the old leader has ignored the campaign.
-            Body::AppendAccepted { .. }
+            // A voter that still followed the old leader has ignored the campaign. One that needs a
+            // snapshot may never accept an append.
+            Body::AppendAccepted { .. } | Body::AppendRejected { .. }
                 if message.term > self.leases.ages_sent && self.raft.role() == Role::Follower =>
             {
                 self.leases.ages_sent = message.term;
