@@ -51,6 +51,8 @@ struct Round {
     /// The true time from which the check always fails. Before, it fails now and then.
     sick_at: u64,
     fault_at: u64,
+    /// Until this true time, the processes cannot reach their daemon.
+    unheard_until: u64,
     /// When systemd kills the stopped supervisor of a unit.
     watchdog_at: u64,
     wake_at: u64,
@@ -233,6 +235,7 @@ impl Cluster {
             health: Health::new(3, BootInstant::default()),
             sick_at: self.now + self.rng.below(20_000 * MILLISECOND),
             fault_at: self.now + self.rng.below(2_000 * MILLISECOND),
+            unheard_until: 0,
             watchdog_at: u64::MAX,
             wake_at: 0,
         };
@@ -337,6 +340,7 @@ impl Cluster {
         if *action == Action::Start {
             let token = self.round(host).token.expect("it was granted the lock");
             self.check_placement(host, token);
+            self.maybe_outlast_the_lease(host);
         }
         let view = self.nodes[host].process.as_ref().map(|process| read(&process.view));
         let has_causes = view.is_some_and(|view| view.machine.format() >= 3);
@@ -405,6 +409,18 @@ impl Cluster {
         }
     }
 
+    /// Sometimes keeps the supervisor of new work from renewing for longer than the lease lasts.
+    fn maybe_outlast_the_lease(&mut self, host: usize) {
+        let (now, is_unlucky) = (self.now, self.rng.chance(1, 3));
+        let round = self.round(host);
+        let until = now + 2 * round.ttl.as_micros() as u64;
+        match round.kind {
+            _ if !is_unlucky => {}
+            WorkKind::Command => round.supervisor.stopped_until = until,
+            _ => round.unheard_until = until,
+        }
+    }
+
     /// A fault is most dangerous just before SIGKILL is due.
     fn plan_fault_before_sigkill(&mut self, host: usize, role: Role) {
         let (clock, now) = (self.nodes[host].clock.clone(), self.now);
@@ -427,6 +443,9 @@ impl Cluster {
     /// Asks for a lease, then for the lock, and from then on renews the lease.
     fn send_next_request(&mut self, host: usize, role: Role) {
         let round = &self.supervisors.rounds[&host];
+        if self.now < round.unheard_until {
+            return;
+        }
         let Some(lease) = round.lease else {
             let (ttl, info) = (Span::from_duration(round.ttl), String::new());
             let lease = NewLease { ttl, bind: Bind::None, pid: None, uid: 7, info, process: None };
