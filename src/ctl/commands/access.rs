@@ -211,7 +211,7 @@ fn who(rule: &AccessRuleView) -> String {
     parts.extend(rule.gids.iter().map(|gid| format!("gid {gid}")));
     parts.extend(rule.unit.iter().map(|unit| format!("unit {unit}")));
     parts.extend(rule.cgroup.iter().map(|cgroup| format!("cgroup {cgroup}")));
-    parts.join(" and ")
+    if parts.is_empty() { "nobody".to_owned() } else { parts.join(" and ") }
 }
 
 fn may(rule: &AccessRuleView) -> String {

@@ -1,6 +1,6 @@
 //! `quorumctl pause` and `quorumctl resume`: a service that runs on no host for a while.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -8,8 +8,7 @@ use clap::Args;
 use tokio::time::timeout;
 
 use crate::base::JOB_KEY_PREFIX;
-use crate::client::{Client, Code, Place};
-use crate::ctl::output::bytes_of;
+use crate::client::{Client, Code, Place, ReadOptions, ServiceId, ServiceKind};
 use crate::ctl::session::{ADDRESS_PREFIX, Session, duration};
 use crate::supervisor::Queue;
 use crate::supervisor::candidate::pause::pause_key;
@@ -43,7 +42,8 @@ pub(crate) struct Resume {
 
 impl Pause {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let (client, name) = (&session.client, bytes_of(&self.name));
+        let client = &session.client;
+        let name = plain_name(client, &self.name).await;
         let job = Bytes::from([JOB_KEY_PREFIX.as_bytes(), &name].concat());
         // The name may be too long for a job, or the access rules may hide the jobs.
         let is_job = matches!(client.get(&job).await, Ok(Some(_)));
@@ -89,6 +89,20 @@ impl Pause {
     }
 }
 
+/// Returns `NAME` for a `job/NAME` or `service/NAME` in the list of services, and any other name as
+/// it is: an election may be called so.
+async fn plain_name(client: &Client, typed: &OsStr) -> Bytes {
+    let id = typed.to_str().and_then(ServiceId::parse);
+    if let Some(id) = id.filter(|id| matches!(id.kind, ServiceKind::Job | ServiceKind::Service))
+        && let Ok(all) = client.services(&ReadOptions::default()).await
+        && all.services.iter().any(|view| view.id() == id)
+        && !matches!(client.get(pause_key(typed.as_encoded_bytes())).await, Ok(Some(_)))
+    {
+        return id.name.into();
+    }
+    typed.as_encoded_bytes().to_vec().into()
+}
+
 async fn holder(client: &Client, queues: &[Queue]) -> Result<Option<Place>, Failure> {
     let mut holders = Vec::new();
     for queue in queues {
@@ -100,7 +114,7 @@ async fn holder(client: &Client, queues: &[Queue]) -> Result<Option<Place>, Fail
 
 impl Resume {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let name = bytes_of(&self.name);
+        let name = plain_name(&session.client, &self.name).await;
         let response = match session.client.delete(pause_key(&name)).await {
             Err(error) if error.code() == Some(Code::KeyNotFound) => None,
             response => Some(response?).filter(|response| response.deleted > 0),

@@ -40,5 +40,8 @@ pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
     if !status.replica.ready {
         return Err(RequestError::NotReady.into());
     }
+    if let Some(reason) = super::shared::split::decided_split_block(context).await {
+        return Err(ApiError::unavailable(reason));
+    }
     Ok(text("ready\n", HeaderValue::from_static("text/plain; charset=utf-8")))
 }

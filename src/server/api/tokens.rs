@@ -43,6 +43,9 @@ pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
         hosts: hosts.try_into().unwrap_or(usize::MAX),
         uid: request.caller.uid,
     };
+    if let Some(reason) = super::shared::split::decided_split_block(context).await {
+        return Err(ApiError::unavailable(reason));
+    }
     let (token, seen) = create_token(&context.node, &order).await?;
     let response = TokenAnswer { token, seen: view(seen) };
     Ok(json(StatusCode::CREATED, &response, stamp(context)))

@@ -33,7 +33,8 @@ pub fn init(options: &InitOptions) -> ExitCode {
 }
 
 fn create_node(options: &InitOptions) -> Result<(), Failure> {
-    if options.place.is_done() {
+    if let Some(config) = options.place.existing() {
+        NodeOptions::report_existing(&config);
         return Ok(());
     }
     let files = NodeFiles::plan(&options.place)?;

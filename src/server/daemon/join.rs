@@ -60,7 +60,22 @@ pub fn join(options: &JoinOptions) -> ExitCode {
 }
 
 fn create_node(options: &JoinOptions) -> Result<(), Failure> {
-    if options.place.is_done() {
+    if let Some(config) = options.place.existing() {
+        // The token may be gone by now, and so may the CA that it names.
+        let token = read_token(options).ok().and_then(|text| JoinToken::parse(&text).ok());
+        if let (Some(token), Ok(roots)) = (token, fs::read_to_string(&config.tls.ca))
+            && !Pin::of_pem(&roots).contains(&token.pin)
+        {
+            let (name, directory) = (&config.name, options.place.config_dir.display());
+            let error = anyhow!(
+                "{name} exists already, but has another CA than the token: it belongs to another \
+                 cluster, or the token is from before a rotation. To join anew, remove {directory} \
+                 and {}",
+                config.data_dir.display()
+            );
+            return Err(Failure::new(ExitCode::DataDirectory, error));
+        }
+        NodeOptions::report_existing(&config);
         return Ok(());
     }
     let usage = |error: anyhow::Error| Failure::new(ExitCode::Usage, error);

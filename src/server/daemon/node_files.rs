@@ -60,15 +60,18 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
-    /// Returns true, and says so, if `--if-missing` finds the node complete.
-    pub(super) fn is_done(&self) -> bool {
-        let path = self.config_dir.join("quorumd.yaml");
-        let is_done =
-            self.if_missing && check::read(&path).is_ok_and(|(it, _)| it.name == self.name);
-        if is_done {
-            print_line(&format!("{} exists already, and nothing was changed", self.name));
-        }
-        is_done
+    /// Returns the configuration if `--if-missing` finds a node of this name.
+    pub(super) fn existing(&self) -> Option<Config> {
+        let (config, _) = check::read(&self.config_dir.join("quorumd.yaml")).ok()?;
+        (self.if_missing && config.name == self.name).then_some(config)
+    }
+
+    /// Says that `--if-missing` has found a node, and which.
+    pub(super) fn report_existing(Config { name, cluster, listen, .. }: &Config) {
+        print_line(&format!(
+            "{name} exists already, and nothing was changed: it is in the cluster {cluster}, and \
+             listens on {listen}"
+        ));
     }
 }
 
@@ -213,17 +216,15 @@ impl NodeFiles {
 
 /// Returns the address at which the other members reach the node.
 fn advertise(place: &NodeOptions) -> anyhow::Result<String> {
-    if let Some(advertise) = &place.advertise {
-        return Ok(advertise.clone());
-    }
     let listen: Option<SocketAddr> = place.listen.parse().ok();
-    match listen {
-        Some(listen) if !listen.ip().is_unspecified() => Ok(listen.to_string()),
-        None if !place.listen.starts_with(':') => bail!(
+    match (listen, &place.advertise) {
+        (None, _) if !place.listen.starts_with(':') => bail!(
             "--listen must be an IP address with a port, such as 10.0.0.1:7400, or :7400 for all \
              interfaces; found {:?}",
             place.listen
         ),
+        (_, Some(advertise)) => Ok(advertise.clone()),
+        (Some(listen), _) if !listen.ip().is_unspecified() => Ok(listen.to_string()),
         _ => bail!(
             "--listen {} means all interfaces: add --advertise HOST:PORT, the address at which the \
              other members reach this node",

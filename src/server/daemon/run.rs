@@ -290,7 +290,8 @@ async fn report_status(node: &Node) -> std::convert::Infallible {
             notify(&[NotifyState::Status(&line)]);
             last_line = line;
         }
-        follower.changed().await;
+        // A link that goes down wakes no follower.
+        let _ = tokio::time::timeout(std::time::Duration::from_secs(5), follower.changed()).await;
     }
 }
 

@@ -93,6 +93,8 @@ pub struct Enrolment {
     issuer: Issuer,
     /// The reason why this node cannot do its part of a rotation.
     rotation_failure: watch::Receiver<Option<String>>,
+    /// Closed when it is known whether this node has started a second cluster.
+    split_undecided: watch::Receiver<()>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -109,15 +111,25 @@ impl Enrolment {
         let issuer =
             Issuer { node: node.clone(), keyring: keyring.clone(), options: options.clone() };
         let (failure, rotation_failure) = watch::channel(None);
+        let (undecided, split_undecided) = watch::channel(());
+        // Only `quorumd init` makes a new CA by itself.
+        let undecided = options.borrow().renewed.is_some().then_some(undecided);
         let tasks = vec![
             tokio::spawn(add_members::run(node.clone())),
             tokio::spawn(announce(node.clone(), keyring.clone())),
             tokio::spawn(rotation::follow(node.clone(), keyring.clone(), options.clone(), failure)),
             tokio::spawn(renew::run(node.clone(), keyring.clone(), options.clone())),
-            tokio::spawn(super::split::watch(node.clone())),
+            tokio::spawn(super::split::watch(node.clone(), undecided)),
             tokio::spawn(member_file::keep(node.clone(), options.clone())),
         ];
-        Arc::new(Self { node: node.clone(), keyring, options, issuer, rotation_failure, tasks })
+        let node = node.clone();
+        Arc::new(Self { node, keyring, options, issuer, rotation_failure, split_undecided, tasks })
+    }
+
+    /// Waits until the members of another cluster would have dialed a node that is new and alone.
+    pub async fn until_split_is_decided(&self) {
+        // Nothing is ever sent.
+        let _ = self.split_undecided.clone().changed().await;
     }
 
     /// Returns what is worth knowing but no problem, each with a code and a message.

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::store::{Change, now_ms};
@@ -16,10 +17,14 @@ use crate::server::node::{Node, NodeStatus};
 
 /// How long after its first start a node can be blocked.
 const YOUNG_FOR: Duration = Duration::from_secs(10 * 60);
+/// Members dial again after at most a second. A new cluster has no history of jobs, so all of them
+/// would run at once if it granted locks before that.
+const DIALED_WITHIN: Duration = Duration::from_millis(1_500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Drains this node if it is dialed while it is young and alone. Returns when it no longer is.
-pub(super) async fn watch(node: Node) {
+/// Drops `undecided` when the other cluster would have dialed.
+pub(super) async fn watch(node: Node, mut undecided: Option<watch::Sender<()>>) {
     loop {
         let status = node.status();
         let was_alone =
@@ -44,6 +49,8 @@ pub(super) async fn watch(node: Node) {
                 Ok(false) => return,
                 Err(error) => tracing::debug!(%error, "cannot block this node; retrying"),
             }
+        } else {
+            undecided.take_if(|_| status.uptime.as_duration() > DIALED_WITHIN);
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -227,9 +227,15 @@ pub(super) async fn receive(
         let stream = TlsStream::from(start.into_stream(config).await?);
         return Ok(Some(Received::Request(Box::new(join::receive(shared, stream).await?))));
     }
-    // Released versions send no name.
+    // Released versions send no name. Other programs, such as probes, do not offer our protocol.
     let own = server_name(&shared.options.name);
-    let is_meant = start.client_hello().server_name().is_none_or(|name| name == own);
+    let is_meant = start.client_hello().server_name().is_none_or(|name| name == own)
+        && start
+            .client_hello()
+            .alpn()
+            .into_iter()
+            .flatten()
+            .any(|it| it == crate::server::pki::ALPN);
     let config = Arc::clone(&tls.current().server);
     let stream = start.into_stream(config).await.map_err(PeerError::from);
     if let (true, Err(PeerError::Alert(UnknownCA | BadCertificate | DecryptError))) =

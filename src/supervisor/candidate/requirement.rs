@@ -1,6 +1,6 @@
 //! What must be true for a host to be a candidate.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -17,8 +17,8 @@ use crate::support::terminal::escaped;
 /// One condition. While the daemon cannot tell, nothing changes: then the lease decides.
 #[derive(Clone, Debug)]
 pub(crate) enum Requirement {
-    /// This host does not have the address yet. One that a killed process has left vanishes by
-    /// itself, and any other must not be taken away from its owner.
+    /// This host does not have the address yet, and no member is reached at it. One that a killed
+    /// process has left vanishes by itself, and any other must not be taken away from its owner.
     AddressAbsent(IpAddr),
     /// This interface is up and has a carrier.
     Carrier(String),
@@ -70,7 +70,13 @@ impl Requirement {
     pub(crate) async fn unmet(&self, client: &Client) -> Result<Option<String>, Error> {
         Ok(match self {
             Self::AddressAbsent(ip) => match interface_with(*ip) {
-                Ok(found) => found.map(|name| format!("{ip} is on {name} already")),
+                Ok(Some(name)) => Some(format!("{ip} is on {name} already")),
+                Ok(None) => {
+                    let has_it = |at: &str| at.parse().is_ok_and(|it: SocketAddr| it.ip() == *ip);
+                    let members = client.status().await?.members;
+                    let owner = members.iter().find(|member| has_it(&member.address));
+                    owner.map(|it| format!("{ip} is the own address of the member {}", it.name))
+                }
                 Err(error) => Some(format!("cannot list the addresses of this host: {error}")),
             },
             Self::Carrier(name) => Interface::working(name).err(),

@@ -70,6 +70,16 @@ pub(crate) fn load(
     yaml::load(path, |root, _, report| Some(read(root, kind, report)))
 }
 
+/// Returns the units of a service file, as far as they can be read.
+pub(super) fn units_despite_errors(path: &Path) -> Vec<String> {
+    let mut units = Vec::new();
+    let _ = yaml::load(path, |root, _, report| {
+        units = read(root, ServiceKind::Service, report).units;
+        Some(())
+    });
+    units
+}
+
 fn read(root: &Node, kind: ServiceKind, report: &mut Report) -> ServiceOptions {
     let mut top = Section::open("", Some(root), report);
     let single = top.text("address", report, address);

@@ -9,6 +9,7 @@
 //! its own lease before it starts anything.
 
 pub(crate) mod check;
+pub(crate) mod claimed;
 pub(crate) mod file;
 pub(super) mod health;
 
@@ -50,6 +51,9 @@ pub(crate) async fn run_service(
     let check = options.check.as_ref().map(Check::new).transpose().map_err(invalid)?;
     if options.fence == Fence::Reboot {
         fence::check_privilege().map_err(invalid)?;
+    }
+    if id.kind == ServiceKind::Service {
+        claimed::Claims::new(&id.name).record(&options.units).map_err(invalid)?;
     }
     let reporter = &Reporter::start();
     let assigned = (&options.addresses[..], options.interface.as_deref().unwrap_or_default());

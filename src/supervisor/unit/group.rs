@@ -146,7 +146,10 @@ impl UnitGroup {
             let ordered = &units[..units.len().min(last + 1)];
             if let Some(at) = ordered.iter().position(UnitState::is_at_rest) {
                 let has_started = at < last || has_started == Some(true);
-                let has_failed = !has_started || !units[at].has_succeeded();
+                // The units of a service file must keep running, so a clean end is a failure too.
+                let has_failed = !has_started
+                    || !units[at].has_succeeded()
+                    || matches!(self.job, Job::Service { .. });
                 return StopCause { text: units[at].end(has_started), has_failed };
             }
             if let Some(reason) = essential(&units, ordered.len()).find_map(failure) {

@@ -309,8 +309,12 @@ fn jobs_and_files_are_listed_and_templates_read_the_list() {
     site.until("report", "failed [n3] [] failed");
     site.expect(0, "once tick --every 1s -- true");
     site.until("tick", "overdue [n3] [] overdue");
-    site.expect(0, "pause tick");
-    site.until("tick", "paused [n3] []");
+    for (paused, resumed) in [("job/tick", "tick"), ("tick", "job/tick")] {
+        site.expect(0, &format!("pause {paused}"));
+        site.until("tick", "paused [n3] []");
+        site.expect(0, "once tick --every 1s -- false");
+        site.expect(0, &format!("resume {resumed}"));
+    }
 
     site.expect(1, "elect web -- false");
     assert_eq!(site.entry("web"), Value::Null, "an ad-hoc command leaves nothing behind");

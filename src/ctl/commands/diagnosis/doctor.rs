@@ -65,7 +65,8 @@ impl Doctor {
         {
             print_note(&format!(
                 "only {only} has the key of the CA, so no host can join or renew its certificate \
-                 while {only} is down: keep a copy, or give it to a second voter (docs/operations.md)"
+                 while {only} is down: keep a copy, or give it to a second voter \
+                 (docs/operations.md)"
             ));
         }
         Ok(status)

@@ -253,7 +253,10 @@ fn services(facts: &Facts) -> Vec<Finding> {
         let word = if is_plain { id.clone() } else { format!("'{}'", id.replace('\'', r"'\''")) };
         Some(Finding {
             what: format!("{id}: {}", escaped(problem.detail.as_bytes())),
-            why: format!("{why}; `quorumctl services remove` forgets what is gone for good"),
+            why: match problem.code {
+                ServiceProblemCode::AddressConflict => why.to_owned(),
+                _ => format!("{why}; `quorumctl services remove` forgets what is gone for good"),
+            },
             command: format!("quorumctl services {word}"),
             hosts: Vec::new(),
         })

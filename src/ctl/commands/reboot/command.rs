@@ -227,6 +227,8 @@ impl Wait {
 async fn list(session: &Session) -> Result<(), Failure> {
     let (mut reboots, now): (Reboots, _) = (slots::key(&session.client).read().await?, now_ms());
     reboots.forget_silent(now);
+    let members = session.client.status().await?.members;
+    reboots.forget_removed(|name| members.iter().any(|member| member.name == name));
     let row = |host: &Reboot, state: &str, since: &str| {
         let id = if host.id == host.node { "" } else { &host.id };
         [&host.node, &host.group, state, since, id].map(|it| escaped(it.as_bytes())).to_vec()

@@ -80,6 +80,7 @@ impl Departure {
         let services = match client.services(&ReadOptions::default()).await {
             // The user may only have the right to take a slot, or the daemon is an older one.
             Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::NoSuchRoute)) => {
+                print_note(&format!("not moving services, and not waiting for jobs: {error}"));
                 return Ok(Step::Done);
             }
             all => all?.services,
@@ -121,12 +122,25 @@ impl Departure {
         let earlier: Vec<_> = rebooting.iter().take_while(|it| it.node != node).collect();
         let targets =
             view.standbys.iter().filter(|host| earlier.iter().all(|it| it.node != **host));
-        let mut reasons = Vec::new();
+        let mut pauses = self.failed.get(&view.id()).map_or(PAUSES, |it| it.pauses.clone());
+        let (pause, mut reasons) = (pauses.pause(), Vec::new());
+        let failed = |reason| FailedMove {
+            reason,
+            retry_at: Instant::now() + pause,
+            pauses: pauses.clone(),
+        };
         for host in targets {
             print_note(&escaped(format!("moving {} to {host}", view.id()).as_bytes()));
-            match move_to(client, view, host, MOVE_WITHIN, pending()).await {
+            // This entry stays if a FleetLock client gives up, which drops this future.
+            self.failed.insert(view.id(), failed(format!("did not start on {host} in time")));
+            let moved = move_to(client, view, host, MOVE_WITHIN, pending()).await;
+            self.failed.remove(&view.id());
+            match moved {
                 Ok(_) => return Ok(Step::Moved),
-                Err(failure) if failure.is_refused() => return Ok(Step::Done),
+                Err(failure) if failure.is_refused() => {
+                    print_note(&failure.message);
+                    return Ok(Step::Done);
+                }
                 Err(failure) if failure.is_transient() => return Err(failure),
                 Err(failure) => reasons.push(failure.message),
             }
@@ -137,9 +151,7 @@ impl Departure {
             ));
         }
         let reason = format!("works on none of its standbys: {}", reasons.join("; "));
-        let mut pauses = self.failed.remove(&view.id()).map_or(PAUSES, |it| it.pauses);
-        let retry_at = Instant::now() + pauses.pause();
-        self.failed.insert(view.id(), FailedMove { reason: reason.clone(), retry_at, pauses });
+        self.failed.insert(view.id(), failed(reason.clone()));
         Ok(Step::Wait(reason))
     }
 }

@@ -83,7 +83,8 @@ impl Upgrade {
                 let mut upgrading = rebooting.iter().filter(|it| it.group == UPGRADE);
                 if let Some(host) = upgrading.find(|it| it.is_overdue(now_ms())) {
                     let message = format!(
-                        "the upgrade has failed on {0}: repair it, or run `quorumctl reboot release {0}`",
+                        "the upgrade has failed on {0}: repair it, or run `quorumctl reboot \
+                         release {0}`",
                         escaped(host.node.as_bytes())
                     );
                     return Err(Failure::new(CONDITION_FAILED, message));

@@ -97,12 +97,13 @@ impl Drain {
     }
 }
 
-/// Returns true if a service runs on `host`, and no host that is not drained could run it instead.
+/// Returns true if `host` runs a service or is its standby, and all its other hosts are drained.
 fn is_stranded(view: &ServiceView, host: &str, drained: &Drained) -> bool {
-    let mut others = view.hosts.iter().chain(&view.standbys).filter(|it| *it != host);
+    let able = || view.hosts.iter().chain(&view.standbys);
     view.kind.fails_over()
-        && view.hosts.iter().any(|it| it == host)
-        && !others.any(|it| !drained.hosts.contains_key(it))
+        && view.state != ServiceState::Paused
+        && able().any(|it| it == host)
+        && able().all(|it| it == host || drained.hosts.contains_key(it))
 }
 
 fn note_services_on(host: &str, all: &[ServiceView], moved: &mut Vec<ServiceId>) {

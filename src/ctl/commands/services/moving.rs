@@ -76,7 +76,10 @@ pub(crate) async fn move_to(
     let moved = async {
         order(client, &view.id(), to, lease).await?;
         let arrived = timeout(wait, until_arrived(client, view, to)).await;
-        let arrived = arrived.unwrap_or_else(|_| Err(format!("it does not run on {to} in time")));
+        let arrived = match arrived {
+            Ok(arrived) => arrived,
+            Err(_) => Err(why_late(client, view, to).await),
+        };
         arrived.map_err(|why| cannot_move(view, &why))
     };
     let moved = tokio::select! {
@@ -138,6 +141,15 @@ async fn order(client: &Client, id: &ServiceId, to: &str, lease: HexId) -> Resul
     }
 }
 
+async fn why_late(client: &Client, before: &ServiceView, to: &str) -> String {
+    let all = read(client).await.map(|all| all.services).unwrap_or_default();
+    let mut holders = all.iter().filter(|it| it.id() == before.id()).flat_map(|it| &it.hosts);
+    match holders.find(|host| *host != to) {
+        Some(host) => format!("it has not stopped on {host} in time"),
+        None => format!("it does not run on {to} in time"),
+    }
+}
+
 /// Returns when the lease has ended.
 async fn keep_alive(client: &Client, lease: HexId) {
     let mut due = interval(TTL / 6);
@@ -174,7 +186,8 @@ async fn until_arrived(
                 seen_at = Instant::now();
             }
             _ if seen_at.elapsed() < ABSENCE_MAX => {}
-            CandidateState::Standby => return Err(format!("it is paused, or {to} is down")),
+            _ if view.state == ServiceState::Paused => return Err("it is paused".to_owned()),
+            CandidateState::Standby => return Err(format!("{to} or its supervisor is down")),
             _ => return Err(state_line(&target)),
         }
     }

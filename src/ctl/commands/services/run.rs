@@ -14,12 +14,11 @@ use crate::supervisor::address::Interface;
 use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
 use crate::supervisor::listing::report_invalid;
 use crate::supervisor::service::check::Check;
+use crate::supervisor::service::claimed::{Claims, FILES};
 use crate::supervisor::service::file::{Followed, ServiceOptions, load};
 use crate::supervisor::service::run_service;
 use crate::supervisor::unit::fence::Fence;
 use crate::support::terminal::print_note;
-
-const DIRECTORY: &str = "/etc/quorumd/services";
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -54,15 +53,18 @@ pub(crate) struct Service {
 impl Service {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let Self { name, config, .. } = self;
-        let path = config.unwrap_or_else(|| Path::new(DIRECTORY).join(format!("{name}.yaml")));
+        let path = config.unwrap_or_else(|| Path::new(FILES).join(format!("{name}.yaml")));
         let id = ServiceId { kind: ServiceKind::Service, name };
         if self.units {
-            let (options, _) =
-                load(&path, id.kind).map_err(|it| Failure::new(USAGE, it.to_string()))?;
-            session.output.print_pages(&options.units, options.units.iter().cloned())?;
+            let units = Claims::new(&id.name).guarded_units(&path);
+            session.output.print_pages(&units, units.iter().cloned())?;
             Ok(SUCCESS)
         } else if self.check {
-            check_file(session, id.kind, &path)
+            let units = load(&path, id.kind).map(|(options, _)| options.units).unwrap_or_default();
+            match units.iter().find_map(|unit| Claims::new(&id.name).conflict(unit)) {
+                Some(conflict) => Err(Failure::new(USAGE, conflict)),
+                None => check_file(session, id.kind, &path),
+            }
         } else {
             run_file(session, id, &path, self.notes.notes).await
         }
@@ -90,12 +92,22 @@ pub(crate) fn check_file(session: &Session, kind: ServiceKind, path: &Path) -> R
     let options = read_file(kind, path)?;
     let interface = options.interface.as_deref().and_then(|it| Interface::working(it).err());
     let user = options.check.as_ref().and_then(|check| Check::new(check).err());
-    for warning in interface.into_iter().chain(user) {
+    let program = options.check.as_ref().and_then(|check| missing_program(&check.command[0]));
+    let is_empty = options.units.is_empty() && options.addresses.is_empty();
+    let empty = is_empty.then(|| "this host would lead without units or addresses".to_owned());
+    for warning in [interface, user, program, empty].into_iter().flatten() {
         print_note(&format!("{warning} (warning)"));
     }
     let line = summary(&options);
     session.output.print(&line, &line)?;
     Ok(SUCCESS)
+}
+
+/// Says that the program of a check is not there, as when its arguments are part of its name.
+fn missing_program(program: &str) -> Option<String> {
+    let paths = if program.contains('/') { ".".into() } else { std::env::var_os("PATH")? };
+    let exists = std::env::split_paths(&paths).any(|folder| folder.join(program).is_file());
+    (!exists).then(|| format!("there is no program {program:?}: write [PROGRAM, ARGUMENT, ...]"))
 }
 
 fn read_file(kind: ServiceKind, path: &Path) -> Result<ServiceOptions, Failure> {

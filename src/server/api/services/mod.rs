@@ -109,9 +109,7 @@ pub(super) fn register_metrics(node: &Node, registry: &mut Registry) {
         let kind = ("kind", view.kind.to_string());
         states.get_or_create(&[kind.clone(), ("state", view.state.to_string())]).inc();
         if let Some(problem) = view.problem {
-            // The encoder writes values as they are.
-            let name = view.name.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
-            let labels = [kind, ("service", name), ("problem", problem.code.to_string())];
+            let labels = [kind, ("service", view.name), ("problem", problem.code.to_string())];
             problems.get_or_create(&labels).set(1);
         }
     }

@@ -2,8 +2,8 @@
 
 use super::facts::{Entry, HostReport, Hosts};
 use crate::client::messages::{
-    CandidateState, CandidateView, ServiceKind, ServiceProblem, ServiceProblemCode as Code,
-    ServiceState, ServiceView,
+    CandidateState, CandidateView, EndReason, ServiceKind, ServiceProblem,
+    ServiceProblemCode as Code, ServiceState, ServiceView,
 };
 
 /// A host that has shut down counts as rebooting for this long, and then as absent.
@@ -12,8 +12,8 @@ const REBOOT_MS: u64 = 15 * 60_000;
 const RECENT_FAILURE_MS: u64 = 5 * 60_000;
 /// A service that has recently failed on all hosts must run for this long to count as running.
 const STABLE_MS: u64 = 10_000;
-/// A stop that takes longer than this is stuck. systemd kills a service after 90 s.
-const STOP_MS: u64 = 2 * 60_000;
+/// A start or stop that takes longer than this is an outage. systemd gives a service 90 s.
+const STUCK_MS: u64 = 2 * 60_000;
 /// Maximum number of hosts whose reasons one sentence lists.
 const REASONS_MAX: usize = 5;
 
@@ -95,7 +95,9 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     let last_end = entry.history.first().map(|past| past.until_ms);
     view.since_ms = entry.holders.first().map_or(last_end, |&(_, since)| since);
     let has = |state| view.candidates.iter().any(|it| it.state == state);
-    let is_failing = fails_everywhere(view, hosts.now_ms);
+    // A holder that was moved or stopped has shown that the earlier failures are over.
+    let has_worked = entry.history.first().is_some_and(|past| past.end == EndReason::Released);
+    let is_failing = !has_worked && fails_everywhere(view, hosts.now_ms);
     view.state = if has(CandidateState::Running) && !is_failing {
         ServiceState::Running
     } else if has(CandidateState::Running) || has(CandidateState::Starting) {
@@ -109,9 +111,16 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     } else {
         ServiceState::Down
     };
-    let stuck = entry.reports.iter().find(|HostReport { host, report, .. }| {
-        let is_late = hosts.now_ms.saturating_sub(report.since_ms) > STOP_MS;
-        report.state == CandidateState::Stopping && entry.is_held_by(host) && is_late
+    let stuck = entry.reports.iter().find_map(|HostReport { host, report, .. }| {
+        let text = match report.state {
+            CandidateState::Starting => format!("its start on {host} does not end"),
+            CandidateState::Stopping => {
+                format!("it does not stop on {host}, so no other host can start it")
+            }
+            _ => return None,
+        };
+        let is_late = hosts.now_ms.saturating_sub(report.since_ms) > STUCK_MS;
+        (entry.is_held_by(host) && is_late).then_some(text)
     });
     let all: Vec<&CandidateView> = view.candidates.iter().collect();
     let away = in_states(view, &[CandidateState::Drained, CandidateState::Rebooting]);
@@ -123,10 +132,7 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
         (ServiceState::Down, _) => {
             problem(Code::Down, format!("it runs on no host: {}", reasons(&all)))
         }
-        (_, Some(HostReport { host, .. })) => problem(
-            Code::Down,
-            format!("it does not stop on {host}, so no other host can start it"),
-        ),
+        (_, Some(text)) => problem(Code::Down, text),
         _ if is_failing => problem(Code::Down, format!("it fails on all hosts: {}", reasons(&all))),
         _ if conflict.is_some() => conflict.and_then(|it| problem(Code::AddressConflict, it)),
         _ if view.standbys.is_empty() && !lost.is_empty() => {

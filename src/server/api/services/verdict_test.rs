@@ -30,6 +30,11 @@ fn verdict(id: &str, reports: &str) -> String {
         };
         entry.reports.push(HostReport { host: host.to_owned(), revision, report });
         entry.holders.extend(host_if("holds").map(|host| (host, Some(since_ms))));
+        entry.history.extend(host_if("released").map(|node| {
+            let past = serde_json::json!({"token": 1, "node": node, "uid": 0, "info": "",
+                "since_ms": 0, "until_ms": since_ms, "end": "released"});
+            serde_json::from_value(past).unwrap()
+        }));
         entry.waiters.extend(host_if("waits"));
         entry.pause = entry.pause.or(host_if("paused"));
         entry.moves_to = entry.moves_to.or(host_if("target"));
@@ -64,12 +69,14 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
         ("standby paused, unfit", "paused"),
         ("standby holds, standby waits", "starting"),
         ("standby, standby waits target", "starting"),
+        ("starting holds old, standby waits", "starting down!"),
         ("stopping holds, standby waits", "stopping"),
         ("stopping holds old, standby waits", "stopping down!"),
         ("running holds, unfit failed, standby waits failed", "running"),
         ("starting holds failed, unfit failed, standby waits", "starting"),
         ("running holds failed, unfit failed, standby waits failed", "starting down!"),
         ("running holds failed old, standby waits failed", "running"),
+        ("running holds failed, standby waits failed released", "running"),
     ] {
         assert_eq!(verdict("service/db", reports), wanted, "{reports}");
     }

@@ -1,5 +1,6 @@
 //! Reads and ends the block of a node that has started a second cluster (`enroll/split.rs`).
 
+use super::context::Context;
 use crate::base::{DRAINED_KEY, Span};
 use crate::client::messages::Drained;
 use crate::engine::state::{Condition, Operation};
@@ -9,6 +10,12 @@ use crate::server::node::Node;
 pub(crate) fn split_block(node: &Node) -> Option<String> {
     let record = node.view().machine.get(DRAINED_KEY.as_bytes(), None).ok()??;
     serde_json::from_slice::<Drained>(&record.value).ok()?.split
+}
+
+/// The same, but waits for the decision if the node has just started.
+pub(crate) async fn decided_split_block(context: &Context) -> Option<String> {
+    context.services.enrolment.until_split_is_decided().await;
+    split_block(&context.node)
 }
 
 /// Ends the block, because a restore shows that this cluster is meant to replace the other one.

@@ -146,7 +146,7 @@ async fn enter(
         idempotency: head.idempotency.as_ref(),
         timeout: head.timeout,
     };
-    if let Some(reason) = super::split::split_block(&context.node) {
+    if let Some(reason) = super::split::decided_split_block(context).await {
         return Err(ApiError::unavailable(reason));
     }
     let named = request.lease.map(|lease| LeaseId(lease.0));

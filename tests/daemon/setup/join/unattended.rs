@@ -28,6 +28,8 @@ fn set_up_can_be_repeated_and_one_token_admits_several_learners() {
         expect(0, &hosts.join(node, &token, &["--if-missing"]));
     }
     expect(3, &hosts.join(two, &token, &[]));
+    let foreign = Hosts::init(&[]).token(0, &[]);
+    assert!(expect(3, &hosts.join(two, &foreign, &["--if-missing"])).contains("another CA"));
     hosts.join_must_fail(four, &token, &[], "used");
 
     expect(5, &run(&hosts.nodes[two], "status --wait 0s"));
@@ -58,6 +60,9 @@ fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
         hosts.time(0);
         hosts.nodes[0].run();
         let (first, other) = (&hosts.nodes[0], &hosts.nodes[second]);
+        wait_until("it answers", || run(first, "status").status.success().then_some(()));
+        assert!(expect(5, &run(first, "status --wait 3s")).contains("another CA"));
+        expect(5, &run(first, "token create"));
         until_problem(first, "split_cluster", "token create --replace web1");
         assert!(expect(5, &run(first, "lock l --wait 0s -- true")).contains("another CA"));
         assert!(expect(4, &run(first, "elect e --wait 0s -- true")).contains("drained"));
