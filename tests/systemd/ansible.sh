@@ -186,6 +186,14 @@ role_keeps_secrets() {
     shown "no token or key is in Ansible's verbose output, in a journal or on a command line"
 }
 
+role_notices_second_cluster() {
+    blank_machine web4
+    inside web4 dpkg -i /shared/quorumd.deb >/dev/null 2>&1
+    inside web4 quorumd init --cluster blue --name web4 --listen "$NET.14:7400" >/dev/null
+    play_fails '"msg": "web4 is in another cluster' --limit web3,web4
+    shown "the role fails at a host on which somebody has bootstrapped a second cluster"
+}
+
 # Sets up a cluster of the released package by hand, with an elected service and a virtual IP.
 released_cluster() {
     local name LIFE=1h
@@ -244,6 +252,12 @@ role_upgrades() {
     shown "a typo in the configuration of web2 stops the upgrade before web3, and all daemons still run"
 
     sed -i /^lisen/d "$RUN/web2/etc/quorumd.yaml"
+    printf '%s\n' '#!/bin/sh' 'exit 101' | inside web3 install /dev/stdin /usr/sbin/policy-rc.d
+    play_fails '"stdout": "The daemon still runs the previous version'
+    inside web3 rm /usr/sbin/policy-rc.d
+    inside web3 quorumctl reboot upgrade -- systemctl restart quorumd
+    shown "the next run upgrades web2, and reports that policy-rc.d has kept the old daemon on web3"
+
     play_succeeds
     for name in $MACHINES; do
         is "$current" "installed_version $name"
@@ -274,6 +288,7 @@ ansible_role() {
     MACHINES="$MACHINES web4" role_replaces_first_host
     role_follows_rotation
     MACHINES="$MACHINES web4" role_keeps_secrets
+    role_notices_second_cluster
     discard_machine web4
     rm "$RUN/ansible/learners.ini"
     role_upgrades
