@@ -328,6 +328,8 @@ network_manager() {
 networkd() {
     local command mac=02:00:00:00:78:13
     MACHINES=web3 put_file /run/systemd/network/lan.network '[Match]' Name=eth0 '[Network]' "Address=$NET.13/24"
+    # networkd 252 fails to take over the address that `boot` has added.
+    inside web3 ip -4 address flush dev eth0
     inside web3 systemctl start systemd-networkd
     until_so 20 "networkd has configured eth0" prints 'eth0.*configured' inside web3 networkctl list
     lone_address 'ttl: 5m'
