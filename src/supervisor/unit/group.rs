@@ -134,7 +134,7 @@ impl UnitGroup {
         }
         // The last unit whose start was ordered, and whether that has succeeded.
         let (mut last, mut has_started) = (0, None);
-        let mut reported = String::new();
+        let (mut reported, mut were_all_active) = (String::new(), false);
         loop {
             if has_started.is_none() {
                 has_started = match systemctl::start(&self.named()[last]).await {
@@ -150,7 +150,11 @@ impl UnitGroup {
                 let has_failed = !has_started
                     || !units[at].has_succeeded()
                     || matches!(self.job, Job::Service { .. });
-                return StopCause { text: units[at].end(has_started), has_failed };
+                let text = match at < last || were_all_active {
+                    true => units[at].end_of_run(),
+                    false => units[at].end(has_started),
+                };
+                return StopCause { text, has_failed };
             }
             if let Some(reason) = essential(&units, ordered.len()).find_map(failure) {
                 return failed(reason);
@@ -160,6 +164,7 @@ impl UnitGroup {
                     (last, has_started) = (last + 1, None);
                     continue;
                 }
+                were_all_active = true;
                 started();
             }
             let lines: Vec<String> = ordered.iter().map(UnitState::line).collect();

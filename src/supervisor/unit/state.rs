@@ -114,6 +114,12 @@ impl UnitState {
             || matches!(self.kind(), "automount" | "mount" | "path" | "socket" | "swap")
     }
 
+    /// Returns how a unit ended that was seen active. Its conditions say nothing then, because
+    /// systemd forgets a stopped unit, and shows them as not met.
+    pub(crate) fn end_of_run(&self) -> String {
+        format!("{} has ended: {}", self.id, self.result)
+    }
+
     /// Returns how the unit ended. `has_started`: whether systemctl reported a successful start.
     pub(crate) fn end(&self, has_started: bool) -> String {
         let Self { id, result, .. } = self;
@@ -124,7 +130,7 @@ impl UnitState {
             true if !self.has_met_conditions => {
                 format!("{id} was not started, because one of its conditions is not met")
             }
-            true => format!("{id} has ended: {result}"),
+            true => self.end_of_run(),
             // The unit itself has not failed, so the reason is another unit.
             false if result == "success" => format!("{id} was not started: see its journal"),
             false => format!("{id} could not be started: {result}"),
