@@ -73,7 +73,8 @@ class Readme(Case):
     def test_the_fixture_gives_each_test_an_empty_cluster(self) -> None:
         second = "def test_empty(quorumd_client): assert quorumd_client.status().revision == 1"
         (self.directory / "test_it.py").write_text(f"import pytest, quorumd\n{PYTEST}{second}")
-        command = [sys.executable, "-m", "pytest", "-Werror", str(self.directory)]
+        command = [sys.executable, "-m", "pytest", "-Werror", "-pno:cacheprovider"]
+        command.append(str(self.directory))
         if not any(importlib.metadata.distributions(name="quorumd")):
             command += ["-p", "quorumd.pytest_plugin"]
         environment = {**os.environ, "QUORUMD": str(PROGRAM)}
