@@ -193,7 +193,9 @@ fn live_to_the_end(cluster: &mut Cluster) {
     cluster.end_faults();
     // Clients continue for a while and then stop. The leases and locks that they still hold must
     // expire.
-    cluster.run_until(cluster.now + 3 * SECOND);
+    // A write that hangs is scheduled already, so it outlasts the end of the faults.
+    let hangs_until = cluster.nodes.iter().map(|host| host.hangs_until).max().unwrap_or_default();
+    cluster.run_until(hangs_until.max(cluster.now + 3 * SECOND));
     cluster.heal_diverged();
     if cluster.is_majority_wrong {
         return;
