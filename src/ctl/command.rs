@@ -34,6 +34,8 @@ use super::commands::services::list::Services;
 use super::commands::services::moving::Move;
 use super::commands::services::run::Service;
 use super::commands::token::TokenCommand;
+use super::commands::transfer::export::Export;
+use super::commands::transfer::import::Import;
 use super::commands::watch::command::Watch;
 use super::commands::work::UnitStop;
 use super::dashboard::top::top;
@@ -85,7 +87,10 @@ pub(super) const SECTIONS: &[(&str, &[&str])] = &[
         "See and change where it runs",
         &["services", "move", "drain", "undrain", "pause", "resume", "reboot"],
     ),
-    ("Store and watch configuration", &["get", "put", "delete", "list", "watch", "txn", "files"]),
+    (
+        "Store and watch configuration",
+        &["get", "put", "delete", "list", "watch", "txn", "files", "export", "import"],
+    ),
     ("See and undo changes", &["log", "undo", "forget"]),
     (
         "Look after the cluster",
@@ -140,6 +145,8 @@ pub(super) enum Command {
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
+    /// Write the keys of a prefix to JSON, YAML or a directory
+    Export(Export),
     /// Render files from keys, and copy the files of directories into keys
     Files(Files),
     /// Remove the former values of a key, such as an old password
@@ -151,6 +158,8 @@ pub(super) enum Command {
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
+    /// Load keys from JSON, YAML, a directory, or a dump of Consul or etcd
+    Import(Import),
     /// Grant, renew, revoke and show leases
     #[command(subcommand)]
     Lease(LeaseCommand),
@@ -318,10 +327,12 @@ impl CommandLine {
             Command::Drain(drain) => drain.run(session).await,
             Command::Elect(elect) => elect.run(session).await,
             Command::Exec { parent, command } => Err(exec(parent, &command)),
+            Command::Export(export) => export.run(session).await,
             Command::Files(files) => files.run(session).await,
             Command::Forget(forget) => forget.run(session).await,
             Command::Get(get) => get.run(session).await.map_err(Failure::into_read_failure),
             Command::Guard { command } => guard(&session.own, &command).await,
+            Command::Import(import) => import.run(session).await,
             Command::Lease(lease) => lease.run(session).await,
             Command::List(list) => list.run(session).await.map_err(Failure::into_read_failure),
             Command::Lock(lock) => lock.run(session).await,

@@ -48,7 +48,6 @@ const COMMANDS: &[Habit] = &[
     ("quorumctl", "unstandby uncordon", Advice("use `quorumctl undrain HOST`")),
     ("quorumctl", "logs", Advice("use `quorumctl log KEY`, or `journalctl -u quorumd`")),
     ("quorumctl", "describe inspect", Advice("use `quorumctl get KEY --meta`")),
-    ("quorumctl", "export import", Advice("use `quorumctl backup`")),
     ("quorumctl", "acl auth role user", Advice("use `quorumctl access`")),
     ("quorumctl", "operator leave force-leave", Advice("use `quorumctl members`")),
     ("quorumctl", "join", Advice("use `quorumctl token create`, then `quorumd join`")),

@@ -22,5 +22,6 @@ pub(super) mod pause;
 pub(super) mod reboot;
 pub(super) mod services;
 pub(super) mod token;
+pub(super) mod transfer;
 pub(super) mod watch;
 pub(super) mod work;

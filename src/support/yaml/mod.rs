@@ -3,12 +3,13 @@
 //! [`load`] reads a file into a tree of [`Node`]s and gives the tree to the caller. The caller
 //! reads each [`Section`] key by key. Mistakes and warnings are collected in a [`Report`], so that
 //! one run shows all of them. [`values`] has the forms that all files share: durations, sizes, file
-//! modes.
+//! modes. [`trees`] reads YAML that is data, for `quorumctl import`.
 
 mod document;
 mod report;
 mod section;
 mod source;
+mod tree;
 mod typos;
 pub mod values;
 
@@ -16,3 +17,4 @@ pub use document::{load, parse};
 pub use report::{ConfigError, Finding};
 pub use section::{Report, Section, Setting, found, invalid, path, read_text, read_texts};
 pub use source::{Node, NodeIndex, Value};
+pub use tree::{Tree, trees};

@@ -8,5 +8,6 @@ pub mod key_log;
 pub mod odd_input;
 pub mod publish;
 pub mod reboot;
+pub mod transfer;
 pub mod ui;
 pub mod watch_exec;

@@ -1,0 +1,105 @@
+//! Reads and writes a directory that has one file for each key.
+
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use super::keys::{Prefix, Values};
+use super::paths::{self, TEMPORARY, is_ignored};
+use super::source::Source;
+use crate::base::limits;
+use crate::support::os::random_u64;
+
+pub(super) fn read(root: &Path, prefix: &Prefix) -> Result<Source, String> {
+    let mut source = Source::new(prefix);
+    for name in files(root)? {
+        let path = root.join(&name);
+        let value = read_value(&path).map_err(at(&path))?;
+        source.add(prefix.key(name.as_os_str().as_bytes()), value.into())?;
+    }
+    Ok(source)
+}
+
+/// Checks that the directory will hold exactly these values after [`write`]. A file of a deleted
+/// key would come back with the next import, but an export deletes nothing.
+pub(super) fn check(root: &Path, values: &Values) -> Result<(), String> {
+    paths::check(root.as_os_str().as_bytes(), values)?;
+    if !root.try_exists().map_err(at(root))? {
+        return Ok(());
+    }
+    let mut others = files(root)?;
+    others.retain(|name| !values.contains_key(name.as_os_str().as_bytes()));
+    if let [first, more @ ..] = others.as_slice() {
+        let more =
+            if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+        return Err(format!(
+            "no key matches the file {}{more}: remove such files, or export to a new directory",
+            root.join(first).display()
+        ));
+    }
+    match values.keys().map(|name| root.join(OsStr::from_bytes(name))).find(|path| path.is_dir()) {
+        Some(path) => Err(format!("{} is a directory: remove it", path.display())),
+        None => Ok(()),
+    }
+}
+
+/// Writes the files whose content differs, for their owner only.
+pub(super) fn write(root: &Path, values: &Values) -> Result<(), String> {
+    for (name, value) in values {
+        let path = root.join(OsStr::from_bytes(name));
+        if !read_value(&path).is_ok_and(|old| old == *value) {
+            replace(&path, value).map_err(at(&path))?;
+        }
+    }
+    Ok(())
+}
+
+/// `replace_file` does not fit here: its temporary name `NAME.new` can be another key.
+fn replace(path: &Path, value: &[u8]) -> io::Result<()> {
+    let folder = path.parent().expect("the path is below a directory");
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    let temporary = folder.join(format!("{TEMPORARY}{:016x}", random_u64()));
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    file.write_all(value).and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
+        // The first error is the one to report.
+        let _ = fs::remove_file(&temporary);
+    })
+}
+
+/// Reads one byte more than a value may have, so that a longer file is noticed.
+fn read_value(path: &Path) -> io::Result<Vec<u8>> {
+    let mut value = Vec::new();
+    File::open(path)?.take(limits::VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value)?;
+    Ok(value)
+}
+
+/// Returns the relative paths of all files. Refuses symbolic links, with which a commit could make
+/// an import publish any file of the host, or an export overwrite it.
+fn files(root: &Path) -> Result<Vec<PathBuf>, String> {
+    let (mut files, mut folders) = (Vec::new(), vec![PathBuf::new()]);
+    while let Some(folder) = folders.pop() {
+        let path = root.join(&folder);
+        for entry in fs::read_dir(&path).map_err(at(&path))? {
+            let entry = entry.map_err(at(&path))?;
+            let (name, path) = (entry.file_name(), entry.path());
+            match entry.file_type().map_err(at(&path))? {
+                _ if is_ignored(name.as_bytes()) => {}
+                kind if kind.is_dir() => folders.push(folder.join(name)),
+                kind if kind.is_file() => files.push(folder.join(name)),
+                kind => {
+                    let kind = if kind.is_symlink() { "a symbolic link" } else { "a special file" };
+                    return Err(format!("{} is {kind}, which cannot be a key", path.display()));
+                }
+            }
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+fn at(path: &Path) -> impl FnOnce(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}

@@ -1,0 +1,113 @@
+//! `quorumctl export`: writes the keys of a prefix to a document or a directory.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use rustix::fs::{FileType, fstat};
+use serde_json::json;
+
+use super::document::{self, Syntax};
+use super::keys::{Prefix, Skip, Values, shown};
+use super::{directory, report};
+use crate::ctl::output::{Output, print_raw};
+use crate::ctl::session::Session;
+use crate::supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+use crate::support::os::replace_file;
+use crate::support::terminal::print_note;
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl export app/ app.yaml
+  quorumctl export app/ config/
+  quorumctl export staging/ | quorumctl import production/ - --dry-run
+
+Names are written without the prefix. Leased keys and quorumd's own are left out.")]
+pub(crate) struct Export {
+    /// Folder of keys to export, such as app/; "" for all keys
+    prefix: OsString,
+    /// FILE.json, FILE.yaml or DIRECTORY/; "-" prints JSON, or YAML with --output yaml
+    #[arg(default_value = "-")]
+    destination: PathBuf,
+}
+
+enum Destination {
+    Directory,
+    File(Syntax),
+    Stdout(Syntax),
+}
+
+impl Export {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let path = &self.destination;
+        let prefix = Prefix::new(self.prefix.as_bytes()).map_err(|it| Failure::new(USAGE, it))?;
+        let destination = destination(path, session.output)?;
+        let values = read(session, &prefix).await.map_err(Failure::into_read_failure)?;
+        let refused = |error| Failure::new(FAILED, format!("nothing was exported: {error}"));
+        match destination {
+            Destination::Directory => {
+                directory::check(path, &values).map_err(refused)?;
+                directory::write(path, &values).map_err(|it| {
+                    Failure::new(FAILED, format!("the export is incomplete: {it}"))
+                })?;
+            }
+            Destination::File(syntax) => {
+                replace_file(path, 0o600, document::write(&values, syntax).map_err(refused)?)
+                    .map_err(|error| refused(format!("{}: {error}", path.display())))?;
+            }
+            Destination::Stdout(syntax) => {
+                print_raw(document::write(&values, syntax).map_err(refused)?.as_bytes())?;
+                warn_of_public_output();
+                return Ok(SUCCESS);
+            }
+        }
+        let count = values.len();
+        session.output.print(&json!({"exported": count}), format!("exported {count}"))?;
+        Ok(SUCCESS)
+    }
+}
+
+fn destination(path: &Path, output: Output) -> Result<Destination, Failure> {
+    match path.as_os_str().as_bytes() {
+        b"-" if output == Output::Yaml => Ok(Destination::Stdout(Syntax::Yaml)),
+        b"-" => Ok(Destination::Stdout(Syntax::Json)),
+        name if name.ends_with(b"/") || path.is_dir() => Ok(Destination::Directory),
+        name => Syntax::of_path(path).map(Destination::File).ok_or_else(|| {
+            let advice = "end it with .json or .yaml, or with / for a directory";
+            Failure::new(USAGE, format!("the name {} shows no format: {advice}", shown(name)))
+        }),
+    }
+}
+
+/// Reads the values as they are at one revision.
+async fn read(session: &Session, prefix: &Prefix) -> Result<Values, Failure> {
+    let (mut values, mut skipped) = (Values::new(), Vec::new());
+    for record in session.client.list_all(prefix.as_bytes()).await? {
+        match Skip::of(&record) {
+            Some(skip) => skipped.push((record.key, skip)),
+            None => drop(values.insert(prefix.name(&record.key), record.value.unwrap_or_default())),
+        }
+    }
+    for note in report::left_out(&skipped) {
+        print_note(&note);
+    }
+    if values.is_empty() {
+        let message = format!("no key to export begins with {}", shown(prefix.as_bytes()));
+        return Err(Failure::new(NOT_FOUND, message));
+    }
+    Ok(values)
+}
+
+/// After `> FILE`, the shell has chosen the mode.
+fn warn_of_public_output() {
+    let mode = fstat(io::stdout()).map_or(0, |status| status.st_mode);
+    if FileType::from_raw_mode(mode) == FileType::RegularFile && mode & 0o004 != 0 {
+        print_note(
+            "warning: the output file is world-readable; `quorumctl export PREFIX FILE` creates \
+             it with mode 0600",
+        );
+    }
+}

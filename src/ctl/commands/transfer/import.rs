@@ -1,0 +1,104 @@
+//! `quorumctl import`: makes the keys of a prefix match a document or a directory.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use super::apply::apply;
+use super::directory;
+use super::document::{self, Syntax};
+use super::keys::Prefix;
+use super::plan::{Extra, Plan};
+use super::report::{self, Outcome, Report};
+use super::source::{SOURCE_BYTES_MAX, Source};
+use crate::ctl::session::Session;
+use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
+use crate::support::terminal::print_note;
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl import app/ app.yaml --dry-run
+  quorumctl import app/ config/ --prune
+  consul kv export app/ | quorumctl import app/ -
+  etcdctl get app/ --prefix -w json | quorumctl import app/ -
+
+Invalid input changes nothing. An interrupted import can be repeated.")]
+pub(crate) struct Import {
+    /// Folder of keys to import into, such as app/; "" for all keys
+    prefix: OsString,
+    /// JSON file, YAML file or directory; "-" reads standard input
+    source: PathBuf,
+    /// Show the differences, with their values, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Delete the keys of the prefix that the source lacks, except leased keys and quorumd's own
+    #[arg(long)]
+    prune: bool,
+}
+
+impl Import {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let refused = |status, error| Failure::new(status, format!("nothing was changed: {error}"));
+        let source = self.read().map_err(|error| refused(USAGE, error))?;
+        let stored = session.client.list_all(source.prefix.as_bytes()).await;
+        let stored = stored.map_err(|error| Failure::from(error).into_read_failure())?;
+        let extra = if self.prune { Extra::Prune } else { Extra::Keep };
+        let plan =
+            Plan::new(&source, &stored, extra).map_err(|it| refused(CONDITION_FAILED, it))?;
+        let outcome = match self.dry_run {
+            true => Outcome::DryRun,
+            false => Outcome::Applied(apply(&session.client, &plan.changes).await?),
+        };
+        session.output.print(&Report::new(&plan, &outcome), report::text(&plan, &outcome))?;
+        Ok(SUCCESS)
+    }
+
+    fn read(&self) -> Result<Source, String> {
+        let prefix = Prefix::new(self.prefix.as_bytes())?;
+        let is_stdin = self.source.as_os_str() == "-";
+        let name = if is_stdin { Path::new("standard input") } else { &self.source }.display();
+        let source = if !is_stdin && self.source.is_dir() {
+            directory::read(&self.source, &prefix)?
+        } else {
+            let bytes =
+                if is_stdin { read_stdin() } else { File::open(&self.source).and_then(all) };
+            let bytes = bytes.map_err(|error| format!("{name}: {error}"))?;
+            document::read(&bytes, Syntax::of_path(&self.source), &prefix)
+                .map_err(|error| format!("{name}: {error}"))?
+        };
+        if source.values.is_empty() && self.prune {
+            return Err(format!(
+                "{name} has no keys to import, so --prune would delete everything: if you mean \
+                 that, use `quorumctl delete --prefix`"
+            ));
+        }
+        if source.values.is_empty() {
+            print_note(&format!("warning: {name} has no keys to import"));
+        }
+        if source.dropped_flags > 0 {
+            let count = source.dropped_flags;
+            print_note(&format!("warning: the flags of {count} of the keys are not imported"));
+        }
+        Ok(source)
+    }
+}
+
+fn read_stdin() -> io::Result<Vec<u8>> {
+    if io::stdin().is_terminal() {
+        print_note("reading from the terminal: end with Ctrl-D");
+    }
+    all(io::stdin().lock())
+}
+
+fn all(input: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    match input.take(SOURCE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > SOURCE_BYTES_MAX {
+        true => Err(io::Error::other(format!("longer than {SOURCE_BYTES_MAX} bytes"))),
+        false => Ok(bytes),
+    }
+}

@@ -1,0 +1,22 @@
+//! `quorumctl export` and `import`: move the keys of a prefix to and from files.
+//!
+//! `export.rs` and `import.rs` are the commands, `directory.rs` reads and writes a tree of files,
+//! and `apply.rs` sends the transactions. The other files do no I/O. An import goes from text
+//! through `document.rs` (with `json.rs` and `dump.rs`) to a `source.rs`, from there to a
+//! `plan.rs`, and to a `report.rs`. `keys.rs` and `paths.rs` have the rules for names.
+
+mod apply;
+mod directory;
+mod document;
+mod dump;
+pub(crate) mod export;
+pub(crate) mod import;
+mod json;
+mod keys;
+mod paths;
+mod plan;
+mod report;
+mod source;
+
+#[cfg(test)]
+mod transfer_test;

@@ -1,0 +1,208 @@
+//! Tests the parts of `export` and `import` that do no I/O.
+
+use bytes::Bytes;
+use proptest::collection::{btree_map, vec};
+use proptest::prelude::*;
+
+use super::document::{self, Syntax};
+use super::keys::{Prefix, Skip, Values};
+use super::paths;
+use super::plan::{Change, Extra, Plan, batches, transaction};
+use super::report::{self, Outcome, Report};
+use super::source::Source;
+use crate::base::limits;
+use crate::client::{HexId, Record};
+use crate::support::terminal::escaped;
+
+fn read(prefix: &str, text: &str) -> Result<Source, String> {
+    document::read(text.as_bytes(), None, &Prefix::new(prefix.as_bytes())?)
+}
+
+/// Returns what an import into `p/` stores, as `key=value` with spaces between.
+#[track_caller]
+fn keys(text: &str) -> String {
+    let values = read("p", text).unwrap().values;
+    let pairs = values.iter().map(|(key, value)| format!("{}={}", escaped(key), escaped(value)));
+    pairs.collect::<Vec<_>>().join(" ")
+}
+
+fn stored(key: &'static str, value: &'static str) -> Record {
+    let (key, value) = (key.into(), Some(value.into()));
+    Record { key, value, create_revision: 2, mod_revision: 3, version: 2, lease: None }
+}
+
+fn assert_round_trip(values: &Values) {
+    let prefix = Prefix::new(b"p/").unwrap();
+    for syntax in [Syntax::Json, Syntax::Yaml] {
+        let text = document::write(values, syntax).unwrap();
+        let read = document::read(text.as_bytes(), None, &prefix).unwrap().values;
+        let read: Values = read.into_iter().map(|(key, it)| (prefix.name(&key), it)).collect();
+        assert_eq!(read, *values, "{text}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn any_export_is_read_back(
+        text in btree_map("(?s).{0,8}", "(?s).{0,12}", 1..6),
+        binary in vec(any::<u8>(), 0..8),
+    ) {
+        let mut values: Values = text.into_iter().map(|(k, v)| (k.into(), v.into())).collect();
+        values.insert("binary".into(), binary.into());
+        assert_round_trip(&values);
+    }
+}
+
+#[test]
+fn an_export_is_never_taken_for_another_format() {
+    let long = "k".repeat(4_000);
+    let names = ["", "a", "a/b", "a//", "<<", "$base64", "a/$base64", "key", "mod_revision", &long];
+    for value in [&b""[..], b"7", b"\xff", b"!!binary x", b"a\r\n"] {
+        let entry = |name: &&str| (Bytes::from(name.to_string()), Bytes::from(value));
+        assert_round_trip(&names.iter().map(entry).collect());
+        assert_round_trip(&["header", "kvs"].iter().map(entry).collect());
+    }
+    let values = Values::from([(Bytes::from_static(b"\xff"), Bytes::new())]);
+    assert!(document::write(&values, Syntax::Json).unwrap_err().contains("directory"));
+}
+
+#[test]
+fn scalars_keep_their_text() {
+    for text in ["no", "010", "1.10", "0x1F", "1e3", "True", "~", "null", "12:30", "+1", ".inf", ""]
+    {
+        assert_eq!(keys(&format!("a: {text}")), format!("p/a={text}"));
+    }
+    assert_eq!(keys("010: &x 1.10\nno: *x\nb: {c: {d: 1}}"), "p/010=1.10 p/b/c/d=1 p/no=1.10");
+    assert_eq!(keys("a: !!binary |\n  /w\n  A=\nb/: {c: 1}"), "p/a=\\xff\\u{0} p/b/c=1");
+    let json = r#"{"a\"1": "2\\", "b": 1.10, "c": {"d": -0, "e": 1E3}, "f": 99999999999999999999}"#;
+    assert_eq!(keys(json), r#"p/a"1=2\\ p/b=1.10 p/c/d=-0 p/c/e=1E3 p/f=99999999999999999999"#);
+}
+
+#[test]
+fn the_way_a_file_was_saved_makes_no_difference() {
+    for text in ["a: 1\nb: |\n  x\n  y\n", "{\n\"a\": 1,\n\"b\": \"x\\ny\\n\"\n}\n"] {
+        let crlf = text.replace('\n', "\r\n");
+        for saved in [text, &crlf, &format!("\u{feff}{text}"), text.trim_end(), crlf.trim_end()] {
+            assert_eq!(keys(saved), "p/a=1 p/b=x\\ny\\n", "{saved:?}");
+        }
+    }
+    for empty in ["", "\u{feff}", "# nothing\n", "---\n", "{}", "[]", "a: {}"] {
+        assert_eq!(keys(empty), "", "{empty:?}");
+    }
+}
+
+#[test]
+fn dumps_are_read_without_their_leased_keys_and_folders() {
+    let consul = r#"[{"key": "p/", "flags": 0, "value": ""},
+        {"key": "p/a", "flags": 4, "value": "/w=="}, {"key": "p/b", "flags": 0, "value": ""}]"#;
+    let etcd = r#"{"header": {"cluster_id": 14841639068965178418, "revision": 4}, "count": 3,
+        "kvs": [{"key": "cC9h", "value": "/w=="}, {"key": "cC9i"}, {"key": "cC9j", "lease": 7}]}"#;
+    let listed = r#"{"key":"p/a","value_base64":"/w==","mod_revision":2,"lease":null}
+        {"key_base64":"cC9i","value":"","mod_revision":3,"lease":null}
+        {"key":"p/c","value":"up","mod_revision":4,"lease":"1f"}"#;
+    let slurped = format!("[{}]", listed.replace('\n', ","));
+    for text in [consul, etcd, listed, &slurped] {
+        assert_eq!(keys(text), "p/a=\\xff p/b=");
+        assert_eq!(read("", text).unwrap().skipped.len(), 1);
+        assert!(read("q", text).unwrap_err().contains("outside of the prefix \"q/\""));
+    }
+    assert_eq!(read("", consul).unwrap().dropped_flags, 1);
+}
+
+#[test]
+fn invalid_input_is_refused_with_its_cause() {
+    let long_key = format!("{{\"{}\": 1}}", "k".repeat(limits::KEY_BYTES_MAX + 1));
+    let long_value = format!("a: {}", "v".repeat(limits::VALUE_BYTES_MAX + 1));
+    for (text, cause) in [
+        ("a: {b: 1}\na: {c: 1}", "duplicate key \"a\" at line 2"),
+        ("{\"a\": 1,\n\"a\": 1}", "duplicate key \"a\" at line 2"),
+        ("a/b: 1\na: {b: 1}", "duplicate key \"a/b\""),
+        ("a: 1\n---\na: 2", "duplicate key"),
+        ("a: [1]", "a list is not a value"),
+        ("a: &a {b: 1}\nc: {<<: *a}", "merge keys"),
+        ("a: !vault x", "!vault"),
+        ("a: {$base64: '!'}", "invalid base64"),
+        ("a: 'b", "invalid YAML"),
+        ("a:\n\tb: 1", "indented with a tab"),
+        ("{\"a\": 1", "invalid JSON"),
+        ("{\"a\": 1} x", "invalid JSON"),
+        ("a=1", "expected a map"),
+        ("'': 1", "empty"),
+        ("_locks/a: 1", "belong to quorumd"),
+        (&long_key, "longer than 4096 bytes"),
+        (&long_value, "longer than 1048576 bytes"),
+        (r#"[{"key": "a", "value": "YQ=="}]"#, "item 1"),
+        (r#"[{"key": "YQ==", "value": "YQ==", "mod_revision": 2}]"#, "item 1"),
+        (r#"{"key": "a", "mod_revision": 2}"#, "--keys-only"),
+        (r#"{"header": {"revision": 2}, "kvs": [{"key": "YQ=="}]}"#, "--keys-only"),
+        (r#"{"header": {"revision": 2}, "kvs": [], "more": true}"#, "--limit"),
+    ] {
+        let error = read("", text).unwrap_err();
+        assert!(error.contains(cause), "{cause}: {error}");
+    }
+    assert!(read("_locks/", "").is_err() && read("app/*", "").is_err());
+}
+
+#[test]
+fn pruning_spares_leased_and_internal_keys() {
+    let source = read("", "same: 1\nchanged: \"a\\nB\\nc\"\nnew: 3\nquorumd-reboot: x").unwrap();
+    assert_eq!(source.skipped[&b"quorumd-reboot"[..]], Skip::Internal);
+    let store = [
+        stored("changed", "a\nb\nc"),
+        stored("extra", "4"),
+        Record { lease: Some(HexId(1)), ..stored("leased", "") },
+        stored("quorumd-once/job", ""),
+        stored("same", "1"),
+    ];
+    assert_eq!(Plan::new(&source, &store, Extra::Keep).unwrap().changes.len(), 2);
+    let plan = Plan::new(&source, &store, Extra::Prune).unwrap();
+    let expected = "\
+update changed
+  - b\\n
+  + B\\n
+create new
+  + 3
+delete extra
+skip leased (attached to a lease)
+skip quorumd-once/job (belongs to quorumd)
+skip quorumd-reboot (belongs to quorumd)
+dry run: would create 1, update 1, delete 1; unchanged 1";
+    assert_eq!(report::text(&plan, &Outcome::DryRun), expected);
+    let applied = serde_json::to_value(Report::new(&plan, &Outcome::Applied(vec![4]))).unwrap();
+    assert_eq!(applied["changes"][0], serde_json::json!({"action": "update", "key": "changed"}));
+
+    let refusal = |text| Plan::new(&read("", text).unwrap(), &store, Extra::Prune).unwrap_err();
+    assert!(refusal("leased: 1").contains("lease 1"));
+    assert!(refusal("unrelated: 1").contains("would delete them all"));
+}
+
+#[test]
+fn batches_fit_a_transaction() {
+    let sizes = |count, value: Vec<u8>| {
+        let new = Some(Bytes::from(value));
+        let change = |_| Change { key: "k".into(), old: None, new: new.clone(), revision: 0 };
+        let changes: Vec<Change> = (0..count).map(change).collect();
+        for batch in batches(&changes).iter().filter(|batch| batch.len() > 1) {
+            let json = serde_json::to_vec(&transaction(batch, |_| u64::MAX)).unwrap();
+            assert!(json.len() <= limits::REQUEST_BYTES_MAX);
+        }
+        batches(&changes).iter().map(|batch| batch.len()).collect::<Vec<_>>()
+    };
+    assert_eq!(sizes(300, Vec::new()), [128, 128, 44]);
+    assert_eq!(sizes(3, vec![0xff; 500_000]), [2, 1]);
+    assert_eq!(sizes(2, vec![0; 500_000]), [1, 1]);
+}
+
+#[test]
+fn only_names_that_are_read_back_become_files() {
+    let check = |names: &[&str]| {
+        let entry = |name: &&str| (Bytes::from(name.to_string()), Bytes::new());
+        paths::check(b"out", &names.iter().map(entry).collect())
+    };
+    assert_eq!(check(&["a", "a.new", "b/c", "b/..d", ".env"]), Ok(()));
+    assert!(check(&["a", "a-b", "a/b/c"]).unwrap_err().contains("both a file and a directory"));
+    let (long, deep) = ("n".repeat(256), "n/".repeat(2_030) + "n");
+    for name in ["..", "a/../b", "./a", "/a", "a/", "", "a\0", "a/.GIT/config", &long, &deep] {
+        assert!(check(&[name]).is_err(), "{name:?}");
+    }
+}
