@@ -117,10 +117,11 @@ paths:
             Quorumd-Version: {$ref: "#/components/headers/Quorumd-Version"}
             Quorumd-Lease: {$ref: "#/components/headers/Quorumd-Lease"}
           content:
+            # Generators decode the first type, and most send no `Accept`.
+            application/octet-stream:
+              schema: {type: string, format: binary}
             application/json:
               schema: {$ref: "#/components/schemas/Record"}
-            application/octet-stream:
-              schema: {}
         "304":
           description: >-
             The key has not changed. The headers about the key are absent if the key does not exist.
@@ -160,7 +161,7 @@ paths:
         description: The new value.
         content:
           application/octet-stream:
-            schema: {}
+            schema: {type: string, format: binary}
       responses:
         "200":
           description: The key existed and has the new value.
@@ -554,6 +555,43 @@ paths:
               schema: {$ref: "#/components/schemas/KeepaliveAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
+  /v1/leases/{lease}/tether:
+    parameters:
+      - {$ref: "#/components/parameters/lease"}
+    post:
+      operationId: tetherLease
+      tags: [leases, streams]
+      summary: End a lease when its process closes this connection
+      description: >-
+        The stream is that of `GET /v1/leases/{lease}/events`, but the lease ends when the caller
+        closes it, as `exec` does. It does not end when the daemon closes it. The status is 409
+        unless the lease is bound to the calling process.
+      x-access: rules
+      parameters:
+        - {$ref: "#/components/parameters/consistency"}
+        - {$ref: "#/components/parameters/min_revision"}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: A stream of messages.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+            Cache-Control: {$ref: "#/components/headers/Cache-Control"}
+          content:
+            application/x-ndjson:
+              schema: {$ref: "#/components/schemas/LeaseMessage"}
+            text/event-stream:
+              schema:
+                type: object
+                required: [data]
+                properties:
+                  data:
+                    type: string
+                    contentMediaType: application/json
+                    contentSchema: {$ref: "#/components/schemas/LeaseMessage"}
+        default: {$ref: "#/components/responses/Problem"}
+
   /v1/locks:
     get:
       operationId: listLocks
@@ -619,6 +657,9 @@ paths:
         - With `lease`, or with `"bind": "process"`: a single JSON document. With `lease`, the
           header `Accept: application/x-ndjson` requests a stream instead.
         - Otherwise: a stream. The daemon releases the lock when the connection closes.
+
+        A stream has status 200 even while the caller waits, and does not end while it holds, even
+        with `Accept: application/json`. So a generated client must send `lease` or `bind`.
 
         With `Accept: text/event-stream`, the stream consists of Server-Sent Events.
       x-access: rules
@@ -759,6 +800,9 @@ paths:
           header `Accept: application/x-ndjson` requests a stream instead.
         - Otherwise: a stream. The daemon ends the candidacy when the connection closes.
 
+        A stream has status 200 even while the caller waits, and does not end while it leads, even
+        with `Accept: application/json`. So a generated client must send `lease` or `bind`.
+
         With `Accept: text/event-stream`, the stream consists of Server-Sent Events.
       x-access: rules
       parameters:
@@ -806,7 +850,7 @@ paths:
         description: The new value.
         content:
           application/octet-stream:
-            schema: {}
+            schema: {type: string, format: binary}
       responses:
         "200":
           description: The candidate has the new value.
@@ -1358,7 +1402,8 @@ paths:
             Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
             Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
           content:
-            application/octet-stream: {}
+            application/octet-stream:
+              schema: {type: string, format: binary}
         default: {$ref: "#/components/responses/Problem"}
     put:
       operationId: restoreBackup
@@ -1372,7 +1417,8 @@ paths:
       requestBody:
         required: true
         content:
-          application/octet-stream: {}
+          application/octet-stream:
+            schema: {type: string, format: binary}
       responses:
         "200":
           description: The backup is restored.
@@ -1708,7 +1754,8 @@ components:
       description: >-
         `*` requires that the key does not exist. Otherwise the status is 412. Not together with
         `If-Match`.
-      schema: {const: "*"}
+      schema: {type: string, pattern: "^\\*$"}
+      example: "*"
     Idempotency-Key:
       name: Idempotency-Key
       in: header
@@ -1897,14 +1944,14 @@ components:
         properties:
           state: {"const":"error","type":"string"}
         required: ["state"]
-        title: "error"
+        title: "BarrierMessage error"
         type: "object"
       - description: "The participant has lost its place. This is the last message. The barrier may have released the other participants before."
         properties:
           reason: {"description":"The reason for the loss.","type":"string"}
           state: {"const":"lost","type":"string"}
         required: ["state","reason"]
-        title: "lost"
+        title: "BarrierMessage lost"
         type: "object"
       - description: "All participants have arrived, and the barrier has opened for all of them. This is the last message."
         properties:
@@ -1913,7 +1960,7 @@ components:
           state: {"const":"ready","type":"string"}
           token: {"description":"The number of this opening. It is the same for all participants that the barrier released together, and greater for each later opening.","format":"int64","type":"integer"}
         required: ["state","token","count","place"]
-        title: "ready"
+        title: "BarrierMessage ready"
         type: "object"
       - description: "The barrier waits for more participants."
         properties:
@@ -1923,7 +1970,7 @@ components:
           present: {"description":"Number of participants that have arrived, including this one.","format":"int64","type":"integer"}
           state: {"const":"waiting","type":"string"}
         required: ["state","present","count","place","lease"]
-        title: "waiting"
+        title: "BarrierMessage waiting"
         type: "object"
     BarrierReadyAnswer:
       description: "The only answer to a participant that waits under an existing lease, or binds its place to a process. It is sent when the barrier opens."
@@ -2217,7 +2264,7 @@ components:
         properties:
           type: {"const":"error","type":"string"}
         required: ["type"]
-        title: "error"
+        title: "ElectionMessage error"
         type: "object"
       - description: "The leader, or the value that it publishes, has changed. The first message is the present leader."
         properties:
@@ -2225,14 +2272,14 @@ components:
           revision: {"description":"The store's revision that this message reflects.","format":"int64","type":"integer"}
           type: {"const":"leader","type":"string"}
         required: ["type","leader","revision"]
-        title: "leader"
+        title: "ElectionMessage leader"
         type: "object"
       - description: "Nothing has changed. The message shows that the stream is alive."
         properties:
           revision: {"description":"The revision up to which the stream is complete.","format":"int64","type":"integer"}
           type: {"const":"progress","type":"string"}
         required: ["type","revision"]
-        title: "progress"
+        title: "ElectionMessage progress"
         type: "object"
     ElectionView:
       description: "An election, as `GET /v1/elections/{name}` and `GET /v1/elections` return it."
@@ -2554,21 +2601,21 @@ components:
           state: {"const":"catching_up","type":"string"}
           waits: {"description":"The condition that the change waits for, with advice. Absent if no operator has to act.","type":"string"}
         required: ["state","index","members"]
-        title: "catching_up"
+        title: "MembersMessage catching_up"
         type: "object"
       - $ref: "#/components/schemas/ChangeDone"
         description: "The change is complete. This is the last message."
         properties:
           state: {"const":"done","type":"string"}
         required: ["state"]
-        title: "done"
+        title: "MembersMessage done"
         type: "object"
       - $ref: "#/components/schemas/Problem"
         description: "The change failed, or its outcome is unknown. This is the last message."
         properties:
           state: {"const":"error","type":"string"}
         required: ["state"]
-        title: "error"
+        title: "MembersMessage error"
         type: "object"
       - description: "The new members are in force, but the change is not committed, or still needs a majority of the previous voters too."
         properties:
@@ -2576,7 +2623,7 @@ components:
           state: {"const":"joint","type":"string"}
           waits: {"description":"The condition that the change waits for, with advice. Absent if no operator has to act.","type":"string"}
         required: ["state","index"]
-        title: "joint"
+        title: "MembersMessage joint"
         type: "object"
     MembersRequest:
       additionalProperties: false
@@ -2680,14 +2727,14 @@ components:
           token: {"description":"The fencing token of the place.","format":"int64","type":"integer"}
           valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","format":"int64","type":"integer"}
         required: ["state","token","lease","valid_for_ms"]
-        title: "at_risk"
+        title: "PlaceMessage at_risk"
         type: "object"
       - $ref: "#/components/schemas/Problem"
         description: "The stream ends for this reason. This is the last message. A place under an existing lease may still hold, for example if the daemon stops."
         properties:
           state: {"const":"error","type":"string"}
         required: ["state"]
-        title: "error"
+        title: "PlaceMessage error"
         type: "object"
       - description: "The lock is held. The message is repeated with a new `valid_for_ms` as long as that is true."
         properties:
@@ -2697,7 +2744,7 @@ components:
           token: {"description":"The fencing token of the place. Every later holder has a greater one.","format":"int64","type":"integer"}
           valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","format":"int64","type":"integer"}
         required: ["state","token","lease","valid_for_ms","revision"]
-        title: "held"
+        title: "PlaceMessage held"
         type: "object"
       - description: "The election is won. The message is repeated with a new `valid_for_ms` as long as that is true."
         properties:
@@ -2707,14 +2754,14 @@ components:
           token: {"description":"The fencing token of the place. Every later leader has a greater one.","format":"int64","type":"integer"}
           valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","format":"int64","type":"integer"}
         required: ["state","token","lease","valid_for_ms","revision"]
-        title: "leader"
+        title: "PlaceMessage leader"
         type: "object"
       - description: "The caller no longer holds the lock or leads the election. This is the last message."
         properties:
           reason: {"description":"The reason for the loss.","type":"string"}
           state: {"const":"lost","type":"string"}
         required: ["state","reason"]
-        title: "lost"
+        title: "PlaceMessage lost"
         type: "object"
       - description: "The place waits in the queue."
         properties:
@@ -2724,7 +2771,7 @@ components:
           state: {"const":"waiting","type":"string"}
           token: {"description":"The token of the place. It is the fencing token once the place holds.","format":"int64","type":"integer"}
         required: ["state","position","token","lease","holders"]
-        title: "waiting"
+        title: "PlaceMessage waiting"
         type: "object"
     Problem:
       description: "A description of an error."
@@ -3204,28 +3251,28 @@ components:
           revision: {"description":"The revision that made the changes.","format":"int64","type":"integer"}
           type: {"const":"changes","type":"string"}
         required: ["type","revision","events"]
-        title: "changes"
+        title: "WatchMessage changes"
         type: "object"
       - $ref: "#/components/schemas/Problem"
         description: "The stream ends for this reason. This is the last message."
         properties:
           type: {"const":"error","type":"string"}
         required: ["type"]
-        title: "error"
+        title: "WatchMessage error"
         type: "object"
       - description: "This node has lost its leader, or has one again. Without a leader, changes may arrive late."
         properties:
           present: {"description":"True if there is a leader.","type":"boolean"}
           type: {"const":"leader","type":"string"}
         required: ["type","present"]
-        title: "leader"
+        title: "WatchMessage leader"
         type: "object"
       - description: "Nothing has changed for a while. The message shows that the stream is alive."
         properties:
           revision: {"description":"The revision up to which everything was sent. To resume the watch, start after it.","format":"int64","type":"integer"}
           type: {"const":"progress","type":"string"}
         required: ["type","revision"]
-        title: "progress"
+        title: "WatchMessage progress"
         type: "object"
       - description: "The reader was too slow, and the history no longer has the next change. A new snapshot follows. Keys that are not in it have been deleted."
         properties:
@@ -3233,7 +3280,7 @@ components:
           revision: {"description":"The store's newest revision.","format":"int64","type":"integer"}
           type: {"const":"resync","type":"string"}
         required: ["type","compact_revision","revision"]
-        title: "resync"
+        title: "WatchMessage resync"
         type: "object"
       - description: "A part of the present keys."
         properties:
@@ -3243,7 +3290,7 @@ components:
           revision: {"description":"The revision of the whole snapshot.","format":"int64","type":"integer"}
           type: {"const":"snapshot","type":"string"}
         required: ["type","revision","epoch","keys","more"]
-        title: "snapshot"
+        title: "WatchMessage snapshot"
         type: "object"
       - description: "Everything up to this revision was sent. From now on, changes follow as they happen."
         properties:
@@ -3251,5 +3298,5 @@ components:
           revision: {"description":"The revision up to which everything was sent.","format":"int64","type":"integer"}
           type: {"const":"synced","type":"string"}
         required: ["type","revision","epoch"]
-        title: "synced"
+        title: "WatchMessage synced"
         type: "object"

@@ -62,6 +62,7 @@ fn the_schemas_are_those_of_the_types() {
     schemas.remove("Bytes");
     // Its own `Serialize` leaves out the other fields after a deletion.
     schemas["WatchEvent"]["required"] = json!(["type"]);
+    schemas.iter_mut().for_each(|(name, schema)| qualify_titles(name, schema));
     for Root { name, rewrite, .. } in REQUESTS.iter().chain(ANSWERS) {
         if let Some(examples) = description["components"]["schemas"][name]["examples"].as_array() {
             let examples: Result<Value, _> = examples.iter().cloned().map(rewrite).collect();
@@ -133,6 +134,13 @@ fn simplify_enum(schema: &mut Schema) {
         })
     };
     schema.ensure_object().extend(simpler.as_object().unwrap().clone());
+}
+
+/// Generators name a class after the title of a variant, and several streams have a `leader`.
+fn qualify_titles(name: &str, schema: &mut Value) {
+    for variant in schema.get_mut("oneOf").and_then(Value::as_array_mut).into_iter().flatten() {
+        variant["title"] = format!("{name} {}", variant["title"].as_str().unwrap()).into();
+    }
 }
 
 /// Describes a field of bytes as two fields, of which either may be present.

@@ -27,7 +27,7 @@ const RESUME_PAUSE: Duration = Duration::from_millis(100);
 /// How long a caller that leaves the queue waits for the end of its lease.
 const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 /// The daemon's reason for a lost place whose lease is well: somebody has sent this caller away.
-const RELEASED: &str = "the place was released";
+pub(super) const RELEASED: &str = "the place was released";
 
 /// How to ask for a lock.
 #[derive(Clone, Debug, Default)]
@@ -42,8 +42,8 @@ pub struct AcquireOptions {
     pub mode: Mode,
     /// Free text for people.
     pub info: Option<String>,
-    /// True: the lock stays taken for `ttl` after this process ends. False: it is released when
-    /// this process ends.
+    /// True: the lock stays taken for `ttl` after this process ends or calls `exec`. False: it is
+    /// released at once.
     pub outlives_process: bool,
 }
 

@@ -453,6 +453,7 @@ async fn hold_expires_without_confirmation() {
     let daemon = ScriptedDaemon::start(move |seen| match seen.method.as_str() {
         "GET" if asked.fetch_add(1, Ordering::Relaxed) == 0 => lease_answer(300),
         "GET" => Reply::Silence,
+        "DELETE" => lease_revoked(),
         _ if seen.target == "/v1/leases" => lease_granted(),
         _ => reply.lock().unwrap().take().unwrap(),
     });
@@ -461,6 +462,16 @@ async fn hold_expires_without_confirmation() {
     let hold = client.lock("l", &AcquireOptions::default()).await.unwrap();
     assert_eq!(hold.lost().await, Loss::Expired);
     assert!(BootInstant::now() >= hold.valid_until());
+    until_revoked(&daemon).await;
+}
+
+#[tokio::test]
+async fn a_lease_whose_grant_had_no_response_is_revoked() {
+    let daemon = ScriptedDaemon::start(in_turn(vec![|| Reply::Drop, lease_granted, lease_revoked]));
+    Client::new(&daemon.socket).lock("l", &AcquireOptions::default()).await.unwrap_err();
+    until_revoked(&daemon).await;
+    let seen = daemon.seen();
+    assert_eq!(seen[1].header("idempotency-key"), Some(seen[0].header("idempotency-key").unwrap()));
 }
 
 /// Holds a lease of 2.8 s whose keepalives take 0.8 s. `read` is the response to a local read.

@@ -11,12 +11,17 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::acquire::RELEASED;
 use super::call::{Call, Client, WriteOptions, message};
 use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
 use super::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, RevokeAnswer};
 use super::own_lease::{Lease, OwnLease};
+
+/// The reasons for a loss that the client notices when it has asked for its place again.
+const HOLDS_AGAIN: &str = "the place was released while the daemon did not answer";
+const WAITS_AGAIN: &str = "the place was released, and waits again";
 
 /// Why a hold ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +91,14 @@ pub struct HoldNote {
 }
 
 /// A lock that is held, or an election that is won. It is released when this guard is dropped, and
-/// when this process ends.
+/// when this process ends or calls `exec`.
+///
+/// A lost hold ends by itself, even if the guard is kept: at once if its place was released, and
+/// otherwise after [`valid_until`](Self::valid_until), and at least a tenth of the time to live
+/// after the loss was reported.
+///
+/// The daemon misses an `exec` while it restarts, and the hold then lasts as long as the process.
+/// A hold with `outlives_process` always expires after its time to live.
 #[derive(Debug)]
 pub struct Hold {
     client: Client,
@@ -234,9 +246,27 @@ impl Follower {
             () = self.passes(Duration::ZERO) => Loss::Expired,
             () = self.state.closed() => return,
         };
-        self.state.send_modify(|state| state.condition = Condition::Lost(loss));
+        self.state.send_modify(|state| state.condition = Condition::Lost(loss.clone()));
+        tokio::select! {
+            () = self.end_lease(&loss) => {}
+            () = self.state.closed() => {}
+        }
         // `Hold::changed` relies on the sender.
         self.state.closed().await;
+    }
+
+    /// The daemon would renew a bound lease for as long as this process runs. Any other lease
+    /// expires by itself.
+    async fn end_lease(&self, loss: &Loss) {
+        if !self.lease.is_bound {
+            return;
+        }
+        if ![RELEASED, HOLDS_AGAIN, WAITS_AGAIN].contains(&loss.reason()) {
+            // The program has counted on this time, and needs some to stop even if it was paused.
+            let valid_until = self.state.borrow().valid_until;
+            valid_until.max(BootInstant::now() + self.lease.ttl / 10).reached().await;
+        }
+        self.lease.revoke_lost().await;
     }
 
     /// Reads the daemon's messages about the place, and connects again when a connection breaks.
@@ -279,7 +309,7 @@ impl Follower {
                 | PlaceMessage::AtRisk { token, .. }
                     if token != self.token =>
                 {
-                    return lost("the place was released while the daemon did not answer");
+                    return lost(HOLDS_AGAIN);
                 }
                 PlaceMessage::Held { .. } | PlaceMessage::Leader { .. } => {
                     self.set_condition(Condition::Held);
@@ -289,7 +319,7 @@ impl Follower {
                 }
                 PlaceMessage::Lost { reason } => return Some(Loss::Reported { reason }),
                 PlaceMessage::Waiting { .. } => {
-                    return lost("the place was released, and waits again");
+                    return lost(WAITS_AGAIN);
                 }
                 PlaceMessage::Error(problem) => {
                     let error = Error::Problem(Box::new(problem));

@@ -1,17 +1,19 @@
 //! The lease under which this process holds a lock or an election, or waits for one.
 
 use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::call::{Client, ReadOptions, WriteOptions};
+use super::call::{Client, IdempotencyKey, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
 use super::error::Error;
 use super::hold::StopCause;
-use super::messages::{Bind, Code, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
+use super::messages::{Applied, Bind, Code, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
+use super::tether::Tether;
 
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
 /// daemon keeps a lease over its own restart, so this is longer than any restart.
@@ -30,6 +32,8 @@ pub(super) struct OwnLease {
     lease: Lease,
     runtime: Handle,
     is_revoked: bool,
+    /// `None` if the lease is not bound to this process.
+    tether: Option<Tether>,
 }
 
 /// A lease, and who keeps it alive.
@@ -41,6 +45,17 @@ pub(super) struct Lease {
     /// True if the daemon keeps the lease alive while this process runs. Otherwise this process
     /// keeps it alive, and the lease outlives the process until its time to live has passed.
     pub(super) is_bound: bool,
+    revoker: Arc<OnceLock<Revoker>>,
+}
+
+/// Who began to revoke a lease first.
+#[derive(Debug)]
+enum Revoker {
+    /// The background task of a lost hold. A later release gets the same response, by the same key
+    /// or from here, and does not fail because the lease has already ended.
+    Background { key: IdempotencyKey, response: OnceLock<RevokeAnswer> },
+    /// The program.
+    Owner,
 }
 
 impl OwnLease {
@@ -55,22 +70,44 @@ impl OwnLease {
         let request = GrantLeaseRequest { ttl, bind, info, ..GrantLeaseRequest::default() };
         let client = client.clone();
         // If the caller drops this future, the task still receives the new lease and revokes it.
-        let granted = tokio::spawn(async move {
-            let response = client.grant_lease(&request, &WriteOptions::default()).await?.answer;
-            let ttl = Duration::from_millis(response.ttl_ms);
-            let lease = Lease { client, id: response.lease, ttl, is_bound: !outlives_process };
-            Ok(Self::new(lease))
-        });
+        let granted = tokio::spawn(Self::request(client, request));
         granted.await.unwrap_or_else(|error| Err(Error::Broken { detail: error.to_string() }))
+    }
+
+    async fn request(client: Client, request: GrantLeaseRequest) -> Result<Self, Error> {
+        let is_bound = request.bind == Some(Bind::Process);
+        let idempotency_key = is_bound.then(IdempotencyKey::random);
+        let options = WriteOptions { idempotency_key, ..WriteOptions::default() };
+        let response = match client.grant_lease(&request, &options).await {
+            Ok(response) => response.answer,
+            Err(error) => {
+                if is_bound && error.applied() == Applied::Maybe {
+                    tokio::spawn(revoke_unknown(client, request, options));
+                }
+                return Err(error);
+            }
+        };
+        let (id, ttl) = (response.lease, Duration::from_millis(response.ttl_ms));
+        let mut own = Self::new(Lease { client, id, ttl, is_bound, revoker: Arc::default() });
+        if is_bound {
+            own.tether = Some(Tether::open(&own.lease.client, id).await);
+        }
+        Ok(own)
     }
 
     /// Takes over a lease that outlived another process.
     pub(super) fn adopt(client: &Client, id: HexId, ttl: Duration) -> Self {
-        Self::new(Lease { client: client.clone(), id, ttl, is_bound: false })
+        Self::new(Lease {
+            client: client.clone(),
+            id,
+            ttl,
+            is_bound: false,
+            revoker: Arc::default(),
+        })
     }
 
     fn new(lease: Lease) -> Self {
-        Self { lease, runtime: Handle::current(), is_revoked: false }
+        Self { lease, runtime: Handle::current(), is_revoked: false, tether: None }
     }
 
     pub(super) fn lease(&self) -> &Lease {
@@ -79,7 +116,18 @@ impl OwnLease {
 
     /// Revokes the lease, and returns when that is done.
     pub(super) async fn revoke(mut self, cause: Option<&StopCause>) -> Result<RevokeAnswer, Error> {
-        let (Lease { client, id, .. }, options) = (&self.lease, WriteOptions::default());
+        let Lease { client, id, revoker, .. } = &self.lease;
+        let (idempotency_key, cause) = match revoker.get_or_init(|| Revoker::Owner) {
+            Revoker::Owner => (None, cause),
+            Revoker::Background { key, response } => match response.get() {
+                Some(response) => {
+                    self.is_revoked = true;
+                    return Ok(*response);
+                }
+                None => (Some(key.clone()), None),
+            },
+        };
+        let options = WriteOptions { idempotency_key, ..WriteOptions::default() };
         let mut revoked = client.revoke_lease_for(*id, cause, &options).await;
         // An older daemon refuses the cause.
         if cause.is_some()
@@ -98,14 +146,42 @@ impl Drop for OwnLease {
             return;
         }
         let Lease { client, id, .. } = self.lease.clone();
+        let tether = self.tether.take();
         self.runtime.spawn(async move {
             // This fails if the lease has already ended.
             let _ = client.revoke_lease(id, &WriteOptions::retrying(REVOKE_FOR)).await;
+            // A runtime that ends before this line drops the tether too, which ends the lease.
+            drop(tether);
         });
     }
 }
 
+/// Revokes a bound lease whose grant had an unknown outcome, because it would last as long as this
+/// process. The same idempotency key returns the same lease.
+async fn revoke_unknown(client: Client, request: GrantLeaseRequest, options: WriteOptions) {
+    let options = WriteOptions { retry_for: Some(REVOKE_FOR), ..options };
+    if let Ok(granted) = client.grant_lease(&request, &options).await {
+        let _ =
+            client.revoke_lease(granted.answer.lease, &WriteOptions::retrying(REVOKE_FOR)).await;
+    }
+}
+
 impl Lease {
+    /// Revokes the lease of a lost hold, unless the program has begun to release it.
+    pub(super) async fn revoke_lost(&self) {
+        let background =
+            || Revoker::Background { key: IdempotencyKey::random(), response: OnceLock::new() };
+        let Revoker::Background { key, response } = self.revoker.get_or_init(background) else {
+            return;
+        };
+        let idempotency_key = Some(key.clone());
+        let options = WriteOptions { idempotency_key, ..WriteOptions::retrying(REVOKE_FOR) };
+        // This fails if the lease has already ended.
+        if let Ok(revoked) = self.client.revoke_lease(self.id, &options).await {
+            response.get_or_init(|| revoked);
+        }
+    }
+
     /// Returns until when the lease is valid. Keeps the lease alive if the daemon does not.
     pub(super) async fn confirm(&self) -> Result<BootInstant, Error> {
         if self.is_bound {

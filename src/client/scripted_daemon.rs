@@ -132,6 +132,11 @@ impl ScriptedDaemon {
 async fn serve(mut stream: UnixStream, connection: usize, script: &Script, log: &Mutex<Vec<Seen>>) {
     let mut buffer = Vec::new();
     while let Some(seen) = read_request(&mut stream, &mut buffer, connection).await {
+        // Scripts play a daemon without tethers. `tests/daemon/` tests those with the real one.
+        if seen.target.contains("/tether") {
+            let _ = stream.write_all(b"HTTP/1.1 404 X\r\ncontent-length: 0\r\n\r\n").await;
+            return;
+        }
         let mut reply = script(&seen);
         log.lock().unwrap().push(seen);
         while let Reply::Late(delay, later) = reply {

@@ -9,6 +9,7 @@ use http::StatusCode;
 use tokio::time::Instant;
 
 use super::http::answer::{StoreVersion, json, stamp};
+use super::http::connection::Activity;
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
@@ -28,7 +29,7 @@ use crate::client::messages::{
 use crate::engine::replica::{Promise, PromiseState, RequestEnd};
 use crate::engine::state::{Bind, Lease, Operation, Outcome};
 use crate::server::host::RequiredRight;
-use crate::server::node::NodeStatus;
+use crate::server::node::{Node, NodeStatus};
 
 /// `POST /v1/leases`
 pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
@@ -236,6 +237,52 @@ fn times(promise: Option<Promise>, ttl_ms: u64) -> (Option<u64>, Option<u64>) {
 
 /// `GET /v1/leases/{id}/events`
 pub(super) async fn events(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+    stream_states(context, request, OnClose::KeepLease).await
+}
+
+/// `POST /v1/leases/{id}/tether`
+pub(super) async fn tether(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+    stream_states(context, request, OnClose::EndLease).await
+}
+
+/// What happens when the caller closes a stream of states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OnClose {
+    EndLease,
+    KeepLease,
+}
+
+/// Ends a lease when its process closes the connection, as `exec` does.
+struct Tether {
+    node: Node,
+    /// `None` once the daemon has ended the stream.
+    lease: Option<LeaseId>,
+    connection: Arc<Activity>,
+}
+
+impl Tether {
+    /// Needs no rights for the keys of the lease, because the process can also end it by exiting.
+    fn new(context: &Context, request: &ApiRequest, lease: LeaseId) -> Result<Self, ApiError> {
+        let (bindings, process) = (context.services.host.bindings(), &request.caller.process);
+        if !process.as_ref().is_some_and(|process| bindings.is_bound_to(lease, process)) {
+            return Err(ApiError::conflict("the lease is not bound to the calling process"));
+        }
+        let (node, connection) = (context.node.clone(), request.connection.clone());
+        Ok(Self { node, lease: Some(lease), connection })
+    }
+}
+
+impl Drop for Tether {
+    fn drop(&mut self) {
+        let Some(lease) = self.lease else { return };
+        let exists = self.node.view().machine.lease(lease).is_some();
+        if exists && !self.connection.is_dropped_by_daemon() {
+            self.node.end_leases(vec![lease]);
+        }
+    }
+}
+
+async fn stream_states(context: &Arc<Context>, request: ApiRequest, close: OnClose) -> ApiResult {
     let lease = request.lease()?;
     let params = request.params(&["consistency", "min_revision"])?;
     let framing = Framing::of(&request.parts.headers);
@@ -252,10 +299,15 @@ pub(super) async fn events(context: &Arc<Context>, request: ApiRequest) -> ApiRe
         Some(_) => RenewedBy::ThisNode,
         None => RenewedBy::OtherNode,
     };
+    let tether = (close == OnClose::EndLease).then(|| Tether::new(context, &request, lease));
+    let mut tether = tether.transpose()?;
     let stream = LeaseStates::new(context, lease, framing, None, renewed_by, permit);
     let body = Body::stream(|sender| async move {
         let _slot = slot;
         stream.run(&sender).await;
+        if let Some(tether) = &mut tether {
+            tether.lease = None;
+        }
     });
     let mut response = framing.response(StatusCode::OK, body);
     stamp(response.headers_mut(), store_version);

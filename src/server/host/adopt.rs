@@ -25,12 +25,14 @@ struct CheckedLeases {
     alive: Vec<(LeaseId, Arc<Process>)>,
     ended: Vec<LeaseId>,
     unknown: usize,
+    /// Those of the unknown leases whose processes can be recognized, with the inode of the pidfd.
+    recognizable: Vec<(LeaseId, u64)>,
 }
 
 impl Bindings {
     /// Finds the leases that earlier boots bound to processes. Ends the lease if the process has
-    /// ended, and adopts it if the process still runs. If neither can be determined, or if the
-    /// lease was lost, it is left to expire.
+    /// ended, and adopts it if the process still runs. If neither can be determined, the lease
+    /// expires unless its process [calls](Self::recognize). A lease that was lost expires.
     ///
     /// `stored` contains the pidfds that systemd kept, with their names. Returns once the complete
     /// state was read, which needs a leader. The leases are ended and adopted in the background.
@@ -61,7 +63,24 @@ impl Bindings {
         for identity in names.iter().filter(|name| !still_running.contains(name)) {
             self.store().drop_process(identity);
         }
+        for (lease, inode) in checked_leases.recognizable.iter().filter(|it| !lost.contains(&it.0))
+        {
+            self.unrecognized().entry(*inode).or_default().push(*lease);
+        }
         self.end_and_adopt(&checked_leases);
+    }
+
+    /// Adopts the leases of a caller that [`adopt`](Self::adopt) could not find. A daemon in a pid
+    /// namespace of its own cannot open the processes of the host, but gets a pidfd for each
+    /// caller.
+    pub fn recognize(&self, process: &Arc<Process>) {
+        let inode = process.identity().inode();
+        let Some(mut leases) = inode.and_then(|inode| self.unrecognized().remove(&inode)) else {
+            return;
+        };
+        leases.retain(|lease| self.node().view().machine.lease(*lease).is_some());
+        let alive = leases.into_iter().map(|lease| (lease, process.clone())).collect();
+        self.end_and_adopt(&CheckedLeases { alive, ..CheckedLeases::default() });
     }
 
     fn end_and_adopt(&self, checked_leases: &CheckedLeases) {
@@ -88,6 +107,15 @@ impl Bindings {
                 "checked the leases that were bound to processes before this start"
             );
         }
+        if checked_leases.unknown > 0 {
+            tracing::warn!(
+                leases = checked_leases.unknown,
+                recognizable = checked_leases.recognizable.len(),
+                "cannot find the processes of some leases, which expire unless their process is \
+                 recognizable and sends a request: if this daemon runs in a container, start it \
+                 with --pid=host"
+            );
+        }
     }
 }
 
@@ -108,25 +136,28 @@ fn check_leases(
     enum Known {
         Alive(Arc<Process>),
         Ended,
-        Unknown,
+        Unknown(Option<u64>),
     }
     let mut known: BTreeMap<String, Known> = BTreeMap::new();
     let mut checked_leases = CheckedLeases::default();
     for (lease, text) in leases {
         let found = known.entry(text).or_insert_with_key(|text| {
             // Another version of this program may have written a text that this one cannot parse.
-            let Ok(identity) = text.parse::<ProcessIdentity>() else { return Known::Unknown };
+            let Ok(identity) = text.parse::<ProcessIdentity>() else { return Known::Unknown(None) };
             let kept = kept.remove(&identity);
             match Process::find(&identity, kept) {
                 Found::Alive(process) => Known::Alive(Arc::new(process)),
                 Found::Ended => Known::Ended,
-                Found::Unknown => Known::Unknown,
+                Found::Unknown => Known::Unknown(identity.inode()),
             }
         });
         match found {
             Known::Alive(process) => checked_leases.alive.push((lease, process.clone())),
             Known::Ended => checked_leases.ended.push(lease),
-            Known::Unknown => checked_leases.unknown += 1,
+            Known::Unknown(inode) => {
+                checked_leases.unknown += 1;
+                checked_leases.recognizable.extend(inode.map(|inode| (lease, inode)));
+            }
         }
     }
     checked_leases

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
@@ -34,6 +34,9 @@ struct BindingsInner {
     exits: Option<OwnedFd>,
     table: Mutex<Table>,
     store: FdStore,
+    /// Leases of earlier boots whose processes were not found, by the inode of the pidfd.
+    unrecognized: Mutex<BTreeMap<u64, Vec<LeaseId>>>,
+    hidden_process_warning: Once,
 }
 
 /// The bound leases and their processes.
@@ -74,6 +77,8 @@ impl Bindings {
             exits: exits.ok(),
             table: Mutex::default(),
             store: FdStore::of_environment(),
+            unrecognized: Mutex::default(),
+            hidden_process_warning: Once::new(),
         };
         let shared = Arc::new(shared);
         tokio::spawn(watch(Arc::downgrade(&shared)));
@@ -104,6 +109,7 @@ impl Bindings {
                     table.by_identity.insert(process.identity().clone(), number);
                 }
                 self.shared.store.keep(process);
+                self.warn_if_hidden(process);
                 number
             }
         };
@@ -111,6 +117,38 @@ impl Bindings {
         bound.leases.insert(lease);
         table.leases.insert(lease, number);
         Ok(())
+    }
+
+    /// Warns once if the next daemon cannot find this process by itself.
+    fn warn_if_hidden(&self, process: &Process) {
+        let identity = process.identity();
+        let has_inode = identity.inode().is_some();
+        if identity.pid() != 0 || (has_inode && self.shared.store.exists()) {
+            return;
+        }
+        self.shared.hidden_process_warning.call_once(|| {
+            let outcome = match has_inode {
+                true => "unless the process sends a request within its ttl, as the clients do",
+                false => "because Linux before 6.9 cannot identify the process again",
+            };
+            tracing::warn!(
+                "a lease is bound to a process outside of this daemon's pid namespace, and expires \
+                 after a restart of the daemon {outcome}: start the daemon's container with \
+                 --pid=host"
+            );
+        });
+    }
+
+    /// Returns true if the lease is bound to this process.
+    pub fn is_bound_to(&self, lease: LeaseId, process: &Process) -> bool {
+        let table = self.shared.table();
+        let bound = table.leases.get(&lease).and_then(|number| table.processes.get(number));
+        bound.is_some_and(|bound| bound.process.identity().is_same_process(process.identity()))
+    }
+
+    pub(super) fn unrecognized(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<LeaseId>>> {
+        // Each change is a single step.
+        self.shared.unrecognized.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns true if the lease is bound to a process that is watched here.

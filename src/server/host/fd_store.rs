@@ -51,6 +51,11 @@ impl FdStore {
         Self { messages: Some(messages) }
     }
 
+    /// Returns true if there is a store.
+    pub(super) fn exists(&self) -> bool {
+        self.messages.is_some()
+    }
+
     /// Stores the pidfd of a process under the name of the process, if the next daemon needs it.
     pub(super) fn keep(&self, process: &Arc<Process>) {
         if process.identity().is_comparable() && !process.identity().has_pid_here() {

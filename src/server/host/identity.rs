@@ -58,6 +58,23 @@ impl ProcessIdentity {
         self.mark
     }
 
+    /// Returns true if both identities name the same process, given that it runs now. They may come
+    /// from daemons in different pid namespaces.
+    pub(super) fn is_same_process(&self, other: &Self) -> bool {
+        match self.mark {
+            Mark::Inode(_) => self.mark == other.mark && self.kernel == other.kernel,
+            _ => self.pid != 0 && self == other,
+        }
+    }
+
+    /// Returns the number by which a daemon recognizes the process without seeing its id.
+    pub(super) fn inode(&self) -> Option<u64> {
+        match self.mark {
+            Mark::Inode(inode) if self.is_of_this_kernel() == Some(true) => Some(inode),
+            _ => None,
+        }
+    }
+
     /// Returns true if a later daemon can compare another process with this one.
     pub fn is_comparable(&self) -> bool {
         self.mark != Mark::Unreadable && self.kernel != UNKNOWN_KERNEL

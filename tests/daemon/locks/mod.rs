@@ -1,6 +1,7 @@
 //! Tests locks and elections, and the work that runs under them.
 
 pub mod candidates;
+pub mod containers;
 pub mod holder;
 pub mod lock_guarantee;
 pub mod namespaces;
@@ -8,5 +9,6 @@ pub mod never_two;
 pub mod once;
 pub mod process_bound;
 pub mod running;
+pub mod rust_client;
 pub mod services;
 pub mod unit_hold;

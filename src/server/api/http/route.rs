@@ -73,6 +73,7 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/leases/{rest}"             Rules         lease::revoke;
     GET    "/v1/leases/{rest}/events"      Rules         lease::events;
     POST   "/v1/leases/{rest}/keepalive"   Rules         lease::keepalive;
+    POST   "/v1/leases/{rest}/tether"      Rules         lease::tether;
     GET    "/v1/locks"                     Rules         lock::list;
     GET    "/v1/locks/{*rest}"             Rules         lock::get;
     POST   "/v1/locks/{*rest}"             Rules         lock::acquire;
@@ -187,6 +188,9 @@ async fn serve_route(context: &Arc<Context>, request: ApiRequest, route: &Route)
 }
 
 async fn call(context: &Arc<Context>, request: ApiRequest, route: &Route) -> ApiResult {
+    if let Some(process) = &request.caller.process {
+        context.services.host.bindings().recognize(process);
+    }
     let takes_body = matches!(route.method, Method::POST | Method::PUT);
     if !takes_body && !request.body.is_empty() {
         return Err(ApiError::invalid(format!("a {} request has no body", request.parts.method)));
