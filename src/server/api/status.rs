@@ -42,7 +42,7 @@ pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult 
 /// Returns the status of this node.
 pub(super) fn status_of(services: &Services) -> StatusAnswer {
     let Services { host, enrolment, reload_refused, .. } = services;
-    let mut view = status_view(&host.node().status());
+    let mut view = status_view(&host.node().current_status());
     let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };
     view.health.extend(enrolment.health().into_iter().map(note));
     view.notes.extend(enrolment.notes().map(note));
@@ -77,7 +77,7 @@ pub(super) async fn reload(context: &Context, request: ApiRequest) -> ApiResult 
     let _ = context.services.reloads.send(payload).await;
     let stopping = |_| Err("the daemon cannot reload its files now: it is stopping".to_owned());
     let changed = answer.await.unwrap_or_else(stopping).map_err(ApiError::precondition_unmet)?;
-    let status = context.node.status();
+    let status = context.node.current_status();
     let store_version = StoreVersion { revision: status.revision, epoch: status.epoch };
     Ok(json(StatusCode::OK, &ReloadAnswer { changed }, store_version))
 }

@@ -146,6 +146,22 @@ impl Node {
         Arc::clone(&self.shared.status.read().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Returns the latest status, with the store as it is now: it includes every write that this
+    /// node has acknowledged. The caller must not hold the [`view`](Self::view).
+    pub fn current_status(&self) -> NodeStatus {
+        let mut status = NodeStatus::clone(&self.status());
+        let view = self.view();
+        let machine = &view.machine;
+        // The digest belongs to the applied index, so the two change together.
+        (status.replica.applied, status.digest) = (machine.applied_index(), machine.digest());
+        status.replica.commit = status.replica.commit.max(status.replica.applied);
+        (status.revision, status.epoch) = (machine.revision(), machine.epoch());
+        status.compact_revision = machine.compact_revision();
+        (status.live_bytes, status.history_bytes) = (machine.live_bytes(), machine.history_bytes());
+        status.leases = machine.lease_count() as u64;
+        status
+    }
+
     /// Returns how long things take on this node, for the metrics.
     pub fn timings(&self) -> &Timings {
         &self.shared.timings

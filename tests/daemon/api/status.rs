@@ -53,6 +53,18 @@ fn status_contains_all_documented_fields() {
     }
 }
 
+#[test]
+fn status_includes_every_write_that_the_daemon_has_acknowledged() {
+    let cluster = Cluster::start();
+    for round in 0..30 {
+        let socket = cluster.socket(round % 3);
+        let written = put(socket, &format!("/v1/kv/{round}"), "1").expect(201).json();
+        let status = get(socket, "/v1/status").expect(200).json();
+        assert!(status["revision"].as_u64().unwrap() >= written["revision"].as_u64().unwrap());
+        assert!(status["commit_index"].as_u64() >= status["applied_index"].as_u64());
+    }
+}
+
 /// The other nodes report a killed node as unreachable, and report nothing else.
 #[test]
 fn killed_node_is_reported_by_the_others() {
