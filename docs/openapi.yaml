@@ -2246,7 +2246,7 @@ components:
       required: ["deleted","revision"]
       type: "object"
     DurationText:
-      description: "A duration: whole numbers with the units `d`, `h`, `m`, `s` and `ms`, such as `10s`, `250ms` or `1m30s`."
+      description: "A duration with units as in systemd.time(7), such as `10s`, `250ms`, `1m30s` or `1.5h`."
       examples:
       - "10s"
       - "250ms"

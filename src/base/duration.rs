@@ -2,40 +2,82 @@
 
 use super::Span;
 
-/// The spellings of each unit and its length in microseconds, from the longest unit to the
-/// shortest. The spellings are those of systemd.time(7), without the units whose length is not
-/// fixed.
-const UNITS: [(&[&str], u64); 5] = [
+/// The spellings of each unit and its length in microseconds, as in systemd.time(7). A year has
+/// 365.25 days, and a month is a twelfth of a year.
+const UNITS: [(&[&str], u64); 9] = [
+    (&["y", "year", "years"], 31_557_600_000_000),
+    (&["M", "month", "months"], 2_629_800_000_000),
+    (&["w", "week", "weeks"], 604_800_000_000),
     (&["d", "day", "days"], 86_400_000_000),
     (&["h", "hr", "hour", "hours"], 3_600_000_000),
     (&["m", "min", "minute", "minutes"], 60_000_000),
-    (&["s", "sec", "second", "seconds"], 1_000_000),
+    (&["s", "sec", "second", "seconds"], SECOND),
     (&["ms", "msec"], 1_000),
+    (&["us", "usec", "\u{b5}s", "\u{3bc}s"], 1),
 ];
+const SECOND: u64 = 1_000_000;
+const BLANKS: [char; 4] = [' ', '\t', '\n', '\r'];
 
 impl Span {
-    /// Parses one or more whole numbers with a unit, from the longest unit to the shortest, such as
-    /// `10s`, `250ms` and `1m30s`. One space may separate two parts: `1h 30min`. Returns `None` for
-    /// any other text, and for a duration that does not fit in a `Span`.
+    /// Parses a time span of systemd.time(7), such as `250ms`, `1m30s`, `1 day` and `1.5h`. Returns
+    /// `None` for any other text, and for a duration that does not fit in a `Span`.
+    ///
+    /// Unlike systemd, this refuses `infinity`, and a text without any unit: `election_timeout:
+    /// 1000` is not meant as seconds.
     pub fn parse(text: &str) -> Option<Self> {
-        let mut rest = text;
-        let mut micros: u64 = 0;
-        let mut units = UNITS.as_slice();
-        loop {
-            let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-            let number: u64 = rest[..digits].parse().ok()?;
-            rest = &rest[digits..];
-            let letters = rest.bytes().take_while(u8::is_ascii_lowercase).count();
-            let at = units.iter().position(|(names, _)| names.contains(&&rest[..letters]))?;
-            micros = micros.checked_add(number.checked_mul(units[at].1)?)?;
-            rest = &rest[letters..];
-            units = &units[at + 1..];
-            if rest.is_empty() {
-                return Some(Self::from_micros(micros));
-            }
-            rest = rest.strip_prefix(' ').unwrap_or(rest);
-        }
+        u64::try_from(micros(text)?).ok().map(Self::from_micros)
     }
+
+    /// Returns true if [`parse`](Self::parse) refuses `text` only because the duration is too long.
+    pub(crate) fn overflows(text: &str) -> bool {
+        micros(text).is_some_and(|micros| micros > u128::from(u64::MAX))
+    }
+}
+
+/// Adds up the parts of a time span. The sum saturates.
+fn micros(text: &str) -> Option<u128> {
+    let mut rest = text.trim_start_matches(BLANKS);
+    let (mut sum, mut has_unit) = (0_u128, false);
+    while !rest.is_empty() {
+        let (whole, fraction, after_number) = split_number(rest)?;
+        let after_blanks = after_number.trim_start_matches(BLANKS);
+        let (name, after_unit) = split_while(after_blanks, char::is_alphabetic);
+        let mut unit = u128::from(match name {
+            // As in `1.5.5s`.
+            "" if !after_number.is_empty() && after_blanks == after_number => return None,
+            "" => SECOND,
+            _ => UNITS.iter().find(|(names, _)| names.contains(&name))?.1,
+        });
+        has_unit |= !name.is_empty();
+        let append = |number: u128, digit| number.saturating_mul(10).saturating_add(digit);
+        sum = sum.saturating_add(digits(whole).fold(0, append).saturating_mul(unit));
+        for digit in digits(fraction) {
+            unit /= 10;
+            sum = sum.saturating_add(digit * unit);
+        }
+        rest = after_unit.trim_start_matches(BLANKS);
+    }
+    has_unit.then_some(sum)
+}
+
+/// Returns the digits before and after the point of `1`, `+1`, `1.5` or `.5`, and the rest.
+fn split_number(text: &str) -> Option<(&str, &str, &str)> {
+    let is_digit = |letter: char| letter.is_ascii_digit();
+    let unsigned = text.strip_prefix('+').filter(|rest| rest.starts_with(is_digit));
+    let (whole, rest) = split_while(unsigned.unwrap_or(text), is_digit);
+    let Some(rest) = rest.strip_prefix('.') else {
+        return (!whole.is_empty()).then_some((whole, "", rest));
+    };
+    let (fraction, rest) = split_while(rest, is_digit);
+    (!fraction.is_empty()).then_some((whole, fraction, rest))
+}
+
+fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|letter| !belongs(letter)).unwrap_or(text.len()))
+}
+
+fn digits(text: &str) -> impl Iterator<Item = u128> {
+    text.bytes().map(|digit| u128::from(digit - b'0'))
 }
 
 #[cfg(test)]
@@ -43,7 +85,7 @@ mod tests {
     use crate::base::Span;
 
     #[test]
-    fn parse_accepts_only_units_from_long_to_short() {
+    fn parse_accepts_the_time_spans_of_systemd() {
         for (text, millis) in [
             ("10s", 10_000),
             ("250ms", 250),
@@ -58,32 +100,26 @@ mod tests {
             ("1h 30min", 5_400_000),
             ("2hours 1minute 5seconds 3msec", 7_265_003),
             ("90d", 7_776_000_000),
+            ("1 day", 86_400_000),
+            ("90 s", 90_000),
+            ("1w", 604_800_000),
+            ("1.5h", 5_400_000),
+            (" 30s1m ", 90_000),
         ] {
             assert_eq!(Span::parse(text), Some(Span::from_millis(millis)), "{text}");
         }
-        for text in [
-            "",
-            "10",
-            "s",
-            "10 s",
-            "-1s",
-            "+1s",
-            "1.5s",
-            "1S",
-            "1y",
-            "1us",
-            "1h  30m",
-            "1minutess",
-            "30s1m",
-            "1s1s",
-            "1s ",
-            " 1s",
-            "1e3s",
-            "99999999999999999999s",
-            "18446744073709551615h",
-            "\u{661}s",
-        ] {
-            assert_eq!(Span::parse(text), None, "{text:?} was parsed as a duration");
+        let invalid = "| |10|1 2|s|-1s|1S|1ns|1minutess|1e3s|1,5h|5.s|1.5.5s|infinity|\u{661}s";
+        for text in invalid.split('|') {
+            assert_eq!((Span::parse(text), Span::overflows(text)), (None, false), "{text:?}");
         }
+    }
+
+    #[test]
+    fn an_overflow_is_told_from_an_invalid_text() {
+        let endless = format!("{}y 1.5s", "9".repeat(50));
+        for text in ["99999999999999999999s", "584543y", "300000y 300000y", &endless] {
+            assert_eq!((Span::parse(text), Span::overflows(text)), (None, true), "{text}");
+        }
+        assert!(Span::parse("584542y").is_some() && !Span::overflows("584542y"));
     }
 }

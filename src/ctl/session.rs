@@ -54,7 +54,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let digits = [whole, fraction].concat();
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
     let text = if is_number { &format!("{whole}{fraction:0<3.3}ms") } else { text };
-    text.parse::<DurationText>().map(|duration| duration.0).map_err(|error| error.to_string())
+    DurationText::parse(text).map(|duration| duration.0)
 }
 
 fn idempotency_key(text: &str) -> Result<IdempotencyKey, String> {

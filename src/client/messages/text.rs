@@ -13,8 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::base::Span;
 
-/// A duration: whole numbers with the units `d`, `h`, `m`, `s` and `ms`, such as `10s`, `250ms` or
-/// `1m30s`.
+/// A duration with units as in systemd.time(7), such as `10s`, `250ms`, `1m30s` or `1.5h`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(with = "String"))]
@@ -30,7 +29,18 @@ impl FromStr for DurationText {
 
     fn from_str(text: &str) -> Result<Self, DurationTextError> {
         let span = Span::parse(text).ok_or(DurationTextError)?;
-        Ok(Self(span.as_duration()))
+        // Durations are sent as whole milliseconds, and `0s` often has a meaning of its own.
+        Ok(Self(Duration::from_millis(span.as_micros().div_ceil(1_000))))
+    }
+}
+
+impl DurationText {
+    /// Like `from_str`, with an error that tells an overflow from an invalid text.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        text.parse().map_err(|error: DurationTextError| match Span::overflows(text) {
+            true => "is too long: no duration can exceed 584542 years".to_owned(),
+            false => error.to_string(),
+        })
     }
 }
 
@@ -54,7 +64,7 @@ impl Serialize for DurationText {
 impl<'de> Deserialize<'de> for DurationText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        text.parse().map_err(|error| D::Error::custom(format_args!("\"{text}\" {error}")))
+        Self::parse(&text).map_err(|error| D::Error::custom(format_args!("\"{text}\" {error}")))
     }
 }
 

@@ -85,8 +85,7 @@ impl<'a> Params<'a> {
     pub fn timeout(&self) -> Result<Span, ApiError> {
         let Some(raw) = self.raw("timeout") else { return Ok(limits::TIMEOUT_DEFAULT) };
         let text = String::from_utf8_lossy(raw);
-        let duration: DurationText = text
-            .parse()
+        let duration = DurationText::parse(&text)
             .map_err(|error| ApiError::invalid(format!("\"timeout\": {text:?} {error}")))?;
         let span = span(duration);
         if span == Span::ZERO || span > limits::TIMEOUT_MAX {
