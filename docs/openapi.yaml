@@ -1324,7 +1324,7 @@ paths:
             Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
           content:
             application/json:
-              schema: {$ref: "#/components/schemas/CompactAnswer"}
+              schema: {$ref: "#/components/schemas/ForgetAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
   /v1/log:
@@ -1353,7 +1353,7 @@ paths:
             Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
           content:
             application/json:
-              schema: {$ref: "#/components/schemas/CompactAnswer"}
+              schema: {$ref: "#/components/schemas/ForgetAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
   /v1/compact:
@@ -2329,6 +2329,14 @@ components:
         - `version`: Number of writes since the key was created.
       enum: ["create_revision","lease","mod_revision","value","version"]
       type: "string"
+    ForgetAnswer:
+      description: "The answer to `DELETE /v1/log`."
+      properties:
+        compact_revision: {"description":"The oldest revision that can still be read.","format":"int64","type":"integer"}
+        matched: {"description":"False if no such key was remembered, so that nothing was forgotten. Older daemons leave it out.","type":"boolean"}
+        revision: {"description":"The store's newest revision.","format":"int64","type":"integer"}
+      required: ["compact_revision","revision"]
+      type: "object"
     GrantLeaseRequest:
       additionalProperties: false
       description: "The body of `POST /v1/leases`."

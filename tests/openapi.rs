@@ -47,7 +47,7 @@ const ANSWERS: &[Root] = roots! {
     LeaseView LeasesAnswer ListAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
-    ReportAnswer ServicesAnswer
+    ForgetAnswer ReportAnswer ServicesAnswer
 };
 
 #[test]

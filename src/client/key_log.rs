@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::error::Error;
 use super::kv::{DeleteOptions, PutCondition, PutOptions};
-use super::messages::{CompactAnswer, KeyChange, KeyChangeKind, LogAnswer, Target};
+use super::messages::{CompactAnswer, ForgetAnswer, KeyChange, KeyChangeKind, LogAnswer, Target};
 
 /// The options for reading the log of a key.
 #[derive(Clone, Copy, Debug, Default)]
@@ -104,6 +104,17 @@ impl Client {
         keys: &Target,
         options: &WriteOptions,
     ) -> Result<CompactAnswer, Error> {
+        let ForgetAnswer { compact_revision, revision, .. } =
+            self.forget_matching(keys, options).await?;
+        Ok(CompactAnswer { compact_revision, revision })
+    }
+
+    /// Like [`forget`](Self::forget), and tells if any such key was remembered.
+    pub async fn forget_matching(
+        &self,
+        keys: &Target,
+        options: &WriteOptions,
+    ) -> Result<ForgetAnswer, Error> {
         let call = match keys {
             Target::Key(key) => Call::new(Method::DELETE, "/v1/log/").name(key),
             Target::Prefix(prefix) => Call::new(Method::DELETE, "/v1/log")

@@ -54,7 +54,7 @@ pub use crate::client::messages::{
     AccessSubject, AcquireRequest, Applied, BarrierLeaveAnswer, BarrierView, BarriersAnswer, Bind,
     CampaignRequest, ChangeDone, ChangePhase, Code, CompactAnswer, Compare, CompareOp,
     DeleteAnswer, DurationText, ElectionMessage, ElectionView, ElectionsAnswer, EndReason, Field,
-    GrantLeaseRequest, HeldAnswer, HexId, Incarnation, KeepaliveAnswer, LeaderAnswer,
+    ForgetAnswer, GrantLeaseRequest, HeldAnswer, HexId, Incarnation, KeepaliveAnswer, LeaderAnswer,
     LeaderRequest, LeaseAnswer, LeaseMessage, LeaseState, LeaseView, LeasesAnswer, ListAnswer,
     LockView, LocksAnswer, MemberAddress, MemberRole, MemberView, MembersAnswer, MembersMessage,
     MembersRequest, Mode, NewcomerView, NodeRole, NodeState, Operand, PastHolder, Place, Problem,

@@ -10,6 +10,7 @@ mod confirm;
 mod dashboard;
 mod files;
 mod habits;
+mod hints;
 mod http_server;
 mod json_key;
 mod output;

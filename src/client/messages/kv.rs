@@ -97,6 +97,20 @@ pub struct CompactAnswer {
     pub revision: u64,
 }
 
+/// The answer to `DELETE /v1/log`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ForgetAnswer {
+    /// The oldest revision that can still be read.
+    pub compact_revision: u64,
+    /// The store's newest revision.
+    pub revision: u64,
+    /// False if no such key was remembered, so that nothing was forgotten. Older daemons leave it
+    /// out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub matched: Option<bool>,
+}
+
 /// The answer to `PUT /v1/backup`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

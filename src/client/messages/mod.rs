@@ -45,8 +45,9 @@ pub use ca::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 pub use history::{EndReason, PastHolder, Revoker};
 pub use key_log::{KeyChange, KeyChangeKind, LogAnswer};
 pub use kv::{
-    CompactAnswer, CompactRequest, Compare, CompareOp, DeleteAnswer, Field, ListAnswer, Operand,
-    PutAnswer, Record, RestoreAnswer, Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
+    CompactAnswer, CompactRequest, Compare, CompareOp, DeleteAnswer, Field, ForgetAnswer,
+    ListAnswer, Operand, PutAnswer, Record, RestoreAnswer, Target, TxnAnswer, TxnOperation,
+    TxnRequest, TxnResult,
 };
 pub use line::write_json_line;
 pub use members::{

@@ -7,6 +7,7 @@ use clap::Args;
 use nix::unistd::User;
 
 use crate::client::{Code, KeyChange, KeyChangeKind, LogOptions, ReadOptions, Target, UndoOptions};
+use crate::ctl::hints::glob_advice;
 use crate::ctl::output::{Output, bytes_of, table};
 use crate::ctl::session::{Session, WriteArgs};
 use crate::supervisor::exit::{Failure, NOT_FOUND, SUCCESS, USAGE};
@@ -177,12 +178,26 @@ impl Forget {
         if let Target::Key(key) = &keys
             && session.client.log(key, &last_change()).await?.changes.is_empty()
         {
-            let message = format!("nothing of \"{}\" is remembered", escaped(key));
-            return Err(Failure::new(NOT_FOUND, message));
+            return Err(nothing_to_forget(format!("nothing of \"{}\"", escaped(key)), key));
         }
-        let response = session.client.forget(&keys, &self.write_args.options()).await?;
+        let response = session.client.forget_matching(&keys, &self.write_args.options()).await?;
+        if let Target::Prefix(prefix) = &keys
+            && !prefix.is_empty()
+        {
+            let subject = format!("no key that begins with \"{}\"", escaped(prefix));
+            match response.matched {
+                Some(true) => {}
+                Some(false) => return Err(nothing_to_forget(subject, prefix)),
+                None => print_note("this daemon is too old to say if the prefix matched any key"),
+            }
+        }
         let text = format!("former values are forgotten, revision {}", response.revision);
         session.output.print(&response, text)?;
         Ok(SUCCESS)
     }
+}
+
+fn nothing_to_forget(subject: String, name: &[u8]) -> Failure {
+    let advice = glob_advice(name).map(|advice| format!("; {advice}")).unwrap_or_default();
+    Failure::new(NOT_FOUND, subject + " is remembered, so nothing was forgotten" + &advice)
 }

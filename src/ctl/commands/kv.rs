@@ -9,8 +9,9 @@ use clap::{Arg, Args, Command};
 
 use crate::client::{
     DeleteOptions, GetOptions, HexId, ListOptions, PutCondition, PutOptions, ReadOptions, Record,
-    TxnAnswer, TxnRequest, TxnResult,
+    Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
 };
+use crate::ctl::hints::hint_at_glob;
 use crate::ctl::output::{Output, bytes_of, print_raw, record_page};
 use crate::ctl::session::{Session, WriteArgs};
 use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
@@ -185,6 +186,8 @@ pub(crate) struct Delete {
 impl Delete {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let write = self.write_args.options();
+        let name = self.key.as_deref().or(self.prefix.as_deref()).map(bytes_of).unwrap_or_default();
+        let is_folder = self.key.is_some() && name.ends_with(b"/");
         let response = match (self.key, self.prefix) {
             (Some(key), _) => {
                 let options = DeleteOptions { if_revision: self.if_revision, write };
@@ -202,6 +205,14 @@ impl Delete {
         };
         let text = format!("deleted {}, revision {}", response.deleted, response.revision);
         session.output.print(&response, text)?;
+        if response.deleted == 0 && is_folder {
+            print_note(&format!(
+                "--prefix deletes the keys that begin with \"{}\"",
+                escaped(&name)
+            ));
+        } else if response.deleted == 0 {
+            hint_at_glob(&name);
+        }
         Ok(SUCCESS)
     }
 }
@@ -243,6 +254,9 @@ impl List {
             // The daemon returns 1000 keys per page unless the request asks for fewer.
             options.limit = Some(left).filter(|left| *left < 1_000);
             let page = session.client.list(&prefix, &options).await?;
+            if page.keys.is_empty() && options.start_after.is_none() {
+                hint_at_glob(&prefix);
+            }
             for record in &page.keys {
                 session.output.print(record, list_line(record))?;
             }
@@ -292,6 +306,14 @@ impl Txn {
         let request: TxnRequest = serde_json::from_str(json).map_err(|error| wrong(&error))?;
         let response = session.client.txn(&request, &self.write_args.options()).await?;
         session.output.print(&response, txn_page(&response))?;
+        let operations = if response.succeeded { &request.then } else { &request.or_else };
+        for (operation, result) in operations.iter().zip(&response.results) {
+            if let TxnOperation::Delete(Target::Key(name) | Target::Prefix(name)) = operation
+                && matches!(result, TxnResult::Delete { deleted: 0 })
+            {
+                hint_at_glob(name);
+            }
+        }
         Ok(if response.succeeded { SUCCESS } else { CONDITION_FAILED })
     }
 }

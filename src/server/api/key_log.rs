@@ -8,7 +8,7 @@ use super::shared::permit::read_key;
 use super::shared::views::node_name;
 use crate::base::{Revision, Span, limits};
 use crate::client::messages::{
-    CompactAnswer, HexId, KeyChange as ChangeView, KeyChangeKind, LogAnswer,
+    ForgetAnswer, HexId, KeyChange as ChangeView, KeyChangeKind, LogAnswer,
 };
 use crate::engine::state::{Cause, KeyChange, Operation, Outcome, Refusal, Selection};
 use crate::server::node::{Consistency, NodeStatus};
@@ -86,6 +86,7 @@ pub(super) async fn forget_prefix(context: &Context, request: ApiRequest) -> Api
 async fn forget(context: &Context, selection: Selection, timeout: Span) -> ApiResult {
     let node = &context.node;
     node.barrier(Consistency::Linearizable, timeout).await?;
+    let matched = Some(node.view().machine.remembers(&selection));
     let revision = last_change(context, &selection);
     match node.submit(Operation::Compact { revision }, None, timeout).await? {
         Outcome::Refused(Refusal::Compacted { .. }) => {}
@@ -95,7 +96,8 @@ async fn forget(context: &Context, selection: Selection, timeout: Span) -> ApiRe
         let outcome = node.submit(Operation::Forget { selection }, None, timeout).await?;
         context.accepted_outcome(outcome)?;
     }
-    Ok(context.render(|view, _| CompactAnswer {
+    Ok(context.render(|view, _| ForgetAnswer {
+        matched,
         compact_revision: view.machine.compact_revision().get(),
         revision: view.machine.revision().get(),
     }))

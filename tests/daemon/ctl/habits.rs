@@ -1,11 +1,13 @@
 //! Tests what people type who come from flock, etcdctl, consul, docker and kubectl.
 
 use std::fs;
+use std::process::Command;
 
+use quorumd::base::Span;
 use serde_json::Value;
 
-use crate::ctl::cli::{expect_failure, expect_success};
-use crate::support::harness::{Cluster, Options, Process, quorumctl, wait_until};
+use crate::ctl::cli::{expect_failure, expect_success, run};
+use crate::support::harness::{Cluster, Options, Process, quorumctl, report_skipped, wait_until};
 use crate::support::http::{Stream, ask};
 
 #[test]
@@ -40,6 +42,59 @@ fn commands_of_other_tools_work() {
         fs::read_to_string(&path).unwrap().find("type: \"delete\"")
     });
     assert_eq!(typed("ls"), "other\t1\n");
+}
+
+#[test]
+fn globs_and_subcommands_that_are_read_as_names_get_a_hint() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let socket = cluster.socket(0);
+    expect_success(socket, &["put", "app/a", "1"]);
+    expect_success(socket, &["put", "star/*", "1"]);
+    for (line, hint) in [
+        ("del --prefix app/*", "--prefix \"app/\""),
+        ("delete app/*", "not a wildcard"),
+        ("delete app/", "--prefix"),
+        ("list app/*", "not a wildcard"),
+        ("list star/*", ""),
+        ("delete star/*", ""),
+        ("lock list -- true", ""),
+    ] {
+        let (status, _, errors) = run(quorumctl(socket).args(line.split(' ')));
+        assert!(status == Some(0) && errors.contains(hint), "{line}: {errors}");
+        assert_eq!(errors.is_empty(), hint.is_empty(), "{line}: {errors}");
+    }
+    assert_eq!(expect_success(socket, &["list"]), "app/a\t1\n");
+    for (line, hint) in [
+        ("lock list", "`quorumctl lock --list`"),
+        ("elect ls", "`quorumctl elect --list`"),
+        ("watch --prefix app/*", "not a wildcard"),
+    ] {
+        let path = cluster.directory.path().join("errors");
+        let errors = fs::File::create(&path).unwrap();
+        let _process = Process::spawn(quorumctl(socket).args(line.split(' ')).stderr(errors));
+        wait_until(hint, || fs::read_to_string(&path).unwrap().find(hint));
+    }
+}
+
+#[test]
+fn durations_mean_what_they_mean_to_systemd() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let socket = cluster.socket(0);
+    let grant = |ttl| ["lease", "grant", "-o", "json", "--ttl", ttl];
+    assert!(expect_failure(socket, &grant("600000y"), 2).contains("is too long"));
+    let answer = ask(socket, "POST /v1/leases", &[], br#"{"ttl": "1.5 h"}"#).expect(201);
+    assert_eq!(answer.json()["ttl_ms"], 5_400_000);
+    if Command::new("systemd-analyze").arg("--version").output().is_err() {
+        return report_skipped("systemd-analyze is not installed");
+    }
+    let texts = "1 day|90 s|1w|1.5h|.5s|1M|2 months|1y 12month|55s500ms|300ms20s 5day|1s+1s|1h30|\
+        1.9999999999h|1s.5s|1.5 .5s|7\u{b5}s|7usec| 1s |5.s|1.5.5s|1. 5s|-1s|1S|1ns|1 dayz|1,5h|s|\
+        584541y|584543y|1s+|1+1s";
+    for text in texts.split('|') {
+        let (_, printed, _) = run(Command::new("systemd-analyze").args(["timespan", "--", text]));
+        let micros = printed.lines().nth(1).and_then(|it| it.rsplit(' ').next()?.parse().ok());
+        assert_eq!(Span::parse(text), micros.map(Span::from_micros), "{text:?}");
+    }
 }
 
 #[test]

@@ -66,6 +66,10 @@ fn changes_outlive_compaction_and_restarts_until_they_are_forgotten() {
     expect_failure(socket, &["undo", "a b"], 3);
     expect_success(socket, &["delete", "a b"]);
     expect_failure(socket, &["forget", "--prefix", ""], 2);
+    assert!(expect_failure(socket, &["forget", "--prefix", "a*"], 3).contains("not a wildcard"));
+    expect_failure(socket, &["forget", "--prefix", "/a"], 3);
+    // The key is deleted and compacted now, but its log is still remembered.
+    expect_success(socket, &["log", "a b"]);
     expect_success(socket, &["forget", "--prefix", "a"]);
     expect_failure(socket, &["log", "a b"], 3);
     cluster.until_states_agree();

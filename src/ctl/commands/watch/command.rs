@@ -11,6 +11,7 @@ use super::exec::{ExecOptions, watch_and_run};
 use crate::client::{
     Record, Target, WatchEvent, WatchEventKind, WatchMessage, WatchOptions, WatchStep,
 };
+use crate::ctl::hints::hint_at_glob;
 use crate::ctl::output::{Output, bytes_of};
 use crate::ctl::session::Session;
 use crate::supervisor::exit::Failure;
@@ -60,6 +61,8 @@ impl Watch {
             (Some(key), _) => Target::Key(bytes_of(&key)),
             (None, prefix) => Target::Prefix(bytes_of(&prefix.unwrap_or_default())),
         };
+        let (Target::Key(name) | Target::Prefix(name)) = &target;
+        hint_at_glob(name);
         let options = WatchOptions {
             from: self.from,
             initial: self.initial == Some(Initial::Run),

@@ -159,6 +159,13 @@ impl StateMachine {
         })
     }
 
+    /// Returns true if one of the selected keys has a log, even if the key was deleted.
+    pub fn remembers(&self, selection: &Selection) -> bool {
+        let first_trail = self.trails.map.range(selection.start().clone()..).next();
+        first_trail.is_some_and(|(key, _)| selection.reaches(key))
+            || self.keys.scan(selection, None).next().is_some()
+    }
+
     /// Applies `Operation::Forget`.
     pub(crate) fn forget(&mut self, selection: &Selection, effects: &mut Effects) -> Outcome {
         let keys = self.trails.map.range(selection.start().clone()..).map(|(key, _)| key);

@@ -1,0 +1,42 @@
+//! Hints for command lines that are valid, but probably do not mean what was intended.
+//!
+//! Such a line keeps its meaning and its exit status, because scripts may rely on them.
+
+use crate::support::terminal::{escaped, print_note};
+
+/// Says what to type instead of a key or prefix that looks like a glob, such as `secrets/*`.
+pub(crate) fn glob_advice(name: &[u8]) -> Option<String> {
+    let at = name.iter().position(|byte| b"*?".contains(byte))?;
+    let (wildcard, prefix) = (char::from(name[at]), escaped(&name[..at]));
+    Some(format!(
+        "\"{wildcard}\" in \"{}\" is not a wildcard: --prefix \"{prefix}\" selects all keys that \
+         begin with \"{prefix}\"",
+        escaped(name)
+    ))
+}
+
+/// Prints a hint if a key or prefix looks like a glob.
+pub(crate) fn hint_at_glob(name: &[u8]) {
+    if let Some(advice) = glob_advice(name) {
+        print_note(&advice);
+    }
+}
+
+/// Prints a hint if the name of a lock or election looks like a subcommand, as in `lock list`.
+/// `command` is `lock` or `elect`.
+pub(crate) fn hint_at_subcommand(command: &str, name: &[u8]) {
+    let instead = match name {
+        b"list" | b"ls" | b"status" | b"show" | b"get" | b"info" => "--list",
+        b"history" | b"log" => "NAME --history",
+        b"help" => "--help",
+        b"release" | b"unlock" if command == "lock" => "NAME --release TOKEN",
+        b"resign" if command == "elect" => "NAME --resign TOKEN",
+        b"observe" | b"leader" if command == "elect" => "NAME --observe",
+        _ => return,
+    };
+    print_note(&format!(
+        "\"{}\" is read as a name, and is held until you press Ctrl-C: did you mean `quorumctl \
+         {command} {instead}`?",
+        escaped(name)
+    ));
+}
