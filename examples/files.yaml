@@ -49,9 +49,9 @@ files:
     # Render nothing while one of these keys is missing.
     ##required: [services/ready]
     # This program must succeed before the new content replaces the file. {} is the path of the
-    # new content.
+    # new content. Without {}, the program checks the replaced file, which is put back if it fails.
     ##check: [/usr/local/sbin/check-upstreams, "{}"]
-    # This program runs after the file has changed.
+    # This program runs after the file has changed, once for all files that change together.
     ##reload: [/usr/bin/systemctl, reload, nginx.service]
     # Time limit of each of the two programs.
     ##command_timeout: 30s

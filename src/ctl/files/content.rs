@@ -36,6 +36,19 @@ pub(super) fn make(entry: &FileOptions, inputs: &Arc<Inputs>) -> Result<Option<V
     Ok(Some(bytes))
 }
 
+/// Returns true if the file is configured to stay as it is, because a key does not exist.
+pub(super) fn lacks_keys(entry: &FileOptions, inputs: &Inputs) -> bool {
+    let has_source = match &entry.content {
+        ContentOptions::Key(key) => inputs.bytes(key).is_some(),
+        ContentOptions::Prefix { prefix, .. } => {
+            inputs.records().any(|record| record.key.starts_with(prefix.as_bytes()))
+        }
+        ContentOptions::Template { .. } => true,
+    };
+    (!has_source && entry.on_missing == OnMissing::Keep)
+        || entry.required.iter().any(|key| inputs.bytes(key).is_none())
+}
+
 fn missing(rule: OnMissing, reason: String) -> Result<Option<Vec<u8>>, String> {
     match rule {
         OnMissing::Empty => Ok(Some(Vec::new())),

@@ -75,6 +75,17 @@ fn only_staged_content_is_swept() {
 }
 
 #[test]
+fn staged_content_with_a_suffix_is_swept_too() {
+    let root = tempfile::tempdir().unwrap();
+    let open = |name| Location::open(root.path(), Path::new(name), &own(0)).unwrap();
+    let (conf, service) = (open("a.conf"), open("a.service"));
+    let _other = conf.stage_with_suffix(&found(b"", 0o600)).unwrap();
+    let _ours = service.stage_with_suffix(&found(b"", 0o600)).unwrap();
+    service.sweep().unwrap();
+    assert!(matches!(&names(root.path())[..], [left] if left.ends_with(".conf")));
+}
+
+#[test]
 fn only_a_regular_file_is_replaced() {
     let root = tempfile::tempdir().unwrap();
     let outside = root.path().join("outside");

@@ -1,5 +1,5 @@
-//! Repeats the turns of one entry for ever: after a change of its keys or files, and after a
-//! failure.
+//! Repeats the turns of a published directory for ever: after a change of its keys or files, and
+//! after a failure.
 //!
 //! Watches and file events only wake the entry. Each turn reads everything again, so that many
 //! changes lead to one turn, and a watch that fell behind has lost nothing.
@@ -11,18 +11,17 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::options::EntryOptions;
+use super::options::PublishOptions;
 use super::publisher::Publisher;
-use super::rendered_file::RenderedFile;
 use super::state_file::StateFile;
 use super::status::Status;
 use crate::client::{Client, Target, WatchMessage, WatchOptions};
 use crate::support::os::Backoff;
 
 /// Longest time between two turns: a rendered file may have been changed by another program.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The pauses after failures, and while a file is still being written.
-const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), IDLE_MAX);
+pub(super) const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), IDLE_MAX);
 const SETTLE_PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// Least time between two turns of a published directory. Each turn lists all its keys.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,44 +39,26 @@ pub(super) enum Next {
     Settle,
 }
 
-/// The work of one entry.
+/// The work of one published directory.
 pub(super) struct Entry {
     name: String,
     client: Client,
-    /// Least time between two turns.
-    min_interval: Duration,
-    work: Work,
-}
-
-enum Work {
-    Publish(Box<Publisher>),
-    Render(Box<RenderedFile>),
+    publisher: Publisher,
 }
 
 impl Entry {
-    pub(super) fn new(name: &str, client: Client, entry: EntryOptions, note: StateFile) -> Self {
-        let (min_interval, work) = match entry {
-            EntryOptions::File(entry) => {
-                let interval = entry.min_interval;
-                let file = RenderedFile::new(client.clone(), entry, note);
-                (interval, Work::Render(Box::new(file)))
-            }
-            EntryOptions::Publish(entry) => {
-                let publisher = Publisher::new(name, client.clone(), entry, note);
-                (PUBLISH_INTERVAL, Work::Publish(Box::new(publisher)))
-            }
-        };
-        Self { name: name.to_owned(), client, min_interval, work }
+    pub(super) fn new(name: &str, client: Client, entry: PublishOptions, note: StateFile) -> Self {
+        let publisher = Publisher::new(name, client.clone(), entry, note);
+        Self { name: name.to_owned(), client, publisher }
     }
 
-    /// Repeats turns until the future is dropped. `files` reports changes of the template or the
-    /// published directory.
+    /// Repeats turns until the future is dropped. `files` reports changes of the directory.
     pub(super) async fn follow(mut self, status: Status, files: Arc<Notify>) {
         let mut keys = KeyWatches::start(&self.client, Vec::new());
         let (mut retry, mut settle) = (RETRY_PAUSES, SETTLE_PAUSES);
         loop {
             let begun = Instant::now();
-            let turn = self.turn().await;
+            let turn = self.publisher.turn().await;
             let pause = match &turn {
                 Ok(Next::Change) => {
                     (retry, settle) = (RETRY_PAUSES, SETTLE_PAUSES);
@@ -88,29 +69,28 @@ impl Entry {
             };
             let is_disputed = turn == Ok(Next::Dispute);
             status.set(&self.name, self.failure(turn));
-            let targets = self.targets();
+            let targets = self.publisher.targets();
             if targets != keys.targets {
                 keys = KeyWatches::start(&self.client, targets);
             }
             tokio::select! {
                 () = keys.changed.notified() => {}
                 () = files.notified() => {}
-                () = self.services_changed() => {}
                 () = sleep(pause) => {}
             }
-            sleep_until(begun + if is_disputed { pause } else { self.min_interval }).await;
+            sleep_until(begun + if is_disputed { pause } else { PUBLISH_INTERVAL }).await;
         }
     }
 
     /// Brings the entry up to date once.
     pub(super) async fn once(mut self, status: &Status) {
-        let mut turn = self.turn().await;
+        let mut turn = self.publisher.turn().await;
         for _ in 1..ONCE_TURNS_MAX {
             if turn != Ok(Next::Settle) {
                 break;
             }
             sleep(SETTLE_PAUSES.clone().pause()).await;
-            turn = self.turn().await;
+            turn = self.publisher.turn().await;
         }
         status.set(
             &self.name,
@@ -121,33 +101,9 @@ impl Entry {
         );
     }
 
-    async fn turn(&mut self) -> Result<Next, String> {
-        match &mut self.work {
-            Work::Publish(publisher) => publisher.turn().await,
-            Work::Render(file) => file.turn().await.map(|()| Next::Change),
-        }
-    }
-
     /// Returns why the entry is not up to date after this turn.
     fn failure(&self, turn: Result<Next, String>) -> Option<String> {
-        turn.err().or_else(|| match &self.work {
-            Work::Publish(publisher) => publisher.failure(),
-            Work::Render(_) => None,
-        })
-    }
-
-    async fn services_changed(&self) {
-        match &self.work {
-            Work::Publish(_) => std::future::pending().await,
-            Work::Render(file) => file.services_changed().await,
-        }
-    }
-
-    fn targets(&self) -> Vec<Target> {
-        match &self.work {
-            Work::Publish(publisher) => publisher.targets(),
-            Work::Render(file) => file.targets(),
-        }
+        turn.err().or_else(|| self.publisher.failure())
     }
 }
 
@@ -163,19 +119,22 @@ impl KeyWatches {
     fn start(client: &Client, targets: Vec<Target>) -> Self {
         let changed = Arc::new(Notify::new());
         let watches = targets.iter().cloned();
-        let watches = watches.map(|target| watch(client.clone(), target, changed.clone()));
+        let watches = watches.map(|target| {
+            let changed = changed.clone();
+            watch(client.clone(), target, move || changed.notify_one())
+        });
         Self { _watches: watches.collect(), targets, changed }
     }
 }
 
 /// Wakes the entry at the start of the watch, after each change, and when a leader is lost or
 /// found.
-async fn watch(client: Client, target: Target, changed: Arc<Notify>) {
+pub(super) async fn watch(client: Client, target: Target, wake: impl Fn()) {
     loop {
         let mut watch = client.watch(target.clone(), WatchOptions::default());
         while let Ok(message) = watch.next().await {
             if !matches!(message, WatchMessage::Progress { .. }) {
-                changed.notify_one();
+                wake();
             }
         }
         // The turn itself reports the reason, such as a daemon that does not run.

@@ -1,15 +1,17 @@
 //! The keys that a file is rendered from, all read at one revision.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::options::{ContentOptions, FileOptions};
+use crate::base::limits;
 use crate::client::{
-    Client, HexId, Record, ServiceView, StatusAnswer, Target, TxnOperation, TxnRequest, TxnResult,
-    WriteOptions,
+    Client, Consistency, Error, GetOptions, HexId, ListOptions, ReadOptions, Record, ServiceView,
+    StatusAnswer, Target, TxnRequest, WriteOptions,
 };
 
 /// A state of the store. Revisions can be compared only within one cluster.
@@ -22,6 +24,20 @@ pub(super) struct Position {
 }
 
 impl Position {
+    /// Returns the current state. A transaction without operations is a linearizable read.
+    pub(super) async fn read(client: &Client) -> Result<Self, String> {
+        let status = status(client).await?;
+        let response = client.txn(&TxnRequest::default(), &WriteOptions::default()).await;
+        let revision = response.map_err(|error| error.to_string())?.revision;
+        Ok(Self { cluster: status.cluster_id, epoch: status.epoch, revision })
+    }
+
+    /// Returns the options of a read that sees this state without asking the leader again.
+    pub(super) fn read_options(&self) -> ReadOptions {
+        let consistency = Consistency::Local { min_revision: Some(self.revision) };
+        ReadOptions { consistency, ..ReadOptions::default() }
+    }
+
     /// Returns true if both are of the same cluster and `self` is the newer state.
     pub(super) fn is_newer_than(&self, other: &Self) -> bool {
         self.cluster == other.cluster && (self.epoch, self.revision) > (other.epoch, other.revision)
@@ -29,7 +45,7 @@ impl Position {
 }
 
 /// All keys that one file may use, with their values.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Inputs {
     pub(super) position: Position,
     targets: Vec<Target>,
@@ -57,25 +73,84 @@ pub(super) fn targets(entry: &FileOptions) -> Vec<Target> {
     keys.chain(prefixes.iter().map(|prefix| Target::Prefix(bytes(prefix)))).collect()
 }
 
+/// Returns the records of a prefix. Stops as soon as they exceed what one file may read.
+pub(super) async fn list(
+    client: &Client,
+    prefix: &[u8],
+    mut options: ListOptions,
+) -> Result<Vec<Record>, Error> {
+    let mut records = Vec::new();
+    loop {
+        let page = client.list(prefix, &options).await?;
+        options.start_after = page.keys.last().map(|record| record.key.clone());
+        records.extend(page.keys);
+        if !page.more || exceed_limits(records.iter()) {
+            return Ok(records);
+        }
+    }
+}
+
+fn exceed_limits<'a>(records: impl ExactSizeIterator<Item = &'a Record>) -> bool {
+    let size = |record: &Record| record.key.len() + record.value.as_ref().map_or(0, Bytes::len);
+    records.len() > limits::TXN_READ_KEYS_MAX
+        || records.map(size).sum::<usize>() > limits::TXN_READ_BYTES_MAX
+}
+
 impl Inputs {
-    /// Reads all targets with one transaction, which only reads and is linearizable.
-    pub(super) async fn read(client: &Client, targets: &[Target]) -> Result<Self, String> {
-        let status = status(client).await?;
-        let then = targets.iter().cloned().map(TxnOperation::Get).collect();
-        let request = TxnRequest { then, ..TxnRequest::default() };
-        let response = client.txn(&request, &WriteOptions::default()).await;
-        let response = response.map_err(|error| error.to_string())?;
-        let records = response.results.into_iter().flat_map(|result| match result {
-            TxnResult::Get { keys, .. } => keys,
-            TxnResult::Delete { .. } | TxnResult::Put { .. } => Vec::new(),
-        });
-        let (cluster, epoch) = (status.cluster_id, status.epoch);
-        Ok(Self {
-            position: Position { cluster, epoch, revision: response.revision },
-            targets: targets.to_vec(),
-            records: records.map(|record| (record.key.clone(), record)).collect(),
-            services: Vec::new(),
-        })
+    /// Reads all targets as they were at `position`. The keys of all files together may be too many
+    /// for one transaction.
+    pub(super) async fn read(
+        client: &Client,
+        targets: Vec<Target>,
+        position: Position,
+    ) -> Result<Self, Error> {
+        let (revision, read) = (Some(position.revision), position.read_options());
+        let mut records = BTreeMap::new();
+        for target in &targets {
+            let found = match target {
+                Target::Key(key) => {
+                    Vec::from_iter(client.get_with(key, &GetOptions { revision, read }).await?)
+                }
+                Target::Prefix(prefix) => {
+                    let options = ListOptions { revision, read, ..ListOptions::default() };
+                    list(client, prefix, options).await?
+                }
+            };
+            records.extend(found.into_iter().map(|record| (record.key.clone(), record)));
+            if exceed_limits(records.values()) {
+                break;
+            }
+        }
+        Ok(Self { position, targets, records, services: Vec::new() })
+    }
+
+    /// Refuses inputs that [`read`](Self::read) has left incomplete.
+    pub(super) fn within_limits(self) -> Result<Self, String> {
+        if exceed_limits(self.records.values()) {
+            let (keys, bytes) = (limits::TXN_READ_KEYS_MAX, limits::TXN_READ_BYTES_MAX);
+            return Err(format!("the file would read more than {keys} keys or {bytes} bytes"));
+        }
+        Ok(self)
+    }
+
+    /// Returns a number that changes whenever one of the keys is set or deleted.
+    pub(super) fn stamp(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (self.position.cluster.0, self.position.epoch).hash(&mut hasher);
+        self.records().for_each(|record| (&record.key, record.mod_revision).hash(&mut hasher));
+        hasher.finish()
+    }
+
+    pub(super) fn targets(&self) -> &[Target] {
+        &self.targets
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
+        self.records.values()
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.records.contains_key(key)
     }
 
     /// Returns the value of a key as bytes.

@@ -4,11 +4,13 @@
 //! every other program does, so that templates and commands never run in the process that votes.
 //!
 //! - `config.rs` reads the configuration file into `options.rs`.
-//! - `run.rs` starts a task for each entry, and handles signals. `follow.rs` repeats the turns of
-//!   one entry. `status.rs` reports their results.
-//! - `rendered_file.rs` does one turn of a file: it reads the keys (`inputs.rs`), makes the content
-//!   (`content.rs`, `template.rs`, `variables.rs`), replaces the file (`target_file.rs`) and runs
-//!   commands (`command.rs`).
+//! - `run.rs` starts the tasks, and handles signals. `status.rs` reports their results.
+//! - `renderer.rs` reads the keys of all rendered files (`inputs.rs`), and finds those that change
+//!   together (`changes.rs`). `batch.rs` installs and reloads them.
+//! - `rendered_file.rs` has the steps for one file: it makes the content (`content.rs`,
+//!   `template.rs`, `variables.rs`), replaces the file (`target_file.rs`) and runs commands
+//!   (`command.rs`).
+//! - `follow.rs` repeats the turns of a published directory.
 //! - `publisher.rs` does one turn of a directory: it lists the files (`published_directory.rs`),
 //!   decides about each key (`publish_rule.rs`) and writes the keys. `publish_note.rs` knows which
 //!   keys are its own.
@@ -17,6 +19,8 @@
 //! All tasks share one thread, and use the disk on that thread. So a task that is dropped stops
 //! between two steps, never within one. A slow disk delays other entries, and no vote.
 
+mod batch;
+mod changes;
 pub(super) mod command;
 mod config;
 #[cfg(test)]
@@ -32,6 +36,7 @@ mod publish_rule;
 mod published_directory;
 mod publisher;
 mod rendered_file;
+mod renderer;
 mod run;
 mod state_file;
 mod status;

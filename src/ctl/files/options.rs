@@ -53,7 +53,7 @@ pub(super) struct FileOptions {
     pub(super) group: Option<String>,
     /// File mode, at most `0o777`. `None` keeps the mode of the replaced file.
     pub(super) mode: Option<u32>,
-    /// Program and arguments that must accept new content before it replaces the file.
+    /// Program and arguments that must accept new content.
     pub(super) check: Option<Vec<String>>,
     /// Program and arguments to run after the file has changed.
     pub(super) reload: Option<Vec<String>>,

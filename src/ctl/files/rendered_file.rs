@@ -1,35 +1,52 @@
-//! Keeps one file equal to its keys.
+//! The steps that keep one file equal to its keys. `batch.rs` puts them in order.
 //!
 //! - The file is never rendered from an older state than the last time, also after a restart.
-//! - New content replaces the file only after `check` has accepted the content. After a failure,
-//!   the last good file stays.
-//! - The note about the next content is on disk before the file changes. After a crash, the note
-//!   shows whether the reload command must run again.
+//! - New content stays only if `check` has accepted the content. After a failure, the last good
+//!   file stays.
+//! - The note about the next content is on disk before the change is final. After a crash, the
+//!   note shows whether the reload command must run again.
 
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::inputs::{Inputs, Position, targets};
+use super::command::{self, CheckKind};
+use super::inputs::{Inputs, Position};
 use super::options::{ContentOptions, FileOptions};
 use super::state_file::StateFile;
-use super::target_file::{Found, Location, Ownership, Staged, fingerprint};
-use super::{command, content, template};
-use crate::client::{Client, ReadOptions, ServiceView, Target};
-
-/// The list of services also depends on the time, so no watch reports all its changes.
-const SERVICES_INTERVAL: Duration = Duration::from_millis(250);
+use super::target_file::{Found, Location, Ownership, Staged, Trial, fingerprint};
+use super::{content, template};
+use crate::base::limits;
+use crate::client::{Client, ReadOptions, ServiceView};
 
 pub(super) struct RenderedFile {
+    /// The name of the entry, such as `files.nginx`.
+    pub(super) name: String,
+    pub(super) entry: FileOptions,
+    /// The list of services in the last plan. `None` if the file is not made from it.
+    pub(super) services: Option<Vec<ServiceView>>,
     client: Client,
-    entry: FileOptions,
-    targets: Vec<Target>,
     state_file: StateFile,
     note: Option<Note>,
     /// True after the remains of a killed process were removed.
     swept: bool,
-    /// The list of services in the last turn. `None` if the file is not made from it.
-    services: Option<Vec<ServiceView>>,
+    /// The last state of the store with which the file agreed, and the fingerprint that it had.
+    current: (Position, String),
+}
+
+/// A change that a file needs.
+pub(super) struct Plan {
+    /// `None` if there is no check, or no content to check.
+    pub(super) check: Option<CheckKind>,
+    location: Location,
+    found: Option<Found>,
+    /// `None` removes the file.
+    wanted: Option<Found>,
+    /// The ownership of a new file.
+    ownership: Ownership,
+    note: Note,
 }
 
 /// The note that survives a restart.
@@ -43,45 +60,66 @@ struct Note {
 }
 
 impl RenderedFile {
-    pub(super) fn new(client: Client, entry: FileOptions, state_file: StateFile) -> Self {
-        let (targets, note) = (targets(&entry), state_file.load());
-        Self { client, entry, targets, state_file, note, swept: false, services: None }
+    pub(super) fn new(
+        name: &str,
+        client: Client,
+        entry: FileOptions,
+        state_file: StateFile,
+    ) -> Self {
+        let (name, note) = (name.to_owned(), state_file.load::<Note>());
+        let current = (note.as_ref().map(|note| note.position).unwrap_or_default(), String::new());
+        Self { name, entry, services: None, client, state_file, note, swept: false, current }
     }
 
-    /// Returns the keys and prefixes that the file is rendered from.
-    pub(super) fn targets(&self) -> Vec<Target> {
-        self.targets.clone()
+    /// Returns the last state of the store with which the file is known to have agreed.
+    pub(super) fn current_at(&self) -> Position {
+        self.current.0
     }
 
-    /// Waits until the list of services differs from the one in the file, if it has one.
-    pub(super) async fn services_changed(&self) {
-        let Some(known) = &self.services else { return std::future::pending().await };
-        loop {
-            tokio::time::sleep(SERVICES_INTERVAL).await;
-            if self
-                .client
-                .services(&ReadOptions::local())
-                .await
-                .is_ok_and(|it| it.services != *known)
-            {
-                return;
-            }
+    /// Renders the content. Returns `None` if the file already has it.
+    pub(super) async fn plan(&mut self, inputs: &Arc<Inputs>) -> Result<Option<Plan>, String> {
+        let ownership = Ownership::find(&self.entry)?;
+        let location = Location::open(&self.entry.directory, &self.entry.beneath, &ownership)?;
+        location.undo_trial()?;
+        if !self.swept {
+            location.sweep()?;
+            self.swept = true;
         }
+        let position = inputs.position;
+        let content = self.render(inputs.clone()).await?;
+        let found = location.found()?;
+        let kept = found.as_ref().map(|found| ownership.keeping(found.ownership, &self.entry));
+        let wanted = content.map(|content| Found { content, ownership: kept.unwrap_or(ownership) });
+        let there = fingerprint(found.as_ref());
+        // Without a note, the program is expected to use the file that is there.
+        let mut reloaded = self.note.as_ref().map_or(&there, |note| &note.reloaded).clone();
+        if found == wanted {
+            if self.note.is_none() {
+                self.save(Note { position, reloaded })?;
+            }
+            self.current = (position, there);
+            return Ok(None);
+        }
+        if reloaded != there {
+            // The program may have loaded the file that is replaced now.
+            reloaded.clear();
+        }
+        let check = self.entry.check.as_deref().filter(|_| wanted.is_some());
+        let check = check.map(|argv| CheckKind::of(argv, &self.path()));
+        let note = Note { position, reloaded };
+        Ok(Some(Plan { check, location, found, wanted, ownership, note }))
     }
 
-    /// Reads the keys, and replaces and reloads the file if needed. An error leaves the last good
-    /// file in place. Dropping the future has the effect of a crash, which the next turn repairs.
-    pub(super) async fn turn(&mut self) -> Result<(), String> {
-        let mut inputs = Inputs::read(&self.client, &self.targets).await?;
+    async fn render(&mut self, mut inputs: Arc<Inputs>) -> Result<Option<Vec<u8>>, String> {
         self.services = None;
         if let ContentOptions::Template { path, .. } = &self.entry.content
             && template::reads_services(path)
         {
             let all = self.client.services(&ReadOptions::default()).await;
-            inputs.services = all.map_err(|error| error.to_string())?.services;
-            self.services = Some(inputs.services.clone());
+            let services = all.map_err(|error| error.to_string())?.services;
+            Arc::make_mut(&mut inputs).services.clone_from(&services);
+            self.services = Some(services);
         }
-        let inputs = std::sync::Arc::new(inputs);
         let position = inputs.position;
         if let Some(note) = self.note.as_ref().filter(|it| it.position.is_newer_than(&position)) {
             return Err(format!(
@@ -90,70 +128,44 @@ impl RenderedFile {
                 position.revision, note.position.revision
             ));
         }
-        let ownership = Ownership::find(&self.entry)?;
-        let content = content::make(&self.entry, &inputs)?;
-        let location = Location::open(&self.entry.directory, &self.entry.beneath, &ownership)?;
-        if !self.swept {
-            location.sweep()?;
-            self.swept = true;
-        }
-        let found = location.found()?;
-        let kept = found.as_ref().map(|found| ownership.keeping(found.ownership, &self.entry));
-        let mut wanted =
-            content.map(|content| Found { content, ownership: kept.unwrap_or(ownership) });
-        let there = fingerprint(found.as_ref());
-        // Without a note, the program is expected to use the file that is there.
-        let mut reloaded = self.note.as_ref().map_or(&there, |note| &note.reloaded).clone();
-        if found != wanted {
-            if reloaded != there {
-                // The program may have loaded the file that is replaced now.
-                reloaded.clear();
-            }
-            let staged = wanted.as_mut().map(|it| stage(&location, it, ownership)).transpose()?;
-            self.replace(&location, staged, Note { position, reloaded: reloaded.clone() }).await?;
-        }
-        let next = fingerprint(wanted.as_ref());
-        if reloaded != next {
-            if let Some(reload) = &self.entry.reload {
-                self.run(reload, "reload", &self.path()).await?;
-            }
-            self.save(Note { position, reloaded: next })?;
-        } else if self.note.is_none() {
-            self.save(Note { position, reloaded })?;
-        }
-        Ok(())
+        content::make(&self.entry, &inputs)
     }
 
-    async fn replace(
-        &mut self,
-        location: &Location,
-        staged: Option<Staged<'_>>,
-        note: Note,
-    ) -> Result<(), String> {
-        let path = self.path();
-        let Some(staged) = staged else {
-            self.save(note)?;
-            location.remove()?;
-            tracing::info!("removed {}", path.display());
-            return Ok(());
-        };
-        if let Some(check) = &self.entry.check {
-            self.run(check, "check", &staged.path()).await?;
-        }
-        self.save(note)?;
-        staged.replace()?;
-        tracing::info!("wrote {}", path.display());
-        Ok(())
-    }
-
-    async fn run(
-        &self,
-        argv: &[String],
-        what: &str,
-        content: &std::path::Path,
-    ) -> Result<(), String> {
+    /// Runs the check command, if there is one, for the content at this path.
+    pub(super) async fn check(&self, content: &Path) -> Result<(), String> {
+        let Some(argv) = &self.entry.check else { return Ok(()) };
         let ended = command::run(argv, self.entry.command_timeout, &self.path(), content).await;
-        ended.map_err(|error| format!("the {what} command failed: {error}"))
+        ended.map_err(|error| format!("the check command failed: {error}"))
+    }
+
+    /// Saves the note of a change that is about to become final.
+    pub(super) fn announce(&mut self, plan: &Plan) -> Result<(), String> {
+        self.save(plan.note.clone())
+    }
+
+    /// Takes note of a change that is final.
+    pub(super) fn installed(&mut self, plan: &Plan, fingerprint: String) {
+        let done = if plan.wanted.is_some() { "wrote" } else { "removed" };
+        tracing::info!("{done} {}", self.path().display());
+        self.current = (plan.note.position, fingerprint);
+    }
+
+    /// Returns true if the file is up to date, but has not been reloaded since its last change.
+    pub(super) fn needs_reload(&self) -> bool {
+        self.note.as_ref().is_some_and(|note| note.reloaded != self.current.1)
+    }
+
+    /// Runs the reload command, if there is one.
+    pub(super) async fn reload(&self, timeout: Duration) -> Result<(), String> {
+        let (Some(argv), path) = (&self.entry.reload, self.path()) else { return Ok(()) };
+        let ended = command::run(argv, timeout, &path, &path).await;
+        ended.map_err(|error| format!("the reload command failed: {error}"))
+    }
+
+    /// Takes note of a successful reload.
+    pub(super) fn reloaded(&mut self) -> Result<(), String> {
+        let (position, reloaded) = self.current.clone();
+        self.save(Note { position, reloaded })
     }
 
     fn save(&mut self, note: Note) -> Result<(), String> {
@@ -162,24 +174,53 @@ impl RenderedFile {
         Ok(())
     }
 
-    fn path(&self) -> std::path::PathBuf {
+    pub(super) fn path(&self) -> PathBuf {
         self.entry.directory.join(&self.entry.beneath)
     }
 }
 
-/// Stages `wanted`. A service that may not give files away cannot keep every owner and group: it
-/// changes them to those of a `new` file, as far as all readers can still read.
-fn stage<'a>(
-    location: &'a Location,
-    wanted: &mut Found,
-    new: Ownership,
-) -> Result<Staged<'a>, String> {
-    let modest = wanted.ownership.yielding_to(new);
-    match location.stage(wanted) {
-        Err(_) if modest != wanted.ownership => {
-            wanted.ownership = modest;
-            location.stage(wanted)
+impl Plan {
+    /// Writes the new content beside the file. Also returns the next fingerprint of the file.
+    pub(super) fn stage(&self) -> Result<(Option<Staged<'_>>, String), String> {
+        let mut wanted = self.wanted.clone();
+        let stage = match self.check {
+            Some(CheckKind::Staged) => Location::stage_with_suffix,
+            Some(CheckKind::InPlace) | None => Location::stage,
+        };
+        let staged = wanted.as_mut().map(|it| self.stage_by(stage, it)).transpose()?;
+        Ok((staged, fingerprint(wanted.as_ref())))
+    }
+
+    /// Replaces the file with what [`stage`](Self::stage) has returned.
+    pub(super) fn replace(&self, staged: Option<Staged<'_>>) -> Result<(), String> {
+        staged.map_or_else(|| self.location.remove(), Staged::replace)
+    }
+
+    /// Replaces the file in a way that can be taken back.
+    pub(super) fn try_out(&self, staged: Option<Staged<'_>>) -> Result<Trial<'_>, String> {
+        let trial = self.location.begin_trial(|| {
+            let whole =
+                self.found.clone().filter(|it| it.content.len() <= limits::RENDERED_BYTES_MAX);
+            let mut copy = whole.ok_or("the file is too long to be saved before it is replaced")?;
+            self.stage_by(Location::stage, &mut copy)
+        })?;
+        self.replace(staged).map(|()| trial)
+    }
+
+    /// A service that may not give files away cannot keep every owner and group: it changes them to
+    /// those of a new file, as far as all readers can still read.
+    fn stage_by<'a>(
+        &'a self,
+        stage: impl Fn(&'a Location, &Found) -> Result<Staged<'a>, String>,
+        wanted: &mut Found,
+    ) -> Result<Staged<'a>, String> {
+        let modest = wanted.ownership.yielding_to(self.ownership);
+        match stage(&self.location, wanted) {
+            Err(_) if modest != wanted.ownership => {
+                wanted.ownership = modest;
+                stage(&self.location, wanted)
+            }
+            staged => staged,
         }
-        staged => staged,
     }
 }

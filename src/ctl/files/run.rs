@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
 use super::config::load;
 use super::follow::Entry;
-use super::options::{EntryOptions, Options};
+use super::options::{EntryOptions, FileOptions, Options, PublishOptions};
+use super::renderer::{Alarm, Renderer};
 use super::state_file::StateFile;
 use super::status::Status;
 use crate::client::{Client, ServiceId, ServiceKind};
@@ -25,8 +26,13 @@ pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()
     let mut hangup = signal(SignalKind::hangup())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut running =
-        Running { client, status: Status::default(), tasks: BTreeMap::new(), files: None };
+    let mut running = Running {
+        client,
+        status: Status::default(),
+        rendering: None,
+        tasks: BTreeMap::new(),
+        files: None,
+    };
     let publisher = running.status.listing.publish(&running.client, service_id(path));
     running.set(options).await;
     notify(&[NotifyState::Ready]);
@@ -64,11 +70,22 @@ pub async fn run_once(client: Client, options: Options) -> Result<String, String
     init_logging(LogOptions::default()).map_err(|error| error.to_string())?;
     log_warnings(&options);
     let status = Status::default();
+    let files = rendered_files(&options);
+    Renderer::new(client.clone(), status.clone(), &options.state_directory, files).once().await;
     for (name, entry) in options.entries {
+        let EntryOptions::Publish(entry) = entry else { continue };
         let note = StateFile::new(&options.state_directory, &name);
         Entry::new(&name, client.clone(), entry, note).once(&status).await;
     }
     if status.has_failures() { Err(status.line()) } else { Ok(status.line()) }
+}
+
+fn rendered_files(options: &Options) -> Vec<(String, FileOptions)> {
+    let file = |(name, entry): (&String, &EntryOptions)| match entry {
+        EntryOptions::File(entry) => Some((name.clone(), entry.clone())),
+        EntryOptions::Publish(_) => None,
+    };
+    options.entries.iter().filter_map(file).collect()
 }
 
 fn log_warnings(options: &Options) {
@@ -81,20 +98,30 @@ fn log_warnings(options: &Options) {
 struct Running {
     client: Client,
     status: Status,
+    rendering: Option<Rendering>,
+    /// The published directories.
     tasks: BTreeMap<String, Task>,
     /// One watch for the files of all entries, because a user has only 128 instances of inotify(7)
     /// by default.
     files: Option<FileWatch>,
 }
 
+/// The task of all rendered files.
+struct Rendering {
+    entries: Vec<(String, FileOptions)>,
+    templates: Vec<(PathBuf, Alarm)>,
+    stop: oneshot::Sender<()>,
+    handle: JoinHandle<()>,
+}
+
 struct Task {
-    entry: EntryOptions,
+    entry: PublishOptions,
     files_changed: Arc<Notify>,
     handle: JoinHandle<()>,
 }
 
 impl Running {
-    /// Replaces the entries whose options have changed. The others run on.
+    /// Replaces the tasks whose options have changed. The others run on.
     async fn set(&mut self, options: Options) {
         log_warnings(&options);
         let paths: Vec<PathBuf> =
@@ -104,8 +131,9 @@ impl Running {
                 tracing::warn!("cannot watch files, and looks at them once a minute: {error}");
             })
             .ok();
+        self.set_rendered(&options).await;
         for (name, task) in std::mem::take(&mut self.tasks) {
-            if options.entries.get(&name) == Some(&task.entry) {
+            if options.entries.get(&name) == Some(&EntryOptions::Publish(task.entry.clone())) {
                 // The former watch may have seen a change that it had not reported yet.
                 task.files_changed.notify_one();
                 self.tasks.insert(name, task);
@@ -117,7 +145,9 @@ impl Running {
             self.status.remove(&name);
         }
         for (name, entry) in options.entries {
-            if !self.tasks.contains_key(&name) {
+            if let EntryOptions::Publish(entry) = entry
+                && !self.tasks.contains_key(&name)
+            {
                 let note = StateFile::new(&options.state_directory, &name);
                 let work = Entry::new(&name, self.client.clone(), entry.clone(), note);
                 let files_changed = Arc::new(Notify::new());
@@ -127,12 +157,34 @@ impl Running {
         }
     }
 
+    async fn set_rendered(&mut self, options: &Options) {
+        let entries = rendered_files(options);
+        if let Some(former) = self.rendering.take_if(|former| former.entries != entries) {
+            drop(former.stop);
+            // The task is gone before another one works on the same files.
+            let _ = former.handle.await;
+            for (name, _) in former.entries.iter().filter(|entry| !entries.contains(entry)) {
+                self.status.remove(name);
+            }
+        }
+        let rendering = self.rendering.get_or_insert_with(|| {
+            let (client, status) = (self.client.clone(), self.status.clone());
+            let renderer = Renderer::new(client, status, &options.state_directory, entries.clone());
+            let (templates, (stop, stopped)) = (renderer.templates(), oneshot::channel());
+            Rendering { entries, templates, stop, handle: tokio::spawn(renderer.follow(stopped)) }
+        });
+        // The former watch may have seen a change that it had not reported yet.
+        rendering.templates.iter().for_each(|(_, alarm)| alarm.ring());
+    }
+
     /// Waits for a change of files, and wakes the entries that read them. Cancel-safe.
     async fn wake_at_change(&mut self) {
         let Some(files) = &mut self.files else { return std::future::pending().await };
         let changed = files.changed_paths().await;
+        let templates = self.rendering.iter().flat_map(|rendering| &rendering.templates);
+        templates.filter(|(path, _)| changed.contains(path)).for_each(|(_, alarm)| alarm.ring());
         for task in self.tasks.values() {
-            if task.entry.source().is_some_and(|path| changed.contains(path)) {
+            if changed.contains(&task.entry.directory) {
                 task.files_changed.notify_one();
             }
         }

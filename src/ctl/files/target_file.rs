@@ -13,7 +13,7 @@ use nix::unistd::{Group, User};
 use ring::digest::{SHA256, digest};
 use rustix::fs::{
     AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Uid, fchmod, fchown, fstat,
-    fsync, open, openat2, renameat, statat, unlinkat,
+    fsync, linkat, open, openat2, renameat, statat, unlinkat,
 };
 use rustix::io::Errno;
 
@@ -21,10 +21,15 @@ use super::options::FileOptions;
 use crate::base::limits;
 use crate::support::os::random_u64;
 
-/// New content has the name `.NAME.quorumd-DIGITS` until it replaces the file NAME.
+/// New content has the name `.NAME.quorumd-DIGITS` until it replaces the file NAME. The dot hides
+/// it from patterns such as `conf.d/*.conf`.
 const STAGED_MARK: &str = ".quorumd-";
 /// Number of random hexadecimal digits in that name.
 const STAGED_DIGITS: usize = 16;
+/// During a [`Trial`], `.NAME.quorumd-previous` is the previous file. If there was none, the empty
+/// file `.NAME.quorumd-absent` says so.
+const PREVIOUS: &str = "previous";
+const ABSENT: &str = "absent";
 /// Other users cannot read a new file by default, because a key may hold a secret.
 const NEW_MODE: u32 = 0o640;
 
@@ -49,7 +54,7 @@ pub(super) struct Location {
 }
 
 /// A file as it is or as it should be.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) content: Vec<u8>,
     pub(super) ownership: Ownership,
@@ -63,6 +68,11 @@ pub(super) struct Staged<'a> {
     name: String,
     replaced: bool,
 }
+
+/// A change of a file that can still be taken back. Dropping this brings the previous file back,
+/// and [`Location::undo_trial`] does so after a crash.
+#[derive(Debug)]
+pub(super) struct Trial<'a>(&'a Location);
 
 impl Ownership {
     /// Returns the ownership of a new file. Users may be created at any time, so each rendering
@@ -171,8 +181,27 @@ impl Location {
 
     /// Writes new content beside the file, with owner and mode, and syncs the content to disk.
     pub(super) fn stage(&self, wanted: &Found) -> Result<Staged<'_>, String> {
+        self.stage_as(self.hidden(&format!("{:016x}", random_u64())), wanted)
+    }
+
+    /// Like [`stage`](Self::stage), but as `.STEM.quorumd-DIGITS.SUFFIX`, for a check that tells
+    /// the format by the suffix. Other content does without, because the patterns of some programs
+    /// match hidden files too.
+    pub(super) fn stage_with_suffix(&self, wanted: &Found) -> Result<Staged<'_>, String> {
+        let (stem, suffix) = self.stem_and_suffix();
+        self.stage_as(format!(".{stem}{STAGED_MARK}{:016x}{suffix}", random_u64()), wanted)
+    }
+
+    fn stem_and_suffix(&self) -> (&str, &str) {
+        self.name.split_at(self.name.rfind('.').filter(|at| *at > 0).unwrap_or(self.name.len()))
+    }
+
+    fn hidden(&self, ending: &str) -> String {
+        format!(".{}{STAGED_MARK}{ending}", self.name)
+    }
+
+    fn stage_as(&self, name: String, wanted: &Found) -> Result<Staged<'_>, String> {
         self.exists()?;
-        let name = format!(".{}{STAGED_MARK}{:016x}", self.name, random_u64());
         let path = self.path.with_file_name(&name);
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = openat2(&self.directory, &name, flags, Mode::RUSR | Mode::WUSR, BENEATH)
@@ -192,13 +221,66 @@ impl Location {
         Ok(())
     }
 
+    /// Saves the file as it is, before a change that may be taken back. `copy` stages a copy of the
+    /// file, and is called if the file cannot get a second name (`fs.protected_hardlinks`).
+    pub(super) fn begin_trial<'a>(
+        &'a self,
+        copy: impl FnOnce() -> Result<Staged<'a>, String>,
+    ) -> Result<Trial<'a>, String> {
+        let (directory, previous) = (&self.directory, self.hidden(PREVIOUS));
+        if !self.exists()? {
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            openat2(directory, self.hidden(ABSENT), flags, Mode::RUSR, BENEATH)
+                .map_err(failed("create a file beside", &self.path))?;
+        } else if linkat(directory, &self.name, directory, &previous, AtFlags::empty()).is_err() {
+            let copy = copy()?;
+            renameat(directory, &copy.name, directory, &previous)
+                .map_err(failed("save a copy of", &self.path))?;
+        }
+        let trial = Trial(self);
+        self.sync().map(|()| trial)
+    }
+
+    /// Brings the previous file back, if a trial has begun and was not kept.
+    pub(super) fn undo_trial(&self) -> Result<(), String> {
+        let previous = self.hidden(PREVIOUS);
+        if self.has(&previous) {
+            renameat(&self.directory, &previous, &self.directory, &self.name)
+                .or_else(|error| if error == Errno::BUSY { Ok(()) } else { Err(error) })
+                .map_err(failed("restore", &self.path))?;
+            self.sync()?;
+        } else if self.has(&self.hidden(ABSENT)) {
+            self.remove()?;
+        }
+        // A rename does nothing if both names are links to the same file (rename(2)).
+        self.end_trial()
+    }
+
+    fn end_trial(&self) -> Result<(), String> {
+        for name in [PREVIOUS, ABSENT].map(|ending| self.hidden(ending)) {
+            if self.has(&name) {
+                unlinkat(&self.directory, &name, AtFlags::empty())
+                    .map_err(failed("remove", &self.path.with_file_name(&name)))?;
+                self.sync()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn has(&self, name: &str) -> bool {
+        statat(&self.directory, name, AtFlags::SYMLINK_NOFOLLOW).is_ok()
+    }
+
     /// Removes new content of this file that a killed process left behind.
     pub(super) fn sweep(&self) -> Result<(), String> {
-        let begin = format!(".{}{STAGED_MARK}", self.name);
+        let (stem, suffix) = self.stem_and_suffix();
+        let forms = [(self.hidden(""), ""), (format!(".{stem}{STAGED_MARK}"), suffix)];
         for entry in Dir::read_from(&self.directory).map_err(failed("list", &self.path))? {
             let entry = entry.map_err(failed("list", &self.path))?;
             let Ok(name) = entry.file_name().to_str() else { continue };
-            let is_staged = name.strip_prefix(&begin).is_some_and(|digits| {
+            let mut middles =
+                forms.iter().filter_map(|(begin, end)| name.strip_prefix(begin)?.strip_suffix(end));
+            let is_staged = middles.any(|digits| {
                 digits.len() == STAGED_DIGITS && digits.bytes().all(|it| it.is_ascii_hexdigit())
             });
             if is_staged {
@@ -295,6 +377,22 @@ impl Drop for Staged<'_> {
         if !self.replaced {
             // If this fails, the next start removes the new content.
             let _ = unlinkat(&self.location.directory, &self.name, AtFlags::empty());
+        }
+    }
+}
+
+impl Trial<'_> {
+    /// Makes the change final.
+    pub(super) fn keep(self) -> Result<(), String> {
+        self.0.end_trial()
+    }
+}
+
+impl Drop for Trial<'_> {
+    fn drop(&mut self) {
+        // After `keep` there is nothing to undo. After an error, the next update tries again.
+        if let Err(error) = self.0.undo_trial() {
+            tracing::warn!("{error}");
         }
     }
 }

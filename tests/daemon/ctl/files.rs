@@ -19,7 +19,7 @@ use crate::support::http::{ask, put};
 /// `quorumctl files` beside one node, with the configuration `files.yaml` in the node's directory.
 /// Dropping this kills the process.
 pub struct Service {
-    process: Process,
+    pub process: Process,
     log: PathBuf,
 }
 
@@ -72,7 +72,7 @@ pub fn configure(node: &Node, text: &str) {
 }
 
 /// Starts a cluster whose nodes have this `files.yaml` and a directory `out`.
-fn start(size: usize, text: &str) -> Cluster {
+pub fn start(size: usize, text: &str) -> Cluster {
     let cluster = Cluster::with(&Options { size: Some(size), ..Options::default() });
     for node in &cluster.nodes {
         fs::create_dir(node.home.join("out")).unwrap();
@@ -81,19 +81,19 @@ fn start(size: usize, text: &str) -> Cluster {
     cluster
 }
 
-fn out(node: &Node, name: &str) -> PathBuf {
+pub fn out(node: &Node, name: &str) -> PathBuf {
     node.home.join("out").join(name)
 }
 
 #[track_caller]
-fn until_file(node: &Node, name: &str, content: &str) {
+pub fn until_file(node: &Node, name: &str, content: &str) {
     let path = out(node, name);
     wait_until(&format!("{name} of {} is {content:?}", node.name), || {
         (fs::read_to_string(&path).ok()? == content).then_some(())
     });
 }
 
-fn lines(path: &Path) -> usize {
+pub fn lines(path: &Path) -> usize {
     fs::read_to_string(path).map_or(0, |text| text.lines().count())
 }
 

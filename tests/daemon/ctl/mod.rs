@@ -3,6 +3,7 @@
 pub mod cli;
 pub mod cluster;
 pub mod files;
+pub mod files_together;
 pub mod habits;
 pub mod key_log;
 pub mod odd_input;
