@@ -186,7 +186,7 @@ pub const HOST_LEASE_TTL: Span = Span::from_secs(60);
 /// Time that a daemon has for an announced restart. Its leases with a shorter time to live do not
 /// expire meanwhile. Must be equal on all replicas.
 pub const RESTART_TTL: Span = TTL_DEFAULT;
-/// Maximum number of leases whose age a vote carries, in about 150 kB: on a slow link, a longer
+/// Maximum number of leases whose age a vote carries, in about 250 kB: on a slow link, a longer
 /// vote would miss the election timeout. The leases that end last are left out, and a new leader
 /// counts them from the last heartbeat of its predecessor.
 pub const LEASE_AGES_MAX: usize = 8_192;

@@ -120,9 +120,13 @@ impl Cluster {
         }
     }
 
-    /// Records what this node would report to each client now, and has that checked.
+    /// Records what this node would report to each client now, and has that checked. Clients
+    /// ignore a node that applies entries wrongly: its lease ids can name other leases.
     pub fn record_promises(&mut self, node: usize) {
-        let Some(process) = &self.nodes[node].process else { return };
+        let host = &self.nodes[node];
+        let Some(process) = host.process.as_ref().filter(|_| !host.state.may_differ) else {
+            return;
+        };
         let view = read(&process.view);
         let (clock, now) = (&self.nodes[node].clock, self.now);
         let local = clock.instant(now);

@@ -114,6 +114,8 @@ pub struct LeaseAge {
     pub generation: u64,
     /// The time. It may be too short, and is never too long.
     pub age: Span,
+    /// The host lease whose keepalives renew this lease, for a voter that lacks the grant.
+    pub parent: Option<LeaseId>,
 }
 
 /// A forwarded request, with its command as encoded by `encode_command`.
@@ -198,7 +200,7 @@ message! {
         3 unapplied: 0..=limits::LEASES_MAX,
         5 ages: 0..=limits::LEASE_AGES_MAX,
     }
-    LeaseAge { 1 lease, 2 generation, 3 age }
+    LeaseAge { 1 lease, 2 generation, 3 age, 4 parent }
 }
 
 codes! {

@@ -210,7 +210,12 @@ fn of_leases(line: &mut impl FnMut(&str, &[u8])) {
     let (lease, message) = (LeaseId(7), samples::message(&mut Rng::new(8), 8));
     let (leases, except, applied) = (vec![lease], vec![LeaseId(8)], Some(Index(5)));
     let request = KeepaliveRequest { context: 1, leases, applied, except, wants_ages: true };
-    let ages = vec![LeaseAge { lease, generation: 2, age: Span::from_millis(700) }];
+    let ages = vec![LeaseAge {
+        lease,
+        generation: 2,
+        age: Span::from_millis(700),
+        parent: Some(LeaseId(9)),
+    }];
     let unapplied = vec![(lease, Index(6))];
     let answer = KeepaliveAnswer { context: 1, gone: Vec::new(), unapplied, ages: ages.clone() };
     for frame in [

@@ -24,6 +24,8 @@ impl Replica {
     pub(crate) fn open_expiry(&mut self, now: Instant) {
         let (term, last_led) = (self.raft.term(), self.raft.last_led());
         mutant!(NewLeaderShortensLeases, let last_led = Instant::ZERO);
+        // This node has applied every grant, so the leases that it has only heard of have ended.
+        self.leases.times.follow_unapplied(&[], now);
         let own = ReportedTimes::of(&self.leases.times.ages(now), now);
         let votes = self.leases.votes.iter().filter(|((of, _), it)| *of == term && it.is_granted);
         self.leases.times.merge_votes(votes.map(|(_, vote)| &vote.times), last_led);
@@ -95,8 +97,10 @@ impl Replica {
                 return self.with_ages(message);
             }
             // A voter that still followed the old leader has ignored the campaign. One that needs a
-            // snapshot may never accept an append.
-            Body::AppendAccepted { .. } | Body::AppendRejected { .. }
+            // snapshot may receive only heartbeats once its term is durable.
+            Body::AppendAccepted { .. }
+            | Body::AppendRejected { .. }
+            | Body::HeartbeatResponse { .. }
                 if message.term > self.leases.ages_sent && self.raft.role() == Role::Follower =>
             {
                 self.leases.ages_sent = message.term;

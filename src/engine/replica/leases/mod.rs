@@ -159,10 +159,15 @@ impl Replica {
         let applied = view.machine.applied_index();
         // A new leader first needs the ages of all other voters.
         let is_settled = now.since(self.leases.role_since) >= self.options.raft.heartbeat_interval;
-        let may_lead = self.raft.role() == Role::Follower && self.caught_up && is_settled;
+        // The ages of a voter count in the next election even if it never catches up.
+        let lacks_grants =
+            self.falls_behind().is_some() && self.raft.membership().is_voter(self.node);
+        let wants_ages = self.raft.role() == Role::Follower
+            && is_settled
+            && (lacks_grants || self.leases.times.is_estimate());
         let state = match self.format.current {
             ..3 => SenderState::Unreported,
-            _ if may_lead && self.leases.times.is_estimate() => SenderState::WantsAges(applied),
+            _ if wants_ages => SenderState::WantsAges(applied),
             _ => SenderState::Applied(applied),
         };
         let Some(request) = self.keepalives.take_due(&view.promises, state, now) else { return };
@@ -233,8 +238,9 @@ impl Replica {
         let Some(answered) = self.keepalives.answered(answer, is_known) else { return };
         self.revoke_run_out(&view, answered.fell_behind.into_iter());
         drop(view);
-        if answered.has_ages {
+        if answered.has_ages && self.expiry.is_none() {
             self.leases.times.correct(&ReportedTimes::of(&answer.ages, now), answered.sent);
+            self.leases.times.follow_unapplied(&answer.ages, now);
         }
         for (ticket, lease) in answered.gone {
             self.answer(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));

@@ -7,7 +7,8 @@
 //! Every time here may be too late, but never earlier than a renewal that this node has
 //! acknowledged. A node that may have missed renewals, for example before its start, assumes that
 //! all leases were renewed then. It asks the leader for the true ages afterwards, and a new leader
-//! takes the majority that knows best.
+//! takes the majority that knows best. A voter that cannot apply entries also learns the new leases
+//! in this way, because that majority may need it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ use crate::engine::raft::Membership;
 use crate::engine::state::{Bind, Lease};
 use crate::engine::wire::{KeepaliveRequest, LeaseAge};
 
-/// When each lease of the applied state was last renewed, by this node's clock.
+/// When each lease that this node knows of was last renewed, by this node's clock.
 ///
 /// Invariants:
 /// - `children` has a pair (host lease, lease) for exactly those leases that have a parent.
@@ -38,6 +39,9 @@ pub(crate) struct Timed {
     pub(crate) parent: Option<LeaseId>,
     pub(crate) bind: Bind,
     generation: u64,
+    /// False if only the leader's ages have named this generation. `ttl` and `bind` are then
+    /// unknown, and the lease is only reported in votes.
+    is_applied: bool,
     /// The last renewal, apart from those of its host lease.
     renewed: Instant,
 }
@@ -84,10 +88,37 @@ impl RenewalTimes {
 
     /// Starts the full time of a lease whose grant or change was applied at `now`.
     pub(crate) fn begin(&mut self, lease: &Lease, now: Instant) {
-        self.end(lease.id);
-        let Lease { ttl, parent, bind, generation, .. } = *lease;
-        self.leases.insert(lease.id, Timed { ttl, parent, bind, generation, renewed: now });
-        self.children.extend(parent.map(|parent| (parent, lease.id)));
+        let Lease { id, ttl, parent, bind, generation, .. } = *lease;
+        self.insert(id, Timed { ttl, parent, bind, generation, is_applied: true, renewed: now });
+    }
+
+    fn insert(&mut self, id: LeaseId, timed: Timed) {
+        self.end(id);
+        self.leases.insert(id, timed);
+        self.children.extend(timed.parent.map(|parent| (parent, id)));
+    }
+
+    /// Follows the leases in the leader's ages whose grants this node has not applied, and forgets
+    /// those that the leader no longer names. A new one counts from `now`, because this node has
+    /// not noted its renewals since it asked.
+    pub(crate) fn follow_unapplied(&mut self, ages: &[LeaseAge], now: Instant) {
+        // Without its host lease, the renewals of a child would go unnoticed.
+        let named: BTreeSet<LeaseId> = ages.iter().map(|it| it.lease).collect();
+        let stays = |id| named.contains(&id) || self.get(id).is_some_and(|it| it.is_applied);
+        let is_followed = |id, parent: Option<_>| named.contains(&id) && parent.is_none_or(stays);
+        let gone = self.all().filter(|&(id, it)| !it.is_applied && !is_followed(id, it.parent));
+        let gone: Vec<LeaseId> = gone.map(|(id, _)| id).collect();
+        let is_new = |age: &&LeaseAge| {
+            is_followed(age.lease, age.parent)
+                && self.get(age.lease).is_none_or(|it| it.generation < age.generation)
+        };
+        let new: Vec<&LeaseAge> = ages.iter().filter(is_new).collect();
+        gone.into_iter().for_each(|id| self.end(id));
+        for &LeaseAge { lease, generation, parent, .. } in new {
+            let (ttl, bind) = (limits::TTL_MAX, Bind::None);
+            let timed = Timed { ttl, parent, bind, generation, is_applied: false, renewed: now };
+            self.insert(lease, timed);
+        }
     }
 
     /// Removes a lease that has ended.
@@ -136,7 +167,7 @@ impl RenewalTimes {
     /// Takes over the leader's times, which it reported after a quorum had confirmed it. They cover
     /// everything that this node saw or missed before it `asked`, and nothing later.
     pub(crate) fn correct(&mut self, leader: &ReportedTimes, asked: Instant) {
-        if self.unseen_until.is_some_and(|unseen| unseen < asked) {
+        if self.unseen_until.is_none_or(|unseen| unseen < asked) {
             self.lower(leader, asked);
         }
     }
@@ -191,6 +222,7 @@ impl RenewalTimes {
             lease,
             generation: self.leases[&lease].generation,
             age: now.since(self.renewed(lease)),
+            parent: self.leases[&lease].parent,
         };
         ends.into_iter().map(age).collect()
     }
@@ -296,6 +328,21 @@ mod tests {
         times.correct(&leader, at(6));
         assert_eq!((times.renewed(HOST), times.renewed(CHILD)), (at(8), at(0)));
         assert!(!times.is_estimate());
+    }
+
+    #[test]
+    fn a_voter_that_lacks_the_grants_follows_their_renewals() {
+        let ages = begun_at(0).ages(at(1));
+        let mut times = RenewalTimes::default();
+        times.follow_unapplied(&ages[1..], at(1));
+        assert_eq!((ages[1].lease, &times), (CHILD, &RenewalTimes::default()), "no host lease");
+        times.follow_unapplied(&ages, at(1));
+        times.renew(HOST, &[], at(2));
+        times.renew(HOST, &[CHILD], at(3));
+        times.follow_unapplied(&ages, at(4));
+        assert_eq!((times.renewed(HOST), times.renewed(CHILD)), (at(3), at(2)));
+        times.follow_unapplied(&[], at(5));
+        assert_eq!(times, RenewalTimes::default());
     }
 
     #[test]
