@@ -45,5 +45,5 @@ pub(crate) use command::guarded::GuardedCommand;
 pub use command::guarded::OwnProgram;
 pub use machine::{Action, Cause, Event, Outcome, Supervisor};
 pub use service::health::{Health, Verdict};
-pub(crate) use single_run::{Program, SingleRun};
+pub(crate) use single_run::{Program, RunEnd, SingleRun};
 pub use timing::{Validity, WorkKind};

@@ -30,10 +30,14 @@ pub(crate) enum Program {
 }
 
 /// How a run ended.
-pub(crate) struct RunEnd {
-    pub(crate) status: u8,
-    /// True if it was stopped, so that its status says nothing about its work.
-    pub(crate) is_interrupted: bool,
+#[derive(Clone, Copy)]
+pub(crate) enum RunEnd {
+    /// It has ended by itself with this status.
+    Exited(u8),
+    /// It was stopped, so this status says nothing about its work.
+    Interrupted(u8),
+    /// A condition of the unit is not met on this host, so nothing ran.
+    NotStarted,
 }
 
 pub(crate) struct SingleRun<'a> {
@@ -103,6 +107,9 @@ impl<'a> SingleRun<'a> {
                 let mut work = UnitRun::start(&units, notes, &hold, variable, runner.reporter)?;
                 let ended = runner.supervise(supervisor, hold, &mut work, pending()).await?;
                 work.notes.remove();
+                if work.was_skipped {
+                    return Ok((ended.0, RunEnd::NotStarted));
+                }
                 ended
             }
         };
@@ -114,7 +121,9 @@ impl<'a> SingleRun<'a> {
         };
         // At shutdown, the program may get its SIGTERM before this process does.
         let is_signalled = [Signal::INT, Signal::TERM].map(status_of).contains(&status);
-        Ok((hold, RunEnd { status, is_interrupted: outcome.is_lost || is_signalled }))
+        let end =
+            if outcome.is_lost || is_signalled { RunEnd::Interrupted } else { RunEnd::Exited };
+        Ok((hold, end(status)))
     }
 
     pub(crate) async fn release(&self, hold: Hold, cause: Option<StopCause>) {

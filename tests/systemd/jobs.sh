@@ -29,6 +29,24 @@ timed_jobs() {
     until_so 20 "remains has ended" eval 'history_of web1 remains | grep "ok$"'
     is inactive "property web2 remains ActiveState"
     shown "the history has the result of services that fail, do not exist, or remain after exit"
+
+    put_file retried.service '[Service]' Type=oneshot Restart=on-failure \
+        'ExecStart=/bin/sh -c "test -e /run/retried || ! touch /run/retried"'
+    put_file picky.service '[Unit]' ConditionHost=web3 '[Service]' Type=oneshot ExecStart=/bin/true
+    put_file choosy.service '[Service]' Type=oneshot 'ExecCondition=/bin/test %H = web3' \
+        ExecStart=/bin/true
+    put_file quorumd-once@picky.service.d/once.conf '[Service]' Environment=OPTIONS=--at-most-once
+    inside web2 systemctl start quorumd-once@{retried,picky,choosy}
+    until_so 20 "retried has succeeded" eval 'history_of web1 retried | grep "ok$"'
+    local job
+    for job in picky choosy; do
+        until_so 20 "web2 has skipped $job" is inactive "property web2 quorumd-once@$job ActiveState"
+        inside web1 quorumctl services "job/$job" | grep -q "condition of its unit is not met"
+        inside web3 systemctl start "quorumd-once@$job"
+        until_so 20 "web3 has run $job" eval "history_of web1 $job | grep 'web3.*ok$'"
+        is 0 "history_of web1 $job | grep -c web2"
+    done
+    shown "a restarted service counts by its last attempt, and a skipped one is left to another host"
 }
 
 interrupted_jobs() {

@@ -24,8 +24,15 @@ pub(crate) struct UnitRun<'a> {
     units: &'a UnitGroup,
     pub(crate) notes: RuntimeDir,
     killer: Killer,
-    /// Runs or stops the units. Ends with the exit status, when none of them runs.
-    activity: Activity<'a, io::Result<u8>>,
+    /// Runs or stops the units. Ends when none of them runs.
+    activity: Activity<'a, io::Result<UnitEnd>>,
+    /// True once a condition of the unit has prevented its start.
+    pub(crate) was_skipped: bool,
+}
+
+enum UnitEnd {
+    Skipped,
+    Status(u8),
 }
 
 impl<'a> UnitRun<'a> {
@@ -43,7 +50,7 @@ impl<'a> UnitRun<'a> {
         let lines = format!("{name}={value}\nQUORUMD_LEASE={lease}\nQUORUMD_TOKEN={token}\n");
         replace_file(&directory.join(ENVIRONMENT), 0o600, lines.as_bytes())?;
         let activity = Box::pin(run_to_end(units, reporter));
-        Ok(Self { units, notes, killer: Killer::default(), activity })
+        Ok(Self { units, notes, killer: Killer::default(), activity, was_skipped: false })
     }
 }
 
@@ -61,7 +68,7 @@ impl Work for UnitRun<'_> {
         let units = self.units;
         self.activity = Box::pin(async move {
             units.stop().await;
-            Ok(status_of(Signal::TERM))
+            Ok(UnitEnd::Status(status_of(Signal::TERM)))
         });
         Ok(())
     }
@@ -72,33 +79,50 @@ impl Work for UnitRun<'_> {
     }
 
     async fn ended(&mut self) -> io::Result<u8> {
-        self.activity.as_mut().await
+        match self.activity.as_mut().await? {
+            UnitEnd::Skipped => {
+                self.was_skipped = true;
+                Ok(SUCCESS)
+            }
+            UnitEnd::Status(status) => Ok(status),
+        }
     }
 }
 
 /// Starts a service of any type, and waits until it has done its work.
-async fn run_to_end(units: &UnitGroup, reporter: &Reporter) -> io::Result<u8> {
+async fn run_to_end(units: &UnitGroup, reporter: &Reporter) -> io::Result<UnitEnd> {
     if let Some(line) = units.stop_strays().await {
         reporter.print_note(&line);
     }
+    let name = units.name();
+    let show = async || systemctl::show(std::slice::from_ref(&name)).await?.pop();
     let mut changes = UnitChanges::new();
-    let has_started = systemctl::start(&units.name()).await?;
+    let before = show().await.unwrap_or_default();
+    // The start of a oneshot service fails with its first attempt, but `Restart=` may add more.
+    let mut has_started = systemctl::start(&name).await?;
     let state = loop {
-        let states = systemctl::show(&[units.name()]).await.unwrap_or_default();
-        match states.into_iter().next() {
+        match show().await {
             // With `RemainAfterExit=`, a service stays active.
             Some(state) if state.is_at_rest() || state.sub_state == "exited" => break state,
-            _ => changes.next().await,
+            state => has_started |= state.is_some_and(|it| it.runs()),
         }
+        changes.next().await;
     };
     units.stop().await;
     if systemctl::is_shutting_down().await {
-        return Ok(status_of(Signal::TERM));
+        return Ok(UnitEnd::Status(status_of(Signal::TERM)));
     }
-    // systemd forgets a unit that has ended well, so the state says nothing about such a run.
+    if state.was_skipped_since(&before) {
+        reporter.print_note(&format!(
+            "{name} was not started, because one of its conditions is not met: another host can \
+             run it"
+        ));
+        return Ok(UnitEnd::Skipped);
+    }
+    has_started |= state.has_started_since(&before);
     if has_started && !state.has_failed() {
-        return Ok(SUCCESS);
+        return Ok(UnitEnd::Status(SUCCESS));
     }
-    reporter.print_note(&state.end(has_started));
-    Ok(FAILED)
+    reporter.print_note(&if has_started { state.end_of_run() } else { state.end(false) });
+    Ok(UnitEnd::Status(FAILED))
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 /// The option of `systemctl show` for everything that [`UnitState::read`] needs.
 pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubState,Job,Result,\
     ConditionResult,NRestarts,MainPID,ControlPID,TimeoutStopUSec,DefaultDependencies,After,Wants,\
-    BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers,Where";
+    BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers,Where,ConditionTimestampMonotonic,\
+    InactiveExitTimestampMonotonic";
 
 /// The state of a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +21,11 @@ pub(crate) struct UnitState {
     pub(crate) has_job: bool,
     /// False if a condition of the unit prevented its last start.
     has_met_conditions: bool,
+    /// When systemd last checked the conditions. Zero if it has forgotten the unit since, as it
+    /// does with every inactive unit that no loaded unit names.
+    checked_at: u64,
+    /// When the last start began, or zero likewise.
+    started_at: u64,
     result: String,
     /// How often systemd has restarted the unit since somebody started it.
     pub(crate) restarts: u32,
@@ -59,6 +65,10 @@ impl UnitState {
                     "Where" => value.clone_into(&mut state.mount_point),
                     "Job" => state.has_job = !value.is_empty(),
                     "ConditionResult" => state.has_met_conditions = value != "no",
+                    "ConditionTimestampMonotonic" => state.checked_at = value.parse().unwrap_or(0),
+                    "InactiveExitTimestampMonotonic" => {
+                        state.started_at = value.parse().unwrap_or(0);
+                    }
                     "Result" => value.clone_into(&mut state.result),
                     "NRestarts" => state.restarts = value.parse().unwrap_or_default(),
                     "MainPID" | "ControlPID" => state.is_own |= value == own,
@@ -87,6 +97,17 @@ impl UnitState {
     /// Returns true if a unit that was started has ended without an error.
     pub(crate) fn has_succeeded(&self) -> bool {
         self.result == "success" && self.load_error.is_none()
+    }
+
+    /// Returns true if systemd has begun to run the unit since it showed `before`.
+    pub(crate) fn has_started_since(&self, before: &Self) -> bool {
+        self.started_at > before.started_at
+    }
+
+    /// Returns true if a condition or `ExecCondition=` has prevented a start since `before`.
+    pub(crate) fn was_skipped_since(&self, before: &Self) -> bool {
+        self.checked_at > before.checked_at
+            && (!self.has_met_conditions || self.result == "exec-condition")
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -217,6 +238,19 @@ Job=
         assert_eq!(time_span("250ms"), Some(Duration::from_millis(250)));
         assert_eq!(time_span("infinity"), Some(Duration::MAX));
         assert_eq!(time_span("soon"), None);
+    }
+
+    #[test]
+    fn a_forgotten_unit_does_not_count_as_skipped() {
+        let state = |met: &str, at: u64| {
+            UnitState::read(&format!("ConditionResult={met}\nConditionTimestampMonotonic={at}"))
+                .remove(0)
+        };
+        let before = state("no", 5);
+        assert!(state("no", 6).was_skipped_since(&before));
+        for other in [state("yes", 6), state("no", 5), state("no", 0)] {
+            assert!(!other.was_skipped_since(&before), "{other:?}");
+        }
     }
 
     #[test]

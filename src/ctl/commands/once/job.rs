@@ -20,7 +20,7 @@ use crate::supervisor::candidate::requirement::Requirement;
 use crate::supervisor::exit::{FAILED, Failure, OUTCOME_UNKNOWN, SUCCESS};
 use crate::supervisor::reporter::Reporter;
 use crate::supervisor::retry::retry_unavailable;
-use crate::supervisor::{Program, SingleRun};
+use crate::supervisor::{Program, RunEnd, SingleRun};
 use crate::support::terminal::print_note;
 
 /// How many starts on one host wait for a long run: one to repeat it, and one for the due times
@@ -61,22 +61,16 @@ impl Job<'_> {
             Ok(Some((run, runs))) => (Ok(Some(run)), Some(ListedRun::begin(self, runs))),
             other => (other.map(|_| None), None),
         };
-        let mut state = State::Skipped;
+        let mut end = RunEnd::Exited(SUCCESS);
         let result = match (begun, &self.program) {
             (Ok(Some(run)), Some(program)) if run.state == State::Running => {
                 let since = Instant::now();
                 let due = run.due.to_string();
-                let end;
                 (hold, end) = single.run(hold, program, ("QUORUMD_DUE", due)).await?;
-                state = match end.is_interrupted {
-                    true => State::Interrupted,
-                    false => State::Exited { status: end.status },
-                };
-                let duration_ms = since.elapsed().as_millis().try_into().ok();
-                self.finish(Run { state, duration_ms, ..run }).await.map(|()| end.status)
+                self.finish(run, end, since.elapsed()).await
             }
             (Ok(Some(Run { due, .. })), Some(_)) => {
-                state = State::Interrupted;
+                end = RunEnd::Interrupted(FAILED);
                 Err(Failure::new(
                     FAILED,
                     format!(
@@ -95,7 +89,7 @@ impl Job<'_> {
             (Err(failure), _) => Err(failure),
         };
         let cause = match listed {
-            Some(listed) => listed.end(state).await,
+            Some(listed) => listed.end(end).await,
             None => None,
         };
         single.release(hold, cause).await;
@@ -199,17 +193,27 @@ impl Job<'_> {
         }
     }
 
-    async fn finish(&self, run: Run) -> Result<(), Failure> {
+    /// Records the end of a run, and returns the exit status.
+    async fn finish(&self, run: Run, end: RunEnd, took: Duration) -> Result<u8, Failure> {
+        let (state, status) = match end {
+            RunEnd::Exited(status) => (Some(State::Exited { status }), status),
+            RunEnd::Interrupted(status) => (Some(State::Interrupted), status),
+            RunEnd::NotStarted => (None, SUCCESS),
+        };
+        let duration_ms = took.as_millis().try_into().ok();
+        let change = |runs: &mut Runs| match state {
+            Some(state) => runs.record(Run { state, duration_ms, ..run.clone() }),
+            None => runs.forget(&run),
+        };
         // A run without an end counts as interrupted anyway, so nobody must wait for that write.
-        let is_needed = run.state != State::Interrupted;
+        let is_needed = state != Some(State::Interrupted);
         let limit = if is_needed { self.retry_for } else { Duration::ZERO };
-        let record = async || self.key.update(|runs: &mut Runs| runs.record(run.clone())).await;
-        match retry_unavailable(limit, record).await {
+        match retry_unavailable(limit, async || self.key.update(change).await).await {
             Err(Failure { message, .. }) if is_needed => Err(Failure::new(
                 OUTCOME_UNKNOWN,
                 format!("the job has ended, but may count as interrupted: {message}"),
             )),
-            _ => Ok(()),
+            _ => Ok(status),
         }
     }
 

@@ -3,9 +3,10 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::job::Job;
-use super::runs::{Run, Runs, State};
+use super::runs::{Run, Runs};
 use crate::base::JOB_KEY_PREFIX;
 use crate::client::{CandidateState, ServiceId, ServiceKind, StopCause};
+use crate::supervisor::RunEnd;
 use crate::supervisor::exit::SUCCESS;
 use crate::supervisor::listing::{Listing, Publisher};
 
@@ -34,14 +35,16 @@ impl<'a> ListedRun<'a> {
     }
 
     /// Shows how the run has ended, and returns that for the history of its lock.
-    pub(super) async fn end(self, state: State) -> Option<StopCause> {
-        let (state, text) = match state {
-            State::Exited { status: SUCCESS } | State::Skipped => (CandidateState::Standby, None),
-            State::Exited { status } => {
+    pub(super) async fn end(self, end: RunEnd) -> Option<StopCause> {
+        let (state, text) = match end {
+            RunEnd::Exited(SUCCESS) => (CandidateState::Standby, None),
+            RunEnd::Exited(status) => {
                 (CandidateState::Unfit, Some(format!("exit status {status}")))
             }
-            State::Interrupted | State::Running => {
-                (CandidateState::Interrupted, Some("interrupted".into()))
+            RunEnd::Interrupted(_) => (CandidateState::Interrupted, Some("interrupted".into())),
+            // The report of the host that runs the job replaces this one.
+            RunEnd::NotStarted => {
+                (CandidateState::Unfit, Some("a condition of its unit is not met".into()))
             }
         };
         self.set(state, text.as_deref().unwrap_or_default(), SignedDuration::ZERO);

@@ -138,4 +138,9 @@ impl Runs {
         }
         self.runs.truncate(RUNS_MAX.into());
     }
+
+    /// Removes a run that never started, so that its due time is still open, even at most once.
+    pub(super) fn forget(&mut self, run: &Run) {
+        self.runs.retain(|it| (it.token, it.started) != (run.token, run.started));
+    }
 }
