@@ -24,7 +24,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has not caught up with its leader"
+          summary: "{{ $labels.instance }} has a leader, but is not ready"
           runbook: docs/troubleshooting.md#quorumdnotready
 
       - alert: QuorumdLeaderChanges

@@ -32,3 +32,9 @@ pub use rng::Rng;
 #[cfg(feature = "daemon")]
 pub(crate) use rng::{mix, unmix};
 pub use time::{Instant, KernelClocks, Span, WallMillis};
+
+/// The version that the programs print. That of a package names its commit (`packaging/version`).
+pub const VERSION: &str = match option_env!("QUORUMD_VERSION") {
+    Some(version) => version,
+    None => env!("CARGO_PKG_VERSION"),
+};

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
+use super::VERSION;
 use super::commands::access::AccessCommand;
 use super::commands::address::Address;
 use super::commands::backup::BackupCommand;
@@ -41,7 +42,7 @@ use super::commands::work::UnitStop;
 use super::dashboard::top::top;
 use super::dashboard::ui::Ui;
 use super::output::Output;
-use super::session::{Session, VERSION, duration};
+use super::session::{Session, duration};
 use super::{habits, yaml};
 use crate::client::Client;
 use crate::supervisor::OwnProgram;

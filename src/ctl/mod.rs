@@ -22,6 +22,6 @@ mod command_test;
 #[cfg(test)]
 mod habits_test;
 
+pub use crate::base::VERSION;
 pub use crate::supervisor::OwnProgram;
 pub use command::run;
-pub use session::VERSION;

@@ -8,12 +8,6 @@ use super::output::Output;
 use crate::client::{Client, DurationText, IdempotencyKey, WriteOptions};
 use crate::supervisor::OwnProgram;
 
-/// The version that the programs print. That of a package names its commit (`packaging/version`).
-pub const VERSION: &str = match option_env!("QUORUMD_VERSION") {
-    Some(version) => version,
-    None => env!("CARGO_PKG_VERSION"),
-};
-
 /// The election of an address has its name after this prefix.
 pub(crate) const ADDRESS_PREFIX: &str = "address/";
 

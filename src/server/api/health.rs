@@ -40,8 +40,6 @@ pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
     if !status.replica.ready {
         return Err(RequestError::NotReady.into());
     }
-    if let Some(reason) = super::shared::split::decided_split_block(context).await {
-        return Err(ApiError::unavailable(reason));
-    }
+    super::shared::split::check_not_split(context).await?;
     Ok(text("ready\n", HeaderValue::from_static("text/plain; charset=utf-8")))
 }

@@ -9,13 +9,17 @@ use super::http::request::ApiRequest;
 use super::services;
 use super::shared::context::Context;
 use super::shared::reboots::RebootReport;
+use super::shared::split::split_block;
+use crate::server::node::NodeStatus;
 use crate::server::telemetry::{METRICS_CONTENT_TYPE, render};
 
 /// `GET /metrics`: returns the metrics as text for Prometheus.
 pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
     let media_type = HeaderValue::from_static(METRICS_CONTENT_TYPE);
     let node = &context.node;
-    let body = render(&node.status(), node.timings(), |registry| {
+    let mut status = NodeStatus::clone(&node.status());
+    status.replica.ready &= split_block(node).is_none();
+    let body = render(&status, node.timings(), |registry| {
         context.metrics.register(registry);
         RebootReport::of(node).register(registry);
         services::register_metrics(node, registry);

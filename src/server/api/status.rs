@@ -196,7 +196,7 @@ pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
         incarnation: Incarnation(starting.incarnation.map_or(0, NodeId::get)),
         cluster: starting.cluster_name.clone(),
         cluster_id: HexId(0),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: crate::base::VERSION.to_owned(),
         state,
         role: NodeRole::None,
         leader: None,

@@ -43,9 +43,7 @@ pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
         hosts: hosts.try_into().unwrap_or(usize::MAX),
         uid: request.caller.uid,
     };
-    if let Some(reason) = super::shared::split::decided_split_block(context).await {
-        return Err(ApiError::unavailable(reason));
-    }
+    super::shared::split::check_not_split(context).await?;
     let (token, seen) = create_token(&context.node, &order).await?;
     let response = TokenAnswer { token, seen: view(seen) };
     Ok(json(StatusCode::CREATED, &response, stamp(context)))

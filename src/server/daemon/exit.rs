@@ -96,7 +96,7 @@ impl From<&Ended> for Failure {
 
 /// Prints the program's version.
 pub fn version() -> ExitCode {
-    print_line(&format!("quorumd {}", crate::ctl::VERSION));
+    print_line(&format!("quorumd {}", crate::base::VERSION));
     ExitCode::Clean
 }
 

@@ -69,8 +69,8 @@ fn create_node(options: &JoinOptions) -> Result<(), Failure> {
             let (name, directory) = (&config.name, options.place.config_dir.display());
             let error = anyhow!(
                 "{name} exists already, but has another CA than the token: it belongs to another \
-                 cluster, or the token is from before a rotation. To join anew, remove {directory} \
-                 and {}",
+                 cluster, or the token is from before a rotation. To join anew, remove \
+                 quorumd.yaml, tls and ca in {directory}, and {}",
                 config.data_dir.display()
             );
             return Err(Failure::new(ExitCode::DataDirectory, error));

@@ -62,8 +62,9 @@ pub struct NodeOptions {
 impl NodeOptions {
     /// Returns the configuration if `--if-missing` finds a node of this name.
     pub(super) fn existing(&self) -> Option<Config> {
-        let (config, _) = check::read(&self.config_dir.join("quorumd.yaml")).ok()?;
-        (self.if_missing && config.name == self.name).then_some(config)
+        let path = self.if_missing.then(|| self.config_dir.join("quorumd.yaml"))?;
+        let (config, _) = check::read(&path).ok()?;
+        (config.name == self.name).then_some(config)
     }
 
     /// Says that `--if-missing` has found a node, and which.

@@ -146,7 +146,7 @@ async fn serve(
     let local = sockets::LocalSocket::new(&config.socket, descriptors.local)?;
     let cleanup = local.cleanup(&config.socket);
     tracing::info!(
-        node = %config.name, cluster = %config.cluster, version = env!("CARGO_PKG_VERSION"),
+        node = %config.name, cluster = %config.cluster, version = crate::base::VERSION,
         socket = %config.socket.path.display(), peers = %config.listen, "starting"
     );
     // Ready means that the local socket accepts requests, not that there is a quorum. Otherwise

@@ -301,7 +301,7 @@ pub(super) fn collect(
     NodeStatus {
         name: facts.name.clone(),
         cluster_name: facts.cluster_name.clone(),
-        version: env!("CARGO_PKG_VERSION"),
+        version: crate::base::VERSION,
         replica,
         revision: machine.revision(),
         compact_revision: machine.compact_revision(),

@@ -18,7 +18,7 @@ use crate::base::{LeaseId, Span, limits};
 use crate::engine::replica::PromiseState;
 use crate::engine::state::{Bind, NewLease, Operation, Outcome, Refusal};
 use crate::server::api::shared::new_lease::new_lease;
-use crate::server::api::shared::split::decided_split_block;
+use crate::server::api::shared::split::check_not_split;
 use crate::server::host::RequiredRight;
 use crate::server::node::Consistency;
 use crate::support::os::random_u64;
@@ -54,9 +54,7 @@ pub(super) async fn grant_lease(
     }
     alarm::check_growth(call)?;
     // Clients make their locks from leases and transactions.
-    if decided_split_block(&call.context).await.is_some() {
-        return Err(super::fault::SPLIT_CLUSTER);
-    }
+    check_not_split(&call.context).await.map_err(|_| super::fault::SPLIT_CLUSTER)?;
     let lease = NewLease { ttl, ..new_lease(&call.client.caller, None, Bind::None, None, None)? };
     let operation = match (chosen, is_upgraded) {
         (Some(id), true) => Operation::GrantChosenLease { id, lease },

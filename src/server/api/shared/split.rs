@@ -4,6 +4,7 @@ use super::context::Context;
 use crate::base::{DRAINED_KEY, Span};
 use crate::client::messages::Drained;
 use crate::engine::state::{Condition, Operation};
+use crate::server::api::http::problem::ApiError;
 use crate::server::node::Node;
 
 /// Returns why this node grants no locks, if it is blocked.
@@ -12,10 +13,10 @@ pub(crate) fn split_block(node: &Node) -> Option<String> {
     serde_json::from_slice::<Drained>(&record.value).ok()?.split
 }
 
-/// The same, but waits for the decision if the node has just started.
-pub(crate) async fn decided_split_block(context: &Context) -> Option<String> {
+/// Fails if this node is blocked. Waits for that decision if the node has just started.
+pub(crate) async fn check_not_split(context: &Context) -> Result<(), ApiError> {
     context.services.enrolment.until_split_is_decided().await;
-    split_block(&context.node)
+    split_block(&context.node).map_or(Ok(()), |reason| Err(ApiError::unavailable(reason)))
 }
 
 /// Ends the block, because a restore shows that this cluster is meant to replace the other one.

@@ -146,9 +146,7 @@ async fn enter(
         idempotency: head.idempotency.as_ref(),
         timeout: head.timeout,
     };
-    if let Some(reason) = super::split::decided_split_block(context).await {
-        return Err(ApiError::unavailable(reason));
-    }
+    super::split::check_not_split(context).await?;
     let named = request.lease.map(|lease| LeaseId(lease.0));
     context.check_lease_owners(&requester, named).await?;
     let (holder, process) = holder(&head, &request)?;

@@ -64,6 +64,8 @@ fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
         assert!(expect(5, &run(first, "status --wait 3s")).contains("another CA"));
         expect(5, &run(first, "token create"));
         until_problem(first, "split_cluster", "token create --replace web1");
+        let metrics = crate::support::http::get(&first.socket, "/metrics").body;
+        assert!(String::from_utf8(metrics).unwrap().contains("\nquorumd_ready 0\n"));
         assert!(expect(5, &run(first, "lock l --wait 0s -- true")).contains("another CA"));
         assert!(expect(4, &run(first, "elect e --wait 0s -- true")).contains("drained"));
         until_problem(other, "peer_unreachable", "second cluster");
