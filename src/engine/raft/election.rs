@@ -212,14 +212,20 @@ impl Raft {
     /// Counts the votes and changes role if the election is won or lost. Returns false while it is
     /// still open.
     fn count_votes(&mut self) -> bool {
-        let (votes, real) = match &self.state {
-            State::PreCandidate(own) => (&own.votes, false),
-            State::Candidate(own) => (&own.votes, true),
+        let (votes, deadline, real) = match &self.state {
+            State::PreCandidate(own) => (&own.votes, own.deadline, false),
+            State::Candidate(own) => (&own.votes, own.deadline, true),
             State::Follower(_) | State::Leader(_) => return false,
         };
         match quorum::tally(self.membership(), |voter| votes.get(&voter).copied()) {
             Tally::Pending => return false,
-            Tally::Lost => self.become_follower(self.term, None),
+            Tally::Lost => {
+                self.become_follower(self.term, None);
+                // In a tie of three, the candidate that `end_tie` has chosen can lose first.
+                if real && let State::Follower(follower) = &mut self.state {
+                    follower.deadline = follower.deadline.min(deadline);
+                }
+            }
             Tally::Won if real => self.become_leader(),
             Tally::Won => {
                 self.become_candidate();
