@@ -59,14 +59,28 @@ pub(super) async fn run(mut updates: Vec<Update>) -> Vec<Update> {
         update.failure = plan.as_ref().err().cloned();
         plans.push(plan.ok().flatten());
     }
-    let units = linked_sets(changing, |&one, &other| {
-        let (one, other) = (&updates[one], &updates[other]);
-        !one.revisions.is_disjoint(&other.revisions)
-            && may_share_program(&one.file.entry, &other.file.entry)
-    });
+    let units = units(&updates, changing);
     install_units(&mut updates, &plans, units).await;
     reload(&mut updates).await;
     updates
+}
+
+/// Groups the files that change into units. A file without a reload command that has changed
+/// together with several programs belongs to none of them, or it would tie them to each other.
+fn units(updates: &[Update], changing: Vec<usize>) -> Vec<Vec<usize>> {
+    let together =
+        |one: usize, other: usize| !updates[one].revisions.is_disjoint(&updates[other].revisions);
+    let reload = |at: usize| updates[at].file.entry.reload.as_ref();
+    let is_ambiguous = |&at: &usize| {
+        let programs = changing.iter().filter(|&&it| together(at, it)).filter_map(|&it| reload(it));
+        reload(at).is_none() && programs.collect::<BTreeSet<_>>().len() > 1
+    };
+    let ambiguous: BTreeSet<usize> = changing.iter().copied().filter(is_ambiguous).collect();
+    linked_sets(changing, |&one, &other| {
+        together(one, other)
+            && ambiguous.contains(&one) == ambiguous.contains(&other)
+            && may_share_program(&updates[one].file.entry, &updates[other].file.entry)
+    })
 }
 
 async fn install_units(updates: &mut [Update], plans: &[Option<Plan>], units: Vec<Vec<usize>>) {

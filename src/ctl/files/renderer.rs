@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::batch::{self, Update, may_share_program};
 use super::changes::{self, linked_sets};
+use super::command::CheckKind;
 use super::follow::{IDLE_MAX, RETRY_PAUSES, watch};
 use super::inputs::{Inputs, Position, targets};
 use super::options::{ContentOptions, FileOptions};
@@ -61,6 +62,9 @@ impl Alarm {
 struct Slot {
     name: String,
     entry: FileOptions,
+    /// True if the check sees unchecked content at the path of the file, and no reload command says
+    /// which program reads the file. No reload may run during such a check.
+    excludes_reloads: bool,
     /// `None` while a batch has the file.
     file: Option<RenderedFile>,
     alarm: Alarm,
@@ -96,8 +100,10 @@ impl Renderer {
         let slot = |(name, entry): (String, FileOptions)| {
             let note = StateFile::new(state_directory, &name);
             let file = RenderedFile::new(&name, client.clone(), entry.clone(), note);
+            let check = entry.check.as_ref().map(|argv| CheckKind::of(argv, &file.path()));
             Slot {
                 name,
+                excludes_reloads: entry.reload.is_none() && check == Some(CheckKind::InPlace),
                 entry,
                 current_at: file.current_at(),
                 file: Some(file),
@@ -264,8 +270,11 @@ impl Renderer {
             }
         }
         let batches = linked_sets(ready, |one, other| {
-            let entry = |file: &Pending| &self.slots[file.slot].entry;
-            one.iter().any(|one| other.iter().any(|other| share_command(entry(one), entry(other))))
+            let are_linked = |one: &Pending, other: &Pending| {
+                let (one, other) = (&self.slots[one.slot], &self.slots[other.slot]);
+                share_command(&one.entry, &other.entry) || one.must_not_overlap(other)
+            };
+            one.iter().any(|one| other.iter().any(|other| are_linked(one, other)))
         });
         for sets in batches {
             let update = |Pending { slot, inputs, revisions }| {
@@ -294,11 +303,10 @@ impl Renderer {
             && self.slots.iter().filter(is_retried).any(|it| share_command(&it.entry, &slot.entry))
     }
 
-    /// Returns true if a batch has the file, or may be running the reload command of the file.
+    /// Returns true if a batch has the file, or another file whose commands must end first.
     fn is_busy(&self, slot: &Slot) -> bool {
-        let reloads =
-            |other: &Slot| other.file.is_none() && other.entry.reload == slot.entry.reload;
-        slot.file.is_none() || (slot.entry.reload.is_some() && self.slots.iter().any(reloads))
+        let mut taken = self.slots.iter().filter(|other| other.file.is_none());
+        slot.file.is_none() || taken.any(|other| slot.must_not_overlap(other))
     }
 
     fn finish(&mut self, updates: Vec<Update>) {
@@ -318,6 +326,16 @@ impl Renderer {
 }
 
 impl Slot {
+    /// Returns true if a reload for one file could run beside a command for the other, or load its
+    /// unchecked content.
+    fn must_not_overlap(&self, other: &Self) -> bool {
+        match (&self.entry.reload, &other.entry.reload) {
+            (Some(one), Some(other)) => one == other,
+            (None, None) => false,
+            _ => self.excludes_reloads || other.excludes_reloads,
+        }
+    }
+
     /// Returns when the file needs a round. `None` while a batch has the file.
     fn next_round(&self) -> Option<Instant> {
         self.file.as_ref()?;

@@ -119,6 +119,29 @@ fn a_refused_file_holds_back_its_partner_and_no_other_file() {
 }
 
 #[test]
+fn a_file_without_a_reload_does_not_tie_two_programs_together() {
+    let entries = "\
+files_directories: [HOME/out]
+files:
+  bad: {path: HOME/out/bad, key: crt, check: [HOME/check], reload: [/bin/true, one]}
+  good: {path: HOME/out/good, key: key, reload: [/bin/true, two]}
+  motd: {path: HOME/out/motd, key: key}
+";
+    let cluster = start(1, entries);
+    let node = &cluster.nodes[0];
+    let check = node.home.join("check");
+    let text =
+        format!("#!/bin/sh\n# No QUORUMD_CONTENT.\n! grep bad {}\n", out(node, "bad").display());
+    fs::write(&check, text).unwrap();
+    fs::set_permissions(&check, fs::Permissions::from_mode(0o755)).unwrap();
+    renew(node, "1", "1");
+    expect_once(node, 0);
+    renew(node, "bad", "2");
+    expect_once(node, 1);
+    assert_eq!(contents(node), ["bad=1", "good=2", "motd=2"]);
+}
+
+#[test]
 fn a_check_can_compare_a_certificate_with_its_new_key() {
     let cluster = start(1, &pair("[/usr/bin/cmp, '{}', HOME/out/key]"));
     let node = &cluster.nodes[0];
