@@ -106,7 +106,9 @@ fn a_job_runs_once_for_each_due_time() {
     expect_success(socket, &["put", "quorumd-once/x", "mine"]);
     assert!(expect_failure(socket, &["once", "x", FIRST, "--", "true"], 1).contains("foreign"));
     expect_failure(socket, &["once", "y", FIRST, "--", "/nowhere"], 127);
-    for wrong in ["--every=0s", "--calendar=*-02-30", "--at-most-once", "--history"] {
+    for wrong in
+        ["--every=0s", "--every=1month", "--calendar=*-02-30", "--at-most-once", "--history"]
+    {
         expect_failure(socket, &["once", "z", wrong, "--", "true"], 2);
     }
 }

@@ -20,6 +20,9 @@ use crate::ctl::session::{Session, duration};
 use crate::supervisor::Program;
 use crate::supervisor::exit::{FAILED, Failure, USAGE};
 
+/// What `1month` means in systemd.time(7).
+const AVERAGE_MONTH: Duration = Duration::from_secs(2_629_800);
+
 #[derive(Args, Debug)]
 #[command(group = one_of("when", ["every", "calendar", "timer", "history"]))]
 #[command(group = one_of("what", ["command", "unit", "skip", "history"]))]
@@ -93,6 +96,11 @@ impl Once {
             return show_history(session, &key).await.map_err(Failure::into_read_failure);
         }
         let schedule = match (self.every, &self.timer) {
+            (Some(interval), _) if interval.as_nanos().is_multiple_of(AVERAGE_MONTH.as_nanos()) => {
+                let message = "months and years differ in length: use `--calendar monthly`, \
+                               `quarterly` or `yearly` instead of --every";
+                return Err(Failure::new(USAGE, message));
+            }
             (Some(interval), _) => Schedule::Every(interval),
             (None, Some(timer)) => Schedule::Calendars(calendars_of(timer).await?),
             (None, None) => Schedule::Calendars(self.calendar),

@@ -3,6 +3,7 @@
 //! A time that a wall clock shows twice is due the first time, and both times if the job runs in
 //! every hour. A time that it skips is due at the moment of the jump. cron does the same.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jiff::civil::{DateTime, date};
@@ -14,7 +15,9 @@ use super::calendar::Calendar;
 /// Intervals count from here. It is a Monday, so that `7d` is a week of the calendar.
 const ORIGIN: DateTime = date(1970, 1, 5).at(0, 0, 0, 0);
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
-const SHORTEST_DAY: SignedDuration = SignedDuration::from_hours(22);
+/// The lengths of a day, with the changes of the clocks.
+const DAY: RangeInclusive<SignedDuration> =
+    SignedDuration::from_hours(22)..=SignedDuration::from_hours(26);
 /// A job may be one interval late before it is overdue, within these bounds.
 const SLACK_MIN: SignedDuration = SignedDuration::from_secs(5);
 const SLACK_MAX: SignedDuration = SignedDuration::from_mins(15);
@@ -24,6 +27,14 @@ const SLACK_MAX: SignedDuration = SignedDuration::from_mins(15);
 pub(crate) enum Schedule {
     Calendars(Vec<Calendar>),
     Every(Duration),
+}
+
+/// The last run of a job, whose schedule may have been edited since.
+#[derive(Clone, Copy)]
+pub(super) struct LastRun<'a> {
+    pub(super) due: Timestamp,
+    pub(super) started: Timestamp,
+    pub(super) zone: &'a TimeZone,
 }
 
 impl Schedule {
@@ -49,25 +60,27 @@ impl Schedule {
     }
 
     /// Returns the due time for which a job must have run at `now`. After an edit of the schedule,
-    /// that is its `last` one if the new one only moves it: within the same day, or for a more
-    /// frequent job, by less than half an interval.
+    /// that is its `last` one if the new one only moves it: to before the start of that run, by
+    /// less than half an interval, or for a daily job, within the same day.
     pub(super) fn owed(
         &self,
         now: Timestamp,
         zone: &TimeZone,
-        last: Option<(Timestamp, &TimeZone)>,
+        last: Option<LastRun>,
     ) -> Option<Timestamp> {
         let due = self.last_due(now, zone)?;
-        let is_from_another_schedule = |last| last < due && self.last_due(last, zone) != Some(last);
-        let Some((last, last_zone)) = last.filter(|(it, _)| is_from_another_schedule(*it)) else {
-            return Some(due);
-        };
+        let is_from_another_schedule =
+            |last: &LastRun| last.due < due && self.last_due(last.due, zone) != Some(last.due);
+        let Some(last) = last.filter(is_from_another_schedule) else { return Some(due) };
         let interval = self.last_due(due - SECOND, zone).map(|before| due.duration_since(before));
         let is_moved = match interval {
-            Some(interval) if interval < SHORTEST_DAY => due.duration_since(last) < interval / 2,
-            _ => zone.to_datetime(due).date() <= last_zone.to_datetime(last).date(),
+            _ if due <= last.started => true,
+            Some(interval) if !DAY.contains(&interval) => {
+                due.duration_since(last.due) < interval / 2
+            }
+            _ => zone.to_datetime(due).date() <= last.zone.to_datetime(last.due).date(),
         };
-        Some(if is_moved { last } else { due })
+        Some(if is_moved { last.due } else { due })
     }
 
     /// Returns the first due time after `now`, to the second, unless it is years away.
@@ -172,11 +185,17 @@ mod tests {
             ("02,04:30", "UTC", "05T04:30", "05T04:30"),
             ("*:40", "UTC", "05T02:41", "05T02:30"),
             ("*:40", "UTC", "05T03:41", "05T03:40"),
+            ("30 2 6 * *", "UTC", "06T03:00", "05T02:30"),
+            ("30 2 30 * *", "UTC", "30T03:00", "30T02:30"),
         ] {
-            let (zone, last) = (TimeZone::get(zone).unwrap(), (at("05T02:30"), &TimeZone::UTC));
-            let owed = calendar(text).owed(at(now), &zone, Some(last));
+            let (due, utc) = (at("05T02:30"), TimeZone::UTC);
+            let last = LastRun { due, started: due, zone: &utc };
+            let owed = calendar(text).owed(at(now), &TimeZone::get(zone).unwrap(), Some(last));
             assert_eq!(owed, Some(at(wanted)), "{text} {now}");
         }
+        let last = LastRun { due: at("05T02:30"), started: at("26T00:00"), zone: &TimeZone::UTC };
+        let owed = calendar("30 2 25 * *").owed(at("26T01:00"), last.zone, Some(last));
+        assert_eq!(owed, Some(last.due), "a late run has done the work");
     }
 
     #[test]
