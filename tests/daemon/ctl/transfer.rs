@@ -83,6 +83,7 @@ fn a_checkout_is_mirrored_by_prune() {
     let before = revision(socket);
     file(&cluster, "tree/.git/config", "secret");
     assert!(expect_failure(socket, &["import", "app", &tree, "--prune"], 2).contains("no keys"));
+    assert!(expect_failure(socket, &["import", "app", "/dev/null"], 2).contains("is empty"));
     let limit = file(&cluster, "tree/limit", "2");
     let link = path(&cluster, "tree/link");
     symlink(&limit, &link).unwrap();

@@ -68,6 +68,10 @@ impl Import {
             let bytes =
                 if is_stdin { read_stdin() } else { File::open(&self.source).and_then(all) };
             let bytes = bytes.map_err(|error| format!("{name}: {error}"))?;
+            if bytes.is_empty() {
+                // This is what a pipe delivers if the command before it has failed.
+                return Err(format!("{name} is empty"));
+            }
             document::read(&bytes, Syntax::of_path(&self.source), &prefix)
                 .map_err(|error| format!("{name}: {error}"))?
         };

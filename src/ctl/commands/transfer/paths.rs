@@ -9,12 +9,16 @@ const FILE_NAME_BYTES_MAX: usize = 255;
 /// `PATH_MAX` of Linux, less room for a temporary name.
 const PATH_BYTES_MAX: usize = 4_096 - 64;
 
+const VERSION_CONTROL: &str = ".git .gitattributes .github .gitignore .gitkeep .gitlab-ci.yml \
+                               .gitmodules .hg .hgignore .svn";
+
 /// Returns true for the files and directories that are never keys: those of version control, such
 /// as `.git` and `.gitignore`, and what an interrupted export has left.
 pub(super) fn is_ignored(file_name: &[u8]) -> bool {
     // Some file systems ignore case, and a key must not become a hook in `.GIT` there.
     let name = file_name.to_ascii_lowercase();
-    [".git", ".hg", ".svn", TEMPORARY].iter().any(|start| name.starts_with(start.as_bytes()))
+    name.starts_with(TEMPORARY.as_bytes())
+        || VERSION_CONTROL.split(' ').any(|known| name == known.as_bytes())
 }
 
 /// Checks that each name is a path below `directory` which an import reads back as the same name.
