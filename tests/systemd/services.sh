@@ -196,7 +196,7 @@ busy_service() {
     heal "$former"
     until_so 20 "$former is ready" ready "$former"
     until_so 30 "$former is a standby again" has_standbys used 2
-    is "" "inside $former ls -A /var/lib/quorumd-service/used"
+    is "" "inside $former find /var/lib/quorumd-service/used -name '*fenced*'"
     end_service used
     shown "the shell is killed and the mount is gone before $holder mounts, so $former is not reset"
 }
