@@ -264,6 +264,14 @@ impl Tether {
     /// Needs no rights for the keys of the lease, because the process can also end it by exiting.
     fn new(context: &Context, request: &ApiRequest, lease: LeaseId) -> Result<Self, ApiError> {
         let (bindings, process) = (context.services.host.bindings(), &request.caller.process);
+        let own = &context.node.status().replica;
+        let awaits_adoption =
+            |it: &Lease| it.bind == Bind::Process && it.node == own.node && it.boot < own.boot;
+        if context.node.view().machine.lease(lease).is_some_and(awaits_adoption) {
+            return Err(ApiError::unavailable(
+                "the daemon has restarted, and has not found the process of this lease yet",
+            ));
+        }
         if !process.as_ref().is_some_and(|process| bindings.is_bound_to(lease, process)) {
             return Err(ApiError::conflict("the lease is not bound to the calling process"));
         }
@@ -295,12 +303,12 @@ async fn stream_states(context: &Arc<Context>, request: ApiRequest, close: OnClo
         (found.uid, StoreVersion::of(&view))
     };
     let permit = context.permit_lease(&request.subject, owner)?;
+    let tether = (close == OnClose::EndLease).then(|| Tether::new(context, &request, lease));
+    let mut tether = tether.transpose()?;
     let renewed_by = match context.node.promise(lease) {
         Some(_) => RenewedBy::ThisNode,
         None => RenewedBy::OtherNode,
     };
-    let tether = (close == OnClose::EndLease).then(|| Tether::new(context, &request, lease));
-    let mut tether = tether.transpose()?;
     let stream = LeaseStates::new(context, lease, framing, None, renewed_by, permit);
     let body = Body::stream(|sender| async move {
         let _slot = slot;

@@ -88,6 +88,9 @@ fn exec_ends_a_hold_and_restarts_of_the_daemon_do_not() {
             cluster.restart_node(0);
             until_tethered(&cluster.nodes[0]);
             assert_eq!(holder(&cluster.nodes[0])["token"], token);
+            let metrics = cluster.nodes[0].get("/metrics");
+            let is_refusal = |line: &str| line.contains("/tether") && line.contains("\"409\"");
+            assert!(!metrics.text().lines().any(is_refusal), "a client could take it as final");
         }
         drop(program.0.stdin.take());
         until_no_bound_lease(&cluster.nodes[0]);

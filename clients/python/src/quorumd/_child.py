@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _socket
 import contextlib
+import fcntl
 import json
 import os
 import signal
@@ -52,7 +53,10 @@ class Child:
         children = self._standing.lease.children
         try:
             children.append(self)
-            with contextlib.closing(self._far) as far:
+            # If the program has closed a standard stream, the socket may have taken its number.
+            with contextlib.closing(self._far) as low:
+                above = fcntl.fcntl(low.fileno(), fcntl.F_DUPFD_CLOEXEC, 3)
+            with contextlib.closing(Socket(fileno=above)) as far:
                 # In a session of its own, Ctrl-Z and a signal to the process group do not reach it.
                 self._watchdog = subprocess.Popen(
                     [interpreter(), "-IS", _WATCHDOG, str(far.fileno())],
@@ -119,6 +123,8 @@ class Child:
 def _order(args: Sequence[Argument], env: Mapping[str, str], options: RunOptions) -> Json:
     if isinstance(args, str | bytes) or not args:
         raise Invalid(f"{args!r} is no command: pass a list, such as ['sh', '-c', 'make all']")
+    if unknown := options.keys() - RunOptions.__annotations__.keys():
+        raise TypeError(f"run() got an unexpected keyword argument {min(unknown)!r}")
     if subprocess.PIPE in options.values():
         raise Invalid("nobody would use subprocess.PIPE: pass a file or a file descriptor")
     words = [os.fsdecode(word) for word in args]
