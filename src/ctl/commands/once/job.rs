@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::calendar::time_zone;
 use super::listed::ListedRun;
 use super::runs::{CLOCK_DIFFERENCE_MAX, Decision, Guarantee, Moment, Run, Runs, State, Store};
-use super::schedule::{LastRun, Schedule};
+use super::schedule::Schedule;
 use crate::base::JOB_KEY_PREFIX;
 use crate::client::{Hold, LockView, StatusAnswer};
 use crate::ctl::commands::reboot::is_about_to_reboot;
@@ -219,11 +219,7 @@ impl Job<'_> {
 
     fn owed(&self, now: Timestamp, runs: &Runs, zone: &TimeZone) -> Option<Timestamp> {
         let last_zone = runs.time_zone.as_deref().and_then(|name| time_zone(name).ok());
-        let last = runs.runs.first().map(|&Run { due, started, .. }| LastRun {
-            due,
-            started,
-            zone: last_zone.as_ref().unwrap_or(zone),
-        });
+        let last = runs.runs.first().map(|run| (run.due, last_zone.as_ref().unwrap_or(zone)));
         self.schedule.owed(now, zone, last)
     }
 

@@ -29,14 +29,6 @@ pub(crate) enum Schedule {
     Every(Duration),
 }
 
-/// The last run of a job, whose schedule may have been edited since.
-#[derive(Clone, Copy)]
-pub(super) struct LastRun<'a> {
-    pub(super) due: Timestamp,
-    pub(super) started: Timestamp,
-    pub(super) zone: &'a TimeZone,
-}
-
 impl Schedule {
     /// Returns the latest due time that is not after `now`.
     pub(super) fn last_due(&self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
@@ -60,27 +52,25 @@ impl Schedule {
     }
 
     /// Returns the due time for which a job must have run at `now`. After an edit of the schedule,
-    /// that is its `last` one if the new one only moves it: to before the start of that run, by
-    /// less than half an interval, or for a daily job, within the same day.
+    /// that is its `last` one if the new one only moves it: by less than half an interval, or for
+    /// a daily job, within the same day.
     pub(super) fn owed(
         &self,
         now: Timestamp,
         zone: &TimeZone,
-        last: Option<LastRun>,
+        last: Option<(Timestamp, &TimeZone)>,
     ) -> Option<Timestamp> {
         let due = self.last_due(now, zone)?;
-        let is_from_another_schedule =
-            |last: &LastRun| last.due < due && self.last_due(last.due, zone) != Some(last.due);
-        let Some(last) = last.filter(is_from_another_schedule) else { return Some(due) };
+        let is_from_another_schedule = |last| last < due && self.last_due(last, zone) != Some(last);
+        let Some((last, last_zone)) = last.filter(|(it, _)| is_from_another_schedule(*it)) else {
+            return Some(due);
+        };
         let interval = self.last_due(due - SECOND, zone).map(|before| due.duration_since(before));
         let is_moved = match interval {
-            _ if due <= last.started => true,
-            Some(interval) if !DAY.contains(&interval) => {
-                due.duration_since(last.due) < interval / 2
-            }
-            _ => zone.to_datetime(due).date() <= last.zone.to_datetime(last.due).date(),
+            Some(interval) if !DAY.contains(&interval) => due.duration_since(last) < interval / 2,
+            _ => zone.to_datetime(due).date() <= last_zone.to_datetime(last).date(),
         };
-        Some(if is_moved { last.due } else { due })
+        Some(if is_moved { last } else { due })
     }
 
     /// Returns the first due time after `now`, to the second, unless it is years away.
@@ -188,14 +178,10 @@ mod tests {
             ("30 2 6 * *", "UTC", "06T03:00", "05T02:30"),
             ("30 2 30 * *", "UTC", "30T03:00", "30T02:30"),
         ] {
-            let (due, utc) = (at("05T02:30"), TimeZone::UTC);
-            let last = LastRun { due, started: due, zone: &utc };
-            let owed = calendar(text).owed(at(now), &TimeZone::get(zone).unwrap(), Some(last));
+            let (zone, last) = (TimeZone::get(zone).unwrap(), (at("05T02:30"), &TimeZone::UTC));
+            let owed = calendar(text).owed(at(now), &zone, Some(last));
             assert_eq!(owed, Some(at(wanted)), "{text} {now}");
         }
-        let last = LastRun { due: at("05T02:30"), started: at("26T00:00"), zone: &TimeZone::UTC };
-        let owed = calendar("30 2 25 * *").owed(at("26T01:00"), last.zone, Some(last));
-        assert_eq!(owed, Some(last.due), "a late run has done the work");
     }
 
     #[test]
