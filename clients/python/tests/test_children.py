@@ -45,7 +45,7 @@ class Children(Case):
                 self.assertRaises(quorumd.Invalid, hold.run, args)
             self.assertRaises(quorumd.Invalid, hold.run, ["true"], stdout=subprocess.PIPE)
             self.assertRaisesRegex(TypeError, "shell", hold.run, ["true"], shell=True)
-            self.assertEqual(hold.run(["sh", "-c", "trap '' USR1; kill -USR1 0; exit 4"]), 4)
+            self.assertEqual(hold.run(["sh", "-c", "trap '' 40; kill -40 0; exit 4"]), 4)
         self.assertRaises(quorumd.HoldLost, hold.run, ["true"])
         with self.client.lock(self.name) as bound:
             self.assertRaisesRegex(quorumd.Invalid, "outlives_process", bound.run, ["true"])

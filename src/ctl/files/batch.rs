@@ -4,7 +4,7 @@
 //! certificate and its key. A unit is installed as a whole or not at all. A unit that fails does
 //! not hold back the other units.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -65,20 +65,28 @@ pub(super) async fn run(mut updates: Vec<Update>) -> Vec<Update> {
     updates
 }
 
-/// Groups the files that change into units. A file without a reload command that has changed
-/// together with several programs belongs to none of them, or it would tie them to each other.
+/// Groups the files that change into units. A file without a reload command belongs to the only
+/// program that has changed with it, or else to the only such program in its directory. If it
+/// belonged to several, it would tie them to each other.
 fn units(updates: &[Update], changing: Vec<usize>) -> Vec<Vec<usize>> {
     let together =
         |one: usize, other: usize| !updates[one].revisions.is_disjoint(&updates[other].revisions);
     let reload = |at: usize| updates[at].file.entry.reload.as_ref();
-    let is_ambiguous = |&at: &usize| {
-        let programs = changing.iter().filter(|&&it| together(at, it)).filter_map(|&it| reload(it));
-        reload(at).is_none() && programs.collect::<BTreeSet<_>>().len() > 1
+    let only_program = |files: &[usize]| {
+        let mut programs = BTreeSet::from_iter(files.iter().filter_map(|&it| reload(it)));
+        programs.pop_first().filter(|_| programs.is_empty())
     };
-    let ambiguous: BTreeSet<usize> = changing.iter().copied().filter(is_ambiguous).collect();
+    let program = |at: usize| {
+        let mut files: Vec<usize> = changing.clone();
+        files.retain(|&it| together(at, it));
+        let (anywhere, path) = (only_program(&files), updates[at].file.path());
+        files.retain(|&it| updates[it].file.path().parent() == path.parent());
+        reload(at).or(anywhere).or(only_program(&files))
+    };
+    let programs: BTreeMap<_, _> = changing.iter().map(|&at| (at, program(at))).collect();
     linked_sets(changing, |&one, &other| {
         together(one, other)
-            && ambiguous.contains(&one) == ambiguous.contains(&other)
+            && programs[&one] == programs[&other]
             && may_share_program(&updates[one].file.entry, &updates[other].file.entry)
     })
 }

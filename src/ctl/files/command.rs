@@ -63,14 +63,15 @@ fn is_told(argv: &[String], file: &Path, variables: &[&str]) -> bool {
         || BTreeSet::from_iter(paths).into_iter().filter_map(script).any(|text| mentions(&text))
 }
 
-/// Returns the beginning of a regular file, without its comment lines. Opening a pipe or a device
+/// Returns the beginning of a regular file, without its comments. Opening a pipe or a device
 /// could block.
 fn script(path: &str) -> Option<String> {
     let file = Path::new(path).is_file().then(|| File::open(path).ok())??;
     let mut bytes = Vec::new();
     file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes);
-    Some(text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with('#')).collect())
+    let code = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    Some(code.flat_map(|line| [line.split_once(" #").map_or(line, |it| it.0), "\n"]).collect())
 }
 
 /// Runs the program `argv[0]` and waits until the program ends. An error describes the failure and

@@ -142,6 +142,24 @@ files:
 }
 
 #[test]
+fn a_key_without_a_reload_belongs_to_the_certificate_in_its_directory() {
+    let entries = format!(
+        "files_directories: [HOME/out]\nfiles:\n  \
+         crt: {{path: HOME/out/crt, key: crt, reload: {RELOAD}}}\n  \
+         key: {{path: HOME/out/key, key: key, check: {STAGED_CHECK}}}\n  \
+         other: {{path: HOME/out/other/file, key: crt, reload: [/bin/true]}}\n"
+    );
+    let cluster = start(1, &entries);
+    let node = &cluster.nodes[0];
+    for (crt, key, status) in [("1", "1", 0), ("2", "bad", 1)] {
+        renew(node, crt, key);
+        expect_once(node, status);
+    }
+    assert_eq!(seen(node), "1 1\n");
+    until_file(node, "other/file", "2");
+}
+
+#[test]
 fn a_check_can_compare_a_certificate_with_its_new_key() {
     let cluster = start(1, &pair("[/usr/bin/cmp, '{}', HOME/out/key]"));
     let node = &cluster.nodes[0];

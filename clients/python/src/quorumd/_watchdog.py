@@ -23,7 +23,7 @@ from typing import Any
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _STOP_SIGNALS = {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM}
-_OTHER_SIGNALS = {signal.SIGALRM, signal.SIGTSTP, signal.SIGUSR1, signal.SIGUSR2}
+_FAULT_SIGNALS = {signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV}
 # Timers stand still while the host is suspended.
 _NAP_MAX = 0.25
 _KILL_PAUSE = 0.01
@@ -65,7 +65,7 @@ class Watchdog:
         self._signals, wakeup = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
         # The command may signal its process group. Unlike SIG_IGN, a handler is not inherited.
-        for number in signal.SIGCHLD, *_STOP_SIGNALS, *_OTHER_SIGNALS:
+        for number in signal.valid_signals() - _FAULT_SIGNALS - {signal.SIGKILL, signal.SIGSTOP}:
             signal.signal(number, lambda *_: None)
         self._poll = select.poll()
         self._poll.register(holder, select.POLLIN)

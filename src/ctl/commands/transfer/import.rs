@@ -68,7 +68,7 @@ impl Import {
             let bytes =
                 if is_stdin { read_stdin() } else { File::open(&self.source).and_then(all) };
             let bytes = bytes.map_err(|error| format!("{name}: {error}"))?;
-            if bytes.is_empty() {
+            if bytes.trim_ascii().is_empty() {
                 // This is what a pipe delivers if the command before it has failed.
                 return Err(format!("{name} is empty"));
             }
