@@ -151,6 +151,7 @@ fn a_key_without_a_reload_belongs_to_the_certificate_in_its_directory() {
     );
     let cluster = start(1, &entries);
     let node = &cluster.nodes[0];
+    fs::create_dir(out(node, "other")).unwrap();
     for (crt, key, status) in [("1", "1", 0), ("2", "bad", 1)] {
         renew(node, crt, key);
         expect_once(node, status);
