@@ -68,6 +68,8 @@ macro_rules! ensure {
 
 /// Number of seeds in each test run. They are the same every time.
 const SEEDS: u64 = 70;
+/// The first of them. Divergence is rare, and these seeds reach it several times.
+const FIRST_SEED: u64 = 281;
 /// Number of random seeds in each test run.
 const FRESH_SEEDS: u64 = 3;
 
@@ -84,7 +86,7 @@ fn random_seed() -> u64 {
 
 #[test]
 fn fixed_seeds() {
-    let total: Report = many::run_all(1, SEEDS, Duration::MAX);
+    let total: Report = many::run_all(FIRST_SEED, SEEDS, Duration::MAX);
     let least = [
         ("acked", 20 * SEEDS),
         ("faults", 5 * SEEDS),
