@@ -1,8 +1,8 @@
 //! Measures how long a service is away when its host fails, and how long two hosts have its
-//! address, with quorumd, keepalived and Patroni.
+//! address, with quorumd, keepalived, Pacemaker and Patroni.
 //!
 //! `docs/benchmarks.md` explains the method. The script `failover/cluster` runs the rounds of one
-//! system and one fault, and this program makes tables of the events that it prints.
+//! cluster, and this program makes tables of the events that it prints.
 
 #![allow(
     clippy::disallowed_types,
@@ -19,6 +19,8 @@ use std::fs::{self, File};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+use std::{io, thread};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
@@ -26,9 +28,9 @@ use clap::{Parser, Subcommand};
 use crate::rounds::{Round, Span};
 
 /// The files in `failover/systems`.
-const SYSTEMS: [&str; 4] = ["quorumd", "quorumd-leader", "keepalived", "patroni"];
+const SYSTEMS: [&str; 5] = ["quorumd", "quorumd-leader", "keepalived", "pacemaker", "patroni"];
 /// The functions in `failover/faults.sh`.
-const FAULTS: [&str; 7] = [
+const FAULTS: [&str; 8] = [
     "power-cut",
     "pulled-cable",
     "cannot-send",
@@ -36,19 +38,20 @@ const FAULTS: [&str; 7] = [
     "stopped-host",
     "hung-disk",
     "killed-daemon",
+    "hung-service",
 ];
 
 /// Measures how an address moves when its host fails. Needs root
 #[derive(Parser)]
 struct Arguments {
-    /// Systems to measure, one after the other
+    /// Systems to measure, side by side
     #[arg(long, value_delimiter = ',', value_parser = SYSTEMS, default_values = SYSTEMS)]
     systems: Vec<String>,
-    /// Faults to measure, side by side in a cluster each
+    /// Faults to measure, which take turns in each cluster
     #[arg(long, value_delimiter = ',', value_parser = FAULTS, default_values = FAULTS)]
     faults: Vec<String>,
     /// Number of rounds for each system and fault
-    #[arg(long, value_name = "N", default_value_t = 30)]
+    #[arg(long, value_name = "N", default_value_t = 5)]
     rounds: usize,
     /// Directory with quorumd and quorumctl [default: those that cargo has built]
     #[arg(long, value_name = "DIR")]
@@ -56,7 +59,10 @@ struct Arguments {
     /// Directory for the events and the journals of each cluster
     #[arg(long, value_name = "DIR", default_value = "target/failover")]
     results: PathBuf,
-    /// Measures nothing, and prints the tables of earlier runs
+    /// Waits for Enter when all clusters are ready, so that you can end other work first
+    #[arg(long)]
+    wait: bool,
+    /// Measures nothing, and prints the tables of an earlier run with the same options
     #[arg(long)]
     report: bool,
     /// Cargo passes this option to each benchmark
@@ -72,12 +78,34 @@ enum Part {
     #[command(hide = true)]
     Answer { name: String },
     #[command(hide = true)]
+    Check,
+    #[command(hide = true)]
     Observe { address: Ipv4Addr, hosts: Vec<Ipv4Addr> },
 }
 
 impl Arguments {
-    fn file(&self, system: &str, fault: &str, ending: &str) -> PathBuf {
-        self.results.join(format!("{system}.{fault}.{ending}"))
+    fn file(&self, system: &str, cluster: usize, ending: &str) -> PathBuf {
+        self.results.join(format!("{system}.{cluster}.{ending}"))
+    }
+
+    /// Shares the rounds of a system among its clusters, and returns the faults of each cluster.
+    fn plan(&self, system: &str) -> Vec<Vec<&str>> {
+        // Systems with longer rounds get more clusters, so that all finish at about the same time.
+        let clusters = match system {
+            "patroni" => 5,
+            "pacemaker" => 3,
+            _ => 2,
+        };
+        let count = self.faults.len() * self.rounds;
+        let faults: Vec<&str> = self.faults.iter().cycle().take(count).map(|f| &**f).collect();
+        let shares = faults.chunks(count.div_ceil(clusters).max(1)).map(<[_]>::to_vec);
+        let mut shares: Vec<_> = shares.collect();
+        // Otherwise all clusters would reboot a host at the same moment.
+        for (cluster, share) in shares.iter_mut().enumerate() {
+            let offset = (cluster + system.len()) % share.len();
+            share.rotate_left(offset);
+        }
+        shares
     }
 }
 
@@ -85,6 +113,7 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     match arguments.part {
         Some(Part::Answer { name }) => observer::answer(&name),
+        Some(Part::Check) => observer::check(),
         Some(Part::Observe { address, hosts }) => observer::observe(address, hosts),
         // `cargo test --all-targets` runs benchmarks too, and should boot no machines.
         None if !arguments.bench => Ok(()),
@@ -103,33 +132,57 @@ fn measure(arguments: &Arguments) -> Result<()> {
             Command::new("packaging/build-deb").arg("--programs").arg(programs).status()?;
         ensure!(status.success(), "cannot pack the programs in {}", programs.display());
     }
-    let mut failed = Vec::new();
+    let mut clusters = Vec::new();
     for system in &arguments.systems {
         println!("{}", fs::read_to_string(format!("benches/failover/systems/{system}.sh"))?);
-        eprintln!("measuring {system}: see {}", arguments.file(system, "*", "events").display());
-        let clusters = arguments.faults.iter().map(|fault| start(arguments, system, fault));
-        let clusters = clusters.collect::<Result<Vec<_>>>()?;
-        for (fault, mut cluster) in arguments.faults.iter().zip(clusters) {
-            if !cluster.wait()?.success() {
-                failed.push(arguments.file(system, fault, "log"));
-            }
+        for (cluster, faults) in arguments.plan(system).iter().enumerate() {
+            let log = arguments.file(system, cluster, "log");
+            eprintln!("setting up {system}: see {}", log.display());
+            clusters.push((start(arguments, system, cluster, faults)?, log));
+        }
+    }
+    for (child, log) in &mut clusters {
+        wait_until_ready(child, log)?;
+    }
+    if arguments.wait {
+        eprintln!("all clusters are ready: press Enter to begin");
+        io::stdin().read_line(&mut String::new())?;
+    }
+    eprintln!("measuring: see the events in {}", arguments.results.display());
+    for (child, _) in &mut clusters {
+        drop(child.stdin.take());
+    }
+    let mut failed = Vec::new();
+    for (mut child, log) in clusters {
+        if !child.wait()?.success() {
+            failed.push(log);
         }
     }
     ensure!(failed.is_empty(), "some clusters did not finish: look for FAILED in {failed:?}");
     Ok(())
 }
 
-/// Starts a cluster, which removes itself if this program ends first.
-fn start(arguments: &Arguments, system: &str, fault: &str) -> Result<Child> {
+/// Starts a cluster, which begins its rounds when its standard input is closed. It removes itself
+/// if this program ends first.
+fn start(arguments: &Arguments, system: &str, cluster: usize, faults: &[&str]) -> Result<Child> {
     Command::new("setpriv")
-        .args(["--pdeathsig=TERM", "unshare", "--mount", "benches/failover/cluster"])
-        .args([system, fault, &arguments.rounds.to_string()])
+        .args(["--pdeathsig=TERM", "unshare", "--mount", "benches/failover/cluster", system])
         .arg(std::env::current_exe()?)
-        .stdin(Stdio::null())
-        .stdout(File::create(arguments.file(system, fault, "events"))?)
-        .stderr(File::create(arguments.file(system, fault, "log"))?)
+        .args(faults)
+        .stdin(Stdio::piped())
+        .stdout(File::create(arguments.file(system, cluster, "events"))?)
+        .stderr(File::create(arguments.file(system, cluster, "log"))?)
         .spawn()
         .context("cannot start setpriv")
+}
+
+/// Setting up a cluster takes much processor time, so no round may begin before all are ready.
+fn wait_until_ready(child: &mut Child, log: &Path) -> Result<()> {
+    while !fs::read_to_string(log.with_extension("events"))?.contains(" ready\n") {
+        ensure!(child.try_wait()?.is_none(), "cannot set up a cluster: see {}", log.display());
+        thread::sleep(Duration::from_millis(200));
+    }
+    Ok(())
 }
 
 fn report(arguments: &Arguments) -> Result<()> {
@@ -148,6 +201,11 @@ fn report(arguments: &Arguments) -> Result<()> {
     table(arguments, |rounds| {
         let (median, worst) = median_and_worst(rounds.iter().map(|round| round.load));
         format!("{} at {median:.1} / {worst:.1}", rounds.len())
+    })?;
+    println!("Percent of this machine's processor time in use during a round, median / worst:");
+    table(arguments, |rounds| {
+        let (median, worst) = median_and_worst(rounds.iter().map(|round| round.busy));
+        format!("{median:.0} / {worst:.0}")
     })
 }
 
@@ -157,16 +215,25 @@ fn table(arguments: &Arguments, cell: fn(&[Round]) -> String) -> Result<()> {
     for fault in &arguments.faults {
         let mut cells = Vec::new();
         for system in &arguments.systems {
-            let path = arguments.file(system, fault, "events");
-            let unreadable = || format!("cannot read {}", path.display());
-            let events = fs::read_to_string(&path).with_context(unreadable)?;
-            let rounds = rounds::read(&events).with_context(unreadable)?;
+            let mut rounds = read_rounds(arguments, system)?;
+            rounds.retain(|round| round.fault == *fault);
             cells.push(if rounds.is_empty() { "no rounds".to_owned() } else { cell(&rounds) });
         }
         println!("| {} | {} |", fault.replace('-', " "), cells.join(" | "));
     }
     println!();
     Ok(())
+}
+
+fn read_rounds(arguments: &Arguments, system: &str) -> Result<Vec<Round>> {
+    let mut rounds = Vec::new();
+    for cluster in 0..arguments.plan(system).len() {
+        let path = arguments.file(system, cluster, "events");
+        let unreadable = || format!("cannot read {}", path.display());
+        let events = fs::read_to_string(&path).with_context(unreadable)?;
+        rounds.extend(rounds::read(&events).with_context(unreadable)?);
+    }
+    Ok(rounds)
 }
 
 /// A span that only the repair has ended counts as longer than all others, and has no number.

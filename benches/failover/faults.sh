@@ -1,5 +1,6 @@
 # The faults of the machine `holder`, and their repairs. docs/benchmarks.md says how they differ
 # from real ones.
+# shellcheck shell=bash disable=SC2154 # Shares its variables with `cluster`.
 
 # The network goes first, because the kernel would close the connections of the killed processes.
 power_cut() {
@@ -54,23 +55,29 @@ repair_stopped_host() {
 # have ended in any way.
 hung_disk() {
     mountpoint -q "$RUN/$holder"
-    exec {disk}> >(exec setsid sh -c 'fsfreeze -f "$0" && { read _; fsfreeze -u "$0"; }' "$RUN/$holder")
+    # shellcheck disable=SC2016 # The inner shell expands it.
+    local guard='fsfreeze -f "$0" && { read _; fsfreeze -u "$0"; }'
+    exec {disk}> >(exec setsid sh -c "$guard" "$RUN/$holder")
     disk_guard=$!
 }
 repair_hung_disk() { release_disk; }
 release_disk() {
-    [ -n "$disk" ] || return 0
+    [ -n "${disk:-}" ] || return 0
     exec {disk}>&-
     disk=
     wait "$disk_guard"
 }
 
+# The processes and their sockets remain, so that only a request shows the fault.
+hung_service() { inside "$holder" systemctl kill --signal=STOP answer; }
+repair_hung_service() { inside "$holder" systemctl kill --signal=CONT answer; }
+
 # systemd restarts the units whose packages ask for it, and the repair starts the others.
 killed_daemon() { kill_daemons; }
-repair_killed_daemon() { inside "$holder" systemctl start $UNITS; }
+repair_killed_daemon() { inside "$holder" systemctl start "${UNITS[@]}"; }
 
 # Stops all processes of the units first, so that none of them cleans up after another.
 kill_units() {
-    inside "$holder" systemctl kill --signal=STOP $UNITS
-    inside "$holder" systemctl kill --signal=KILL $UNITS
+    inside "$holder" systemctl kill --signal=STOP "${UNITS[@]}"
+    inside "$holder" systemctl kill --signal=KILL "${UNITS[@]}"
 }

@@ -1,4 +1,4 @@
-//! The service, its client, and the record of which hosts have the address.
+//! The service, its health check, its client, and the record of which hosts have the address.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -24,6 +24,15 @@ pub fn answer(name: &str) -> Result<()> {
         // During a fault the client may be unreachable.
         let _ = socket.send_to(name.as_bytes(), client);
     }
+}
+
+/// Succeeds when the service on this host answers. The system that runs the check sets its timeout.
+pub fn check() -> Result<()> {
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+    socket.connect((Ipv4Addr::LOCALHOST, PORT))?;
+    socket.send(&[0])?;
+    socket.recv(&mut [0])?;
+    Ok(())
 }
 
 /// Prints who has `address` and who answers there, whenever that changes.

@@ -2,11 +2,14 @@
 //!
 //! An event is a line with the time in seconds, and one of:
 //!
+//! - `ready`: the cluster is set up, and waits for the others
 //! - `fault HOST`, `repair`, `settled`: the beginning, the middle and the end of a round
+//! - `kind NAME`: which fault this round has
 //! - `has HOST`, `lacks HOST`: the address was added or removed
 //! - `halts HOST`, `runs HOST`: between these the host is off or stopped, so its address is ignored
 //! - `silent`, `answers HOST`: the client's last answer before an outage, and the first after it
 //! - `load NUMBER`: the load average of the machine
+//! - `busy PERCENT`: how much of the machine's processor time was in use during this round
 
 use std::collections::BTreeSet;
 
@@ -21,13 +24,15 @@ pub struct Span {
     pub until_repair: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Round {
+    pub fault: String,
     /// The client got no answers.
     pub outage: Span,
     /// Two running hosts had the address.
     pub overlap: Span,
     pub load: f64,
+    pub busy: f64,
 }
 
 /// Returns the complete rounds. Each counts from the end of the one before, so that nothing that
@@ -58,7 +63,8 @@ pub fn read(text: &str) -> Result<Vec<Round>> {
         match kind {
             // The first start of the cluster is not measured.
             "fault" if rounds.is_empty() => round = Round { load: round.load, ..Round::default() },
-            "fault" | "repair" => {}
+            "ready" | "fault" | "repair" => {}
+            "kind" => argument.clone_into(&mut round.fault),
             "settled" => rounds.push(std::mem::take(&mut round)),
             "has" => _ = holders.insert(argument),
             "lacks" => _ = holders.remove(argument),
@@ -67,6 +73,7 @@ pub fn read(text: &str) -> Result<Vec<Round>> {
             "silent" => silent = true,
             "answers" => silent = false,
             "load" => round.load = argument.parse()?,
+            "busy" => round.busy = argument.parse()?,
             _ => bail!("unknown event {kind} at {time}"),
         }
     }

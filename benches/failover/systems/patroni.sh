@@ -1,11 +1,15 @@
 # PostgreSQL under Patroni, with etcd and vip-manager. All times are the defaults.
 # vip-manager 1, which Debian 12 has, speaks only version 2 of etcd's protocol.
+# shellcheck shell=bash disable=SC2034,SC2154 # Shares its variables with `cluster`.
 
-FAULT_SECONDS=45 CYCLE_SECONDS=10 UNITS="etcd patroni vip-manager@main"
+CYCLE_SECONDS=10 UNITS=(etcd patroni vip-manager@main)
+
+fault_seconds() { echo 45; }
 
 set_up() {
-    for name in $MACHINES; do
-        local own=$(address_of "$name")
+    for name in "${MACHINES[@]}"; do
+        local own
+        own=$(address_of "$name")
         write "$name" /etc/default/etcd <<END
 ETCD_INITIAL_CLUSTER=web1=http://$NET.11:2380,web2=http://$NET.12:2380,web3=http://$NET.13:2380
 ETCD_LISTEN_PEER_URLS=http://$own:2380
@@ -41,15 +45,23 @@ VIP_TRIGGER_KEY=/service/main/leader
 VIP_TRIGGER_VALUE=$name
 VIP_DCS_ENDPOINTS=http://$NET.11:2379,http://$NET.12:2379,http://$NET.13:2379
 END
-        inside "$name" systemctl enable --quiet --now --no-block $UNITS
+        inside "$name" systemctl enable --quiet --now --no-block "${UNITS[@]}"
     done
 }
 
 healthy() {
     local get="ip netns exec $HUB curl -fs --noproxy $NET.0/24 --max-time 2"
     $get "$(address_of "$holder"):8008/primary" | grep 'streaming.*streaming' || return
-    for name in $MACHINES; do $get "$(address_of "$name"):2379/health" || return; done
+    for name in "${MACHINES[@]}"; do $get "$(address_of "$name"):2379/health" || return; done
+}
+
+# Patroni checks PostgreSQL and cannot check the responder, so both hang.
+hung_service() { signal_services STOP; }
+repair_hung_service() { signal_services CONT; }
+signal_services() {
+    inside "$holder" pkill "-$1" -x postgres || [ "$1" = CONT ]
+    inside "$holder" systemctl kill --signal="$1" answer
 }
 
 # PostgreSQL is in Patroni's unit, and is spared.
-kill_daemons() { inside "$holder" systemctl kill --signal=KILL --kill-whom=main $UNITS; }
+kill_daemons() { inside "$holder" systemctl kill --signal=KILL --kill-whom=main "${UNITS[@]}"; }
