@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use super::changes::linked_sets;
-use super::command::{CheckKind, is_for_one_file};
 use super::content::lacks_keys;
 use super::inputs::Inputs;
 use super::options::FileOptions;
 use super::rendered_file::{Plan, RenderedFile};
+use super::scripts::{CheckKind, serves_all_files};
 use super::target_file::{Staged, Trial};
 
 /// One file of a batch.
@@ -209,10 +209,10 @@ async fn reload(updates: &mut [Update]) {
     .await;
 }
 
-/// Reloads files that have the same command: once, unless the command asks which file has changed.
+/// Reloads files that have the same command: once, unless it may ask which file has changed.
 async fn reload_program(updates: Vec<&mut Update>) {
     let is_shared = matches!(&updates[..], [Update { file, .. }, _, ..]
-        if file.entry.reload.as_ref().is_some_and(|argv| !is_for_one_file(argv, &file.path())));
+        if file.entry.reload.as_deref().is_some_and(serves_all_files));
     let timeouts = updates.iter().map(|update| update.file.entry.command_timeout);
     let longest = timeouts.max().filter(|_| is_shared);
     let mut shared = None;

@@ -1,8 +1,5 @@
 //! Runs the check or the reload command of a file, with a small environment and a time limit.
 
-use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -16,63 +13,15 @@ use crate::base::limits;
 use crate::support::os::script_fault;
 
 /// `PATH` of the command.
-const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(super) const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Time to read the rest of the output after the program has ended. A child that still runs could
 /// keep the pipes open for ever.
 const OUTPUT_PATIENCE: Duration = Duration::from_millis(100);
 /// In an argument, these characters are replaced by the path of the content.
 pub(super) const PLACEHOLDER: &str = "{}";
 /// The environment variables with the path of the rendered file, and with that of the content.
-const FILE_VARIABLE: &str = "QUORUMD_FILE";
-const CONTENT_VARIABLE: &str = "QUORUMD_CONTENT";
-/// Number of bytes of a script that are searched for these variables.
-const SCRIPT_BYTES_MAX: u64 = 1024 * 1024;
-
-/// Where a check command looks for the new content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CheckKind {
-    /// At the path of the file, as `nginx -t` does.
-    InPlace,
-    /// At the path that the command is given.
-    Staged,
-}
-
-impl CheckKind {
-    pub(super) fn of(argv: &[String], file: &Path) -> Self {
-        if is_told(argv, file, &[CONTENT_VARIABLE]) { Self::Staged } else { Self::InPlace }
-    }
-}
-
-/// Returns true if a command asks which file has changed, so that one run cannot serve several.
-pub(super) fn is_for_one_file(argv: &[String], file: &Path) -> bool {
-    is_told(argv, file, &[FILE_VARIABLE, CONTENT_VARIABLE])
-}
-
-/// Returns true if a command has the placeholder, or if one of `variables` appears in its arguments
-/// or in a script that they name. The rendered `file` is no such script, or else a value could
-/// switch off its own check.
-fn is_told(argv: &[String], file: &Path, variables: &[&str]) -> bool {
-    let mentions = |text: &str| variables.iter().any(|variable| text.contains(variable));
-    let words = argv.iter().flat_map(|it| it.split(|c: char| " \t\n;&|()'\"".contains(c)));
-    let paths = argv
-        .iter()
-        .map(String::as_str)
-        .chain(words)
-        .filter(|it| it.starts_with('/') && Path::new(it) != file);
-    argv.iter().any(|argument| argument.contains(PLACEHOLDER) || mentions(argument))
-        || BTreeSet::from_iter(paths).into_iter().filter_map(script).any(|text| mentions(&text))
-}
-
-/// Returns the beginning of a regular file, without its comments. Opening a pipe or a device
-/// could block.
-fn script(path: &str) -> Option<String> {
-    let file = Path::new(path).is_file().then(|| File::open(path).ok())??;
-    let mut bytes = Vec::new();
-    file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-    let text = String::from_utf8_lossy(&bytes);
-    let code = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    Some(code.flat_map(|line| [line.split_once(" #").map_or(line, |it| it.0), "\n"]).collect())
-}
+pub(super) const FILE_VARIABLE: &str = "QUORUMD_FILE";
+pub(super) const CONTENT_VARIABLE: &str = "QUORUMD_CONTENT";
 
 /// Runs the program `argv[0]` and waits until the program ends. An error describes the failure and
 /// contains the end of the output.

@@ -9,7 +9,7 @@
 //!   together (`changes.rs`). `batch.rs` installs and reloads them.
 //! - `rendered_file.rs` has the steps for one file: it makes the content (`content.rs`,
 //!   `template.rs`, `variables.rs`), replaces the file (`target_file.rs`) and runs commands
-//!   (`command.rs`).
+//!   (`command.rs`). `scripts.rs` finds out whether a command uses the paths that it is given.
 //! - `follow.rs` repeats the turns of a published directory.
 //! - `publisher.rs` does one turn of a directory: it lists the files (`published_directory.rs`),
 //!   decides about each key (`publish_rule.rs`) and writes the keys. `publish_note.rs` knows which
@@ -38,6 +38,7 @@ mod publisher;
 mod rendered_file;
 mod renderer;
 mod run;
+mod scripts;
 mod state_file;
 mod status;
 mod target_file;

@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::command::{self, CheckKind};
+use super::command;
 use super::inputs::{Inputs, Position};
 use super::options::{ContentOptions, FileOptions};
+use super::scripts::CheckKind;
 use super::state_file::StateFile;
 use super::target_file::{Found, Location, Ownership, Staged, Trial, fingerprint};
 use super::{content, template};

@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::batch::{self, Update, may_share_program};
 use super::changes::{self, linked_sets};
-use super::command::CheckKind;
 use super::follow::{IDLE_MAX, RETRY_PAUSES, watch};
 use super::inputs::{Inputs, Position, targets};
 use super::options::{ContentOptions, FileOptions};
 use super::rendered_file::RenderedFile;
+use super::scripts::CheckKind;
 use super::state_file::StateFile;
 use super::status::Status;
 use crate::client::{Client, Code, Error, ReadOptions};

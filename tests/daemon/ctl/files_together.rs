@@ -179,9 +179,11 @@ fn a_reload_that_asks_for_its_file_runs_for_each_file() {
         "[/bin/sh, -c, 'basename $QUORUMD_CONTENT >> HOME/seen']",
         "[HOME/script]",
         "[/bin/sh, -c, 'true;HOME/script']",
+        "[/bin/sh, HOME/outer]",
     ] {
         let cluster = start(1, &PAIR.replace("CHECK", STAGED_CHECK).replace("RELOAD", reload));
         let node = &cluster.nodes[0];
+        fs::write(node.home.join("outer"), "exec \"$(dirname \"$0\")/script\"\n").unwrap();
         let script = node.home.join("script");
         let text = format!("#!/bin/sh\nbasename $QUORUMD_FILE >> {}/seen\n", node.home.display());
         fs::write(&script, text).unwrap();
