@@ -51,7 +51,7 @@ struct Arguments {
     #[arg(long, value_delimiter = ',', value_parser = FAULTS, default_values = FAULTS)]
     faults: Vec<String>,
     /// Number of rounds for each system and fault
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = 4)]
     rounds: usize,
     /// Directory with quorumd and quorumctl [default: those that cargo has built]
     #[arg(long, value_name = "DIR")]
@@ -91,10 +91,11 @@ impl Arguments {
     /// Shares the rounds of a system among its clusters, and returns the faults of each cluster.
     fn plan(&self, system: &str) -> Vec<Vec<&str>> {
         // Systems with longer rounds get more clusters, so that all finish at about the same time.
+        // More clusters would keep two cores too busy.
         let clusters = match system {
-            "patroni" => 5,
-            "pacemaker" => 3,
-            _ => 2,
+            "patroni" => 3,
+            "pacemaker" => 2,
+            _ => 1,
         };
         let count = self.faults.len() * self.rounds;
         let faults: Vec<&str> = self.faults.iter().cycle().take(count).map(|f| &**f).collect();

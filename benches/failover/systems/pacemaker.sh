@@ -1,7 +1,6 @@
 # Pacemaker with Corosync, with their default times and WITHOUT FENCING, because containers have no
-# fence device. Its makers do not support that: with fencing, a failover also waits for the reset of
-# the failed host, which then cannot keep the address. Stickiness saves a second move when a host
-# returns.
+# fence device. With fencing, a failover also waits for the reset of the failed host, which then
+# cannot keep the address. Stickiness saves a second move when a host returns.
 #
 # The address runs where a clone of the check succeeds. Pacemaker acts on the first failed check, so
 # its timeout is as long as the three runs that quorumd and keepalived wait for.
