@@ -120,13 +120,9 @@ impl Cluster {
         }
     }
 
-    /// Records what this node would report to each client now, and has that checked. Clients
-    /// ignore a node that applies entries wrongly: its lease ids can name other leases.
+    /// Records what this node would report to each client now, and has that checked.
     pub fn record_promises(&mut self, node: usize) {
-        let host = &self.nodes[node];
-        let Some(process) = host.process.as_ref().filter(|_| !host.state.may_differ) else {
-            return;
-        };
+        let Some(process) = &self.nodes[node].process else { return };
         let view = read(&process.view);
         let (clock, now) = (&self.nodes[node].clock, self.now);
         let local = clock.instant(now);

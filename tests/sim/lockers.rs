@@ -254,7 +254,7 @@ impl Cluster {
         match session.bind {
             Bind::Process => self.handle(session.node, Event::EndLeases(vec![lease])),
             Bind::None if how != 0 => {
-                let operation = Operation::RevokeLeases { leases: vec![lease], by: None };
+                let operation = Operation::RevokeLeases { leases: vec![lease], by: Some(0) };
                 self.numbered_submit(client, node, Purpose::Release, operation);
             }
             _ => {}

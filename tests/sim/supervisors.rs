@@ -389,7 +389,7 @@ impl Cluster {
                     let (cause, has_failed) = (format!("{action:?}"), now >= round.sick_at);
                     let revoke = match has_causes {
                         true => Operation::RevokeWithCause { lease, by: 7, cause, has_failed },
-                        false => Operation::RevokeLeases { leases: vec![lease], by: None },
+                        false => Operation::RevokeLeases { leases: vec![lease], by: Some(7) },
                     };
                     self.request(host, role, Call::Submit(revoke));
                 }

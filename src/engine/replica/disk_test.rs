@@ -133,7 +133,7 @@ fn a_holder_on_a_full_follower_can_let_go() {
     let full = cluster.node_other_than(leader);
     let lease = cluster.grant(full, TTL.times(10), Bind::None);
     cluster.event(full, Event::Disk { full: true });
-    let revoke = Operation::RevokeLeases { leases: vec![lease], by: None };
+    let revoke = Operation::RevokeLeases { leases: vec![lease], by: Some(0) };
     let ticket = cluster.submit(full, revoke, TTL);
     cluster.settle();
     assert!(cluster.replicas[&leader].view().machine.lease(lease).is_none());

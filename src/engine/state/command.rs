@@ -221,7 +221,7 @@ pub enum Operation {
         /// The leases to end. Leases that no longer exist are skipped, unless only one is named.
         leases: Vec<LeaseId>,
         /// The user who asked for this. `None`: the processes or connections of the leases have
-        /// ended.
+        /// ended. From format 3 on, the leases of other nodes are then skipped.
         by: Option<u32>,
     },
     /// End one lease as `RevokeLeases` does, and keep the cause in the history of its locks, if

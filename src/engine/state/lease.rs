@@ -285,19 +285,27 @@ impl StateMachine {
     }
 
     /// Applies `Operation::RevokeLeases`.
+    ///
+    /// A daemon ends only its own leases by itself. If its state is wrong, it may know one of them
+    /// by an id that the other members have given to the lease of another host.
     pub(super) fn revoke(
         &mut self,
+        request: RequestId,
         leases: &[LeaseId],
         by: Option<u32>,
         effects: &mut Effects,
     ) -> Outcome {
+        let may_end = |lease: &Lease| by.is_some() || lease.node == request.node || self.format < 3;
+        let found: BTreeSet<LeaseId> = leases
+            .iter()
+            .copied()
+            .filter(|id| self.leases.find(*id).is_some_and(may_end))
+            .collect();
         if let [lease] = leases
-            && self.leases.find(*lease).is_none()
+            && found.is_empty()
         {
             return Refusal::LeaseNotFound { lease: *lease }.into();
         }
-        let found: BTreeSet<LeaseId> =
-            leases.iter().copied().filter(|lease| self.leases.find(*lease).is_some()).collect();
         let left = self.end_leases(&found, effects);
         let revoked = (found.len() - left.len()) as u64;
         if !left.is_empty() {

@@ -254,11 +254,11 @@ impl StateMachine {
             }
             Operation::Release { queue, token, .. } => self.release(queue, *token, effects),
             Operation::RestoreKeys { id, records } => self.restore_keys(*id, records, effects),
-            Operation::RevokeLeases { leases, by } => self.revoke(leases, *by, effects),
+            Operation::RevokeLeases { leases, by } => self.revoke(request, leases, *by, effects),
             Operation::RevokeWithCause { lease, by, cause, has_failed } => {
                 let reason = if *has_failed { EndReason::Failed } else { EndReason::Released };
                 effects.stated_end = Some((reason, cause.clone()));
-                self.revoke(&[*lease], Some(*by), effects)
+                self.revoke(request, &[*lease], Some(*by), effects)
             }
             Operation::StartEpoch { start } => self.start_epoch(*start, effects),
             Operation::Txn(txn) => self.txn(txn, effects),

@@ -287,9 +287,9 @@ impl Entry {
             Request::Acquire => acquire(new(TTL, bind)),
             Request::RivalAcquires => acquire(new(RIVAL_TTL, Bind::None)),
             Request::RivalLeaves => {
-                Operation::RevokeLeases { leases: with_ttl(RIVAL_TTL), by: None }
+                Operation::RevokeLeases { leases: with_ttl(RIVAL_TTL), by: Some(0) }
             }
-            Request::ForcedRevoke => Operation::RevokeLeases { leases: with_ttl(TTL), by: None },
+            Request::ForcedRevoke => Operation::RevokeLeases { leases: with_ttl(TTL), by: Some(0) },
             Request::AnnounceRestart => {
                 Operation::GrantLease(new(limits::RESTART_TTL, Bind::Restart))
             }

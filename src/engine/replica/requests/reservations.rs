@@ -204,6 +204,11 @@ fn needed_permissions(
         | Operation::Withdraw { queue: name, .. } => {
             vec![queue(name)]
         }
+        // A daemon ends only its own leases by itself. `apply` checks that from format 3 on.
+        Operation::RevokeLeases { leases, by: None } => {
+            let all = leases.iter().filter_map(|&lease| machine.lease(lease));
+            all.filter(|lease| lease.node != origin.node).map(|_| Permission::Never).collect()
+        }
         Operation::RevokeLeases { leases, .. } => revoked(origin, leases, machine),
         Operation::RevokeWithCause { lease, .. } => revoked(origin, &[*lease], machine),
         Operation::Txn(txn) => written(txn),

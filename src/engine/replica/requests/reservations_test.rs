@@ -213,7 +213,9 @@ fn a_lease_with_reserved_names_is_ended_by_its_own_node_or_by_nodes_that_are_nam
     hold(Operation::GrantLease(lease(Span::from_secs(10), Bind::Connection)));
     let locked = hold(acquire(QueueKind::Lock, "nightly"));
     let free = hold(acquire(QueueKind::Lock, "other"));
-    let revoke = |lease: LeaseId| Operation::RevokeLeases { leases: vec![lease], by: None };
+    let own = Operation::RevokeLeases { leases: vec![free], by: None };
+    assert!(store.allows(node(2, "n2"), &own) && !store.allows(node(1, "n1"), &own));
+    let revoke = |lease: LeaseId| Operation::RevokeLeases { leases: vec![lease], by: Some(0) };
     for (origin, of_locked, of_free) in
         [(node(1, "n1"), true, true), (node(2, "n2"), true, true), (node(3, "n3"), false, true)]
     {

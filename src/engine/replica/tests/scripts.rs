@@ -418,7 +418,7 @@ impl Script {
             }
             Command::Revoke { host, lease } => {
                 let leases = vec![self.lease(*lease)?];
-                self.submit(*host, Operation::RevokeLeases { leases, by: None }, None, None)
+                self.submit(*host, Operation::RevokeLeases { leases, by: Some(0) }, None, None)
             }
             _ => unreachable!("every other command was dealt with before"),
         }
