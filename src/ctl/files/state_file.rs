@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::support::os::replace_file;
+use crate::support::os::{create_directories, replace_file};
 
 #[derive(Debug)]
 pub(super) struct StateFile(PathBuf);
@@ -38,7 +38,7 @@ impl StateFile {
     }
 
     fn write<T: Serialize>(&self, note: &T) -> io::Result<()> {
-        fs::create_dir_all(self.0.parent().unwrap_or(Path::new("/")))?;
+        create_directories(self.0.parent().unwrap_or(Path::new("/")), 0o777)?;
         replace_file(&self.0, 0o644, serde_json::to_vec(note)?)
     }
 }

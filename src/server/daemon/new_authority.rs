@@ -3,9 +3,9 @@
 //! Members accept a new authority from the cluster only with a signature of the old one, so root
 //! has to add this one on each host. An ordinary rotation then ends the trust in the lost one.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
@@ -14,6 +14,7 @@ use super::check;
 use super::exit::{ExitCode, print_line, report_result};
 use crate::server::config::{self, Config};
 use crate::server::pki::{Authority, read_pem, replace_file};
+use crate::support::os::create_directories;
 
 /// What is added to a configuration that names no authority.
 const SECTION: &str = "\nca: {dir: ca}\n";
@@ -45,7 +46,7 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
         })?;
     }
     let failed = || format!("cannot write in {}", directory.display());
-    DirBuilder::new().recursive(true).mode(0o700).create(&directory).with_context(failed)?;
+    create_directories(&directory, 0o700).with_context(failed)?;
     if certificate.exists() {
         fs::remove_file(&certificate).with_context(failed)?;
     }
@@ -54,6 +55,7 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
     authority.save(&directory)?;
     for made in [&key, &certificate, &directory] {
         lchown(made, Some(owner.uid()), Some(owner.gid())).with_context(failed)?;
+        File::open(made).and_then(|made| made.sync_all()).with_context(failed)?;
     }
     print_line(&format!(
         "Created a new authority in {directory}. So far only this host trusts it.\n\

@@ -9,10 +9,8 @@
 //! CONFIG_DIR/ca/             the certificate authority; only on the host of `quorumd init`
 //! ```
 
-use std::fs::{self, DirBuilder};
-use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, chown};
+use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
@@ -24,6 +22,7 @@ use super::check;
 use super::exit::{ExitCode, Failure, print_line};
 use crate::server::config::{self, Config};
 use crate::server::node::Member;
+use crate::support::os::create_directories;
 
 /// The user that runs the daemon in the packaged units.
 pub(super) const USER: &str = "quorumd";
@@ -197,20 +196,17 @@ impl NodeFiles {
         rustix::process::umask(Mode::WGRP | Mode::WOTH);
         let making = || format!("cannot create the directory {}", path.display());
         if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent).with_context(making)?;
+            create_directories(parent, 0o777).with_context(making)?;
         }
-        match DirBuilder::new().mode(0o700).create(path) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                Err(error).with_context(making)
-            }
-            _ => self.change_owner(path),
-        }
+        create_directories(path, 0o700).with_context(making)?;
+        self.change_owner(path)
     }
 
     /// Makes the daemon's user the owner of a file or directory.
     pub(super) fn change_owner(&self, path: &Path) -> anyhow::Result<()> {
         let Some((uid, gid)) = self.owner else { return Ok(()) };
         chown(path, Some(uid), Some(gid))
+            .and_then(|()| std::fs::File::open(path)?.sync_all())
             .with_context(|| format!("cannot change the owner of {}", path.display()))
     }
 }

@@ -17,6 +17,7 @@ use super::enrolment::{AuthorityOptions, LiveOptions};
 use super::rotation::pin_in_force;
 use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{Authority, CheckedRequest, Pin, PkiError, Validity, replace_file};
+use crate::support::os::{create_directories, sync_name};
 
 /// The key of an authority, loaded into memory.
 pub(super) struct Signer {
@@ -98,7 +99,7 @@ impl Keyring {
         if next.exists() {
             fs::remove_dir_all(&next).map_err(failed)?;
         }
-        fs::create_dir(&next).map_err(failed)?;
+        create_directories(&next, 0o777).map_err(failed)?;
         let made = Authority::create(cluster).map_err(|error| error.to_string())?;
         made.save(&next).map_err(|error| error.to_string())?;
         Ok((made.pin(), made.certificate_pem().to_owned()))
@@ -125,7 +126,8 @@ impl Keyring {
             replaced.map_err(|error| error.to_string())?;
         }
         let _removing = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        fs::remove_file(next.join("active")).map_err(failed)?;
+        let active = next.join("active");
+        fs::remove_file(&active).and_then(|()| sync_name(&active)).map_err(failed)?;
         fs::remove_dir_all(&next).map_err(failed)
     }
 

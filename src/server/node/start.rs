@@ -23,7 +23,7 @@ use crate::engine::storage::{
 use crate::engine::wire::{Claim, ClaimedState};
 use crate::server::peer::{JoinSender, Links};
 use crate::server::pki::LiveTls;
-use crate::support::os::random_u64;
+use crate::support::os::{create_directories, random_u64};
 
 /// The settings of a node.
 #[derive(Debug)]
@@ -139,12 +139,9 @@ fn forward_report(shared: &NodeInner, reports: PeerReport) {
 }
 
 fn make_directory(path: &Path) -> Result<(), StartError> {
-    use std::os::unix::fs::DirBuilderExt;
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|source| {
-        StartError::Io {
-            what: format!("the data directory {} cannot be made", path.display()),
-            source,
-        }
+    create_directories(path, 0o700).map_err(|source| StartError::Io {
+        what: format!("the data directory {} cannot be made", path.display()),
+        source,
     })
 }
 

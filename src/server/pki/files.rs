@@ -65,7 +65,8 @@ pub(super) fn write_new(path: &Path, mode: u32, content: &str) -> Result<(), Pki
     let written = OpenOptions::new().write(true).create_new(true).mode(mode).open(path).and_then(
         |mut file| {
             file.write_all(content.as_bytes())?;
-            file.sync_all()
+            file.sync_all()?;
+            os::sync_name(path)
         },
     );
     written.map_err(|source| match source.kind() {

@@ -1,6 +1,7 @@
-//! Small helpers for the operating system: replacing a file, random bytes, text, scripts and times.
+//! Small helpers for the operating system: durable files, random bytes, text, scripts and times.
 
 mod backoff;
+mod directory;
 mod random;
 mod replace_file;
 mod script;
@@ -8,6 +9,7 @@ mod text;
 mod time;
 
 pub use backoff::Backoff;
+pub use directory::{create_directories, sync_name};
 pub use random::{random_bytes, random_u64};
 pub use replace_file::{ReplacedFile, replace_file};
 pub use script::script_fault;

@@ -40,14 +40,13 @@ impl ReplacedFile {
 
     /// Replaces the old content with what was written.
     pub fn commit(self) -> io::Result<()> {
-        self.file.sync_all()?;
         if let Ok(old) = fs::metadata(&self.path) {
             // Only root can change owners. Everybody else owns both files already.
             let _ = chown(&self.new, Some(old.uid()), Some(old.gid()));
         }
+        self.file.sync_all()?;
         fs::rename(&self.new, &self.path)?;
-        let directory = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+        super::sync_name(&self.path)
     }
 }
 

@@ -63,7 +63,10 @@ fn replace(path: &Path, value: &[u8]) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     let temporary = folder.join(format!("{TEMPORARY}{:016x}", random_u64()));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(value).and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
+    // Without the sync, a power cut can replace an earlier export with an empty file.
+    let sync = |file: &File| if path.exists() { file.sync_all() } else { Ok(()) };
+    let written = file.write_all(value).and_then(|()| sync(&file));
+    written.and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
         // The first error is the one to report.
         let _ = fs::remove_file(&temporary);
     })
