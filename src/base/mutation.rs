@@ -2,9 +2,10 @@
 //!
 //! Each one is a `mutant!` statement beside the rule that it breaks, and a reader can skip it. It
 //! is compiled only with the feature `mutants`. A test switches on one error at a time, for its own
-//! thread. `docs/testing.md` shows which check finds which error.
+//! thread or for a whole process. `docs/testing.md` shows which check finds which error.
 
 use std::cell::Cell;
+use std::sync::OnceLock;
 
 /// Breaks a rule while a deliberate error is switched on: `mutant!(Name, let x = wrong)` replaces
 /// the value of `x`, and `mutant!(Name, statement)` adds a statement.
@@ -239,9 +240,19 @@ thread_local! {
     static SWITCHED: Cell<Option<Mutation>> = const { Cell::new(None) };
 }
 
+static SWITCHED_FOR_PROCESS: OnceLock<Mutation> = OnceLock::new();
+
 /// Returns true if the error is switched on for this thread.
 pub fn active(mutation: Mutation) -> bool {
-    AVAILABLE && SWITCHED.get() == Some(mutation)
+    AVAILABLE && (SWITCHED.get() == Some(mutation) || SWITCHED_FOR_PROCESS.get() == Some(&mutation))
+}
+
+/// Switches the error with this name on for all threads. A build without the errors ignores it.
+pub fn switch_on_for_process(name: Option<String>) {
+    if AVAILABLE && let Some(name) = name {
+        let named = Mutation::ALL.iter().find(|mutation| name == format!("{mutation:?}"));
+        SWITCHED_FOR_PROCESS.get_or_init(|| *named.expect("no error has this name"));
+    }
 }
 
 impl Mutation {

@@ -41,6 +41,7 @@ const STOP_MARGIN: Duration = Duration::from_secs(1);
 /// Runs one node until SIGINT or SIGTERM arrives or the node fails. If `parent` is given, the node
 /// also ends when the process with this id ends.
 pub fn run(config: &Path, parent: Option<u32>) -> ExitCode {
+    crate::base::mutation::switch_on_for_process(std::env::var("QUORUMD_MUTATION").ok());
     report_result(start(config, parent))
 }
 

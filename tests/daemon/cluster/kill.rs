@@ -1,73 +1,7 @@
-//! Tests nodes that are killed: acknowledged writes are kept and applied once, and the other nodes
-//! continue.
+//! Tests a node that is stopped or killed, and starts again. `tests/faults/` kills nodes at random.
 
-use quorumd::base::Rng;
-use rustix::process::Signal;
-
-use crate::support::harness::{Cluster, Node};
+use crate::support::harness::Cluster;
 use crate::support::workload::Load;
-
-/// Returns a random number generator and prints its seed. `QUORUMD_TEST_SEED` sets the seed.
-pub fn random() -> Rng {
-    let given = std::env::var("QUORUMD_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = given.unwrap_or(u64::from(std::process::id()));
-    eprintln!("QUORUMD_TEST_SEED={seed}");
-    Rng::new(seed)
-}
-
-/// Kills nodes at random moments under load, the leader first. No acknowledged write is lost, no
-/// write is applied twice, and the other two nodes accept writes. The killed node catches up after
-/// its restart.
-#[test]
-fn killing_single_nodes_loses_and_repeats_no_write() {
-    let mut rng = random();
-    let mut cluster = Cluster::start();
-    let load = Load::start(cluster.sockets(), 2);
-    for round in 0..4 {
-        load.until_more(rng.between(20, 200));
-        let victim = match round {
-            0 | 2 => cluster.leader(),
-            _ => usize::try_from(rng.between(0, 2)).unwrap(),
-        };
-        cluster.nodes[victim].kill();
-        load.until_more_by(&cluster.others(victim), 10);
-        cluster.restart_node(victim);
-        load.until_more_by(&[victim], 10);
-    }
-    let results = load.end();
-    let status = cluster.until_states_agree();
-    for node in &cluster.nodes {
-        results.verify(&node.socket);
-    }
-    eprintln!(
-        "revision {}; {} unknown, {} unavailable, {} conflicts",
-        status["revision"], results.unknown, results.unavailable, results.conflicts
-    );
-}
-
-/// Kills all nodes at once during writes, twice. After the restart every acknowledged write exists,
-/// and was applied once.
-#[test]
-fn killing_all_nodes_loses_and_repeats_no_write() {
-    let mut rng = random();
-    let mut cluster = Cluster::start();
-    let load = Load::start(cluster.sockets(), 2);
-    for _ in 0..2 {
-        load.until_more(rng.between(50, 300));
-        cluster.nodes.iter().for_each(|node| node.signal(Signal::KILL));
-        cluster.nodes.iter_mut().for_each(Node::kill);
-        for node in 0..3 {
-            cluster.run(node);
-        }
-        cluster.nodes.iter_mut().for_each(Node::until_ready);
-        load.until_more_by(&[0, 1, 2], 10);
-    }
-    let results = load.end();
-    cluster.until_states_agree();
-    for node in &cluster.nodes {
-        results.verify(&node.socket);
-    }
-}
 
 /// A leader that is stopped with SIGTERM under load exits with status 0, and no write is lost.
 #[test]

@@ -1,14 +1,17 @@
-/* Loaded into one daemon with LD_PRELOAD, to give it faults that a test must not cause on the
+/* Loaded into a process with LD_PRELOAD, to give it faults that a test must not cause on the
  * machine itself.
  *
- * SLEW_PERCENT:    the clocks that NTP steers run faster by this much. CLOCK_MONOTONIC_RAW does not.
- * SYNC_HANGS_FILE: fsync and fdatasync do not return while this file exists.
+ * SLEW_PERCENT:     the clocks that NTP steers run faster by this much; CLOCK_MONOTONIC_RAW does not.
+ * DATE_OFFSET_FILE: the date is ahead by the seconds in this file, a 64-bit number that may change.
+ * SYNC_HANGS_FILE:  fsync and fdatasync do not return while this file exists.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <linux/futex.h>
 #include <stdarg.h>
 #include <stdlib.h>
+#include <sys/mman.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -17,6 +20,7 @@ static const long long SECOND = 1000000000;
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
 static long (*real_syscall)(long, ...);
 static long long percent, started;
+static const volatile long long *date_offset;
 
 static long long real_monotonic(void) {
     struct timespec now;
@@ -30,6 +34,11 @@ __attribute__((constructor)) static void start(void) {
     real_syscall = dlsym(RTLD_NEXT, "syscall");
     percent = getenv("SLEW_PERCENT") ? atoi(getenv("SLEW_PERCENT")) : 0;
     started = real_monotonic();
+    if (getenv("DATE_OFFSET_FILE")) {
+        int file = open(getenv("DATE_OFFSET_FILE"), O_RDONLY);
+        date_offset = mmap(NULL, sizeof *date_offset, PROT_READ, MAP_SHARED, file, 0);
+        close(file);
+    }
 }
 
 static long long gained(void) { return (real_monotonic() - started) * percent / 100; }
@@ -43,6 +52,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     start();
     int result = real_clock_gettime(clock, time);
     if (clock == CLOCK_MONOTONIC || clock == CLOCK_BOOTTIME) *time = shifted(*time, gained());
+    if (clock == CLOCK_REALTIME && date_offset) time->tv_sec += *date_offset;
     return result;
 }
 

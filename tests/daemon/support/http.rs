@@ -204,9 +204,19 @@ impl Stream {
     /// Opens a stream and reads the head of its answer.
     #[track_caller]
     pub fn open(socket: &Path, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Self {
-        let connection = send(socket, &request(line, headers, body)).unwrap();
-        let mut reader = BufReader::new(connection.try_clone().unwrap());
-        let (status, _) = read_head(&mut reader).unwrap_or_else(|error| panic!("{line}: {error}"));
+        Self::try_open(socket, line, headers, body)
+            .unwrap_or_else(|error| panic!("{line}: {error}"))
+    }
+
+    pub fn try_open(
+        socket: &Path,
+        line: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> io::Result<Self> {
+        let connection = send(socket, &request(line, headers, body))?;
+        let mut reader = BufReader::new(connection.try_clone()?);
+        let (status, _) = read_head(&mut reader)?;
         // A stream may be silent for longer than an answer takes. `line` has its own deadline.
         connection.set_read_timeout(None).unwrap();
         let (sender, lines) = channel();
@@ -229,13 +239,18 @@ impl Stream {
                 }
             }
         });
-        Self { connection, lines, status }
+        Ok(Self { connection, lines, status })
+    }
+
+    /// Waits for the next line for at most this time.
+    pub fn line_within(&self, time: Duration) -> Result<Line, RecvTimeoutError> {
+        self.lines.recv_timeout(time)
     }
 
     /// Returns the next line, or `None` at the end of the stream.
     #[track_caller]
     pub fn line(&self) -> Option<Line> {
-        match self.lines.recv_timeout(WAIT_TIMEOUT) {
+        match self.line_within(WAIT_TIMEOUT) {
             Ok(line) => Some(line),
             Err(RecvTimeoutError::Disconnected) => None,
             Err(RecvTimeoutError::Timeout) => {

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use quorumd::server::pki::Authority;
 use rustix::process::Signal;
 
-use super::{Cut, Net, TestHosts, VOTERS, ip, within};
+use super::{Net, TestHosts, VOTERS, ip, within};
 use crate::support::harness::{CLUSTER, Process, TEST_CONFIG, WAIT_TIMEOUT};
 use crate::support::harness::{has, in_namespaces, quorumctl, signal, wait_until};
 
@@ -153,7 +153,7 @@ impl Site {
             Fault::NoCarrier => ip("link set s0 down"),
             Fault::Keeper(sent) => keepers.iter().for_each(|it| signal(it.0.id(), sent)),
             Fault::Daemon(sent) => self.signal_daemon(sent),
-            Fault::Cut => self.cluster.net.cut(0, Cut::Unplugged),
+            Fault::Cut => self.cluster.net.cut(0),
             Fault::CutThenStopped => {
                 let before = self.log(0).len();
                 self.inflict(Fault::Cut, keepers);

@@ -1,0 +1,157 @@
+//! Gives each check a short history that breaks its guarantee, and a similar one that does not.
+
+use serde_json::{Value, json};
+
+use super::check;
+use crate::history::{Record, SECOND};
+
+/// Returns the checks that fail. Each event has its time in seconds, and the number of its host and
+/// process.
+fn failing(events: &[(i64, u32, Value)]) -> Vec<&'static str> {
+    let records = [(0, 0, json!("upgraded"))].into_iter().chain(events.iter().cloned());
+    let records = records.map(|(seconds, pid, event)| {
+        let event = serde_json::from_value(event).unwrap();
+        Record { at: seconds * SECOND, host: format!("h{pid}"), pid, event }
+    });
+    let mut history: Vec<Record> = records.collect();
+    history.sort_by_key(|record| record.at);
+    check(&history).iter().map(|violation| violation.check).collect()
+}
+
+/// Returns the events of operations that follow each other. A null response is unknown.
+fn in_turn(operations: &[(Value, Value)]) -> Vec<(i64, u32, Value)> {
+    let events = (1..).zip(operations).flat_map(|(number, (request, response))| {
+        let is_backup = request.get("save").or(request.get("restore")).is_some();
+        let (id, key) = (number.to_string(), if is_backup { "" } else { "k" });
+        let call = json!({"call": {"id": id, "client": "http", "key": key, "request": request}});
+        let done = (2 * number + 1, 1, json!({"return": {"id": id, "response": response}}));
+        [(2 * number, 1, call)].into_iter().chain((!response.is_null()).then_some(done))
+    });
+    events.collect()
+}
+
+fn write(value: &str, revision: u64) -> (Value, Value) {
+    (json!({"write": value}), json!({"written": {"revision": revision}}))
+}
+
+fn read(value: &str) -> (Value, Value) {
+    (json!("read"), json!({"found": value}))
+}
+
+const NONE: [&str; 0] = [];
+
+#[test]
+fn a_read_must_see_the_last_write_or_an_unknown_one() {
+    let judge =
+        |second: (Value, Value), seen| failing(&in_turn(&[write("a", 1), second, read(seen)]));
+    assert_eq!(judge(write("b", 2), "b"), NONE);
+    assert_eq!(judge(write("b", 2), "a"), ["linearizable"]);
+    assert_eq!(judge((json!({"write": "b"}), Value::Null), "a"), NONE);
+    assert_eq!(judge((json!({"write": "b"}), Value::Null), "b"), NONE);
+    assert_eq!(judge((json!({"write": "b"}), json!("not_applied")), "b"), ["linearizable"]);
+    let swap = |expected| json!({"swap": {"expected": expected, "new": "b"}});
+    assert_eq!(judge((swap("a"), write("b", 2).1), "b"), NONE);
+    assert_eq!(judge((swap("x"), write("b", 2).1), "b"), ["linearizable"]);
+}
+
+#[test]
+fn a_restore_must_bring_back_the_value_of_its_backup() {
+    let (save, restore) =
+        ((json!({"save": 1}), json!("done")), (json!({"restore": 1}), json!("done")));
+    let judge = |seen| {
+        failing(&in_turn(&[
+            write("a", 1),
+            save.clone(),
+            write("b", 2),
+            restore.clone(),
+            read(seen),
+        ]))
+    };
+    assert_eq!(judge("a"), NONE);
+    assert_eq!(judge("b"), ["linearizable"]);
+}
+
+#[test]
+fn a_watch_must_deliver_each_write_once_and_in_order() {
+    let judge = |delivered: &[(u64, &str)]| {
+        let mut events = in_turn(&[write("a", 1), write("b", 2)]);
+        events.push((1, 2, json!({"watch_began": {"after": 0}})));
+        events.extend(delivered.iter().map(|(revision, value)| {
+            (9, 2, json!({"watched": {"revision": revision, "changes": [["k", value]]}}))
+        }));
+        failing(&events)
+    };
+    assert_eq!(judge(&[(1, "a"), (2, "b")]), NONE);
+    assert_eq!(judge(&[(2, "b")]), ["watch_complete"]);
+    assert_eq!(judge(&[(1, "a"), (1, "a")]), ["watch_ordered"]);
+    assert_eq!(judge(&[(1, "a"), (2, "b"), (3, "a")]), ["applied_once"]);
+    let compacted = |revision| {
+        let watch =
+            [(1, 2, json!({"watch_began": {"after": 0}})), (9, 2, json!("watch_compacted"))];
+        failing(&[&in_turn(&[write("a", revision)])[..], &watch].concat())
+    };
+    assert_eq!([5, 5_000].map(compacted), [vec!["watch_resumable"], vec![]]);
+    assert_eq!(failing(&[(1, 1, json!({"rendered": {"content": ""}}))]), ["file_whole"]);
+}
+
+fn valid(token: u64, until: i64) -> Value {
+    json!({"valid": {"lock": "l", "token": token, "until": until * SECOND, "is_bound": true}})
+}
+
+#[test]
+fn a_validity_ends_early_only_by_the_act_or_the_end_of_its_holder() {
+    let judge = |between| failing(&[(1, 1, valid(1, 5)), (2, 1, between), (3, 2, valid(2, 9))]);
+    assert_eq!(judge(json!({"releasing": {"lock": "l", "token": 1}})), NONE);
+    assert_eq!(judge(json!({"ending": {"process": 1}})), NONE);
+    assert_eq!(judge(json!({"ending": {"process": 7}})), ["validity_exclusive"]);
+    assert_eq!(judge(json!("freezing")), ["validity_exclusive"]);
+    let (mut unbound, end) = (valid(1, 5), json!({"ending": {"process": 1}}));
+    unbound["valid"]["is_bound"] = false.into();
+    assert_eq!(
+        failing(&[(1, 1, unbound), (2, 1, end), (3, 2, valid(2, 9))]),
+        ["validity_exclusive"]
+    );
+}
+
+#[test]
+fn tokens_must_increase() {
+    let judge = |second| failing(&[(1, 1, valid(5, 2)), (3, 2, valid(second, 4))]);
+    assert_eq!([6, 5, 4].map(judge), [vec![], vec!["token_unique"], vec!["validity_exclusive"]]);
+}
+
+#[test]
+fn work_may_be_late_only_on_a_host_that_was_frozen_just_before() {
+    let work = json!({"working": {"lock": "l", "token": 1}});
+    let judge = |frozen, thawed| {
+        let (freeze, thaw) = ((2, frozen, json!("freezing")), (thawed, frozen, json!("thawed")));
+        failing(&[(1, 1, work.clone()), freeze, (5, 2, valid(2, 9)), thaw, (7, 1, work.clone())])
+    };
+    assert_eq!(judge(1, 7), NONE);
+    assert_eq!(judge(1, 3), ["work_exclusive"]);
+    assert_eq!(judge(3, 7), ["work_exclusive"]);
+}
+
+#[test]
+fn a_job_and_an_address_have_one_owner() {
+    let job = |due| json!({"job_started": {"due": due}});
+    assert_eq!(failing(&[(1, 1, job("x")), (2, 2, job("y"))]), NONE);
+    assert_eq!(failing(&[(1, 1, job("x")), (2, 2, job("x"))]), ["job_at_most_once"]);
+    let address = |since: i64| json!({"has_address": {"since": since * SECOND}});
+    assert_eq!(failing(&[(3, 1, address(1)), (5, 2, address(4))]), NONE);
+    assert_eq!(failing(&[(3, 1, address(1)), (5, 2, address(2))]), ["address_exclusive"]);
+}
+
+#[test]
+fn steady_growth_is_a_leak_and_a_peak_is_none() {
+    let judge = |size: fn(i64) -> i64| {
+        let usage = |at| {
+            let (memory_kib, descriptors) = (size(at) * 4096, size(at) * 2);
+            let usage = json!({"program": "Daemon", "process": 1, "memory_kib": memory_kib,
+                "descriptors": descriptors});
+            (at, 1, json!({"usage": usage}))
+        };
+        failing(&(1..=60).map(usage).collect::<Vec<_>>())
+    };
+    assert_eq!(judge(|at| at), ["memory_flat", "descriptors_flat"]);
+    assert_eq!(judge(|at| if at == 55 { 100 } else { 1 }), NONE);
+}

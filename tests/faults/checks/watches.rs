@@ -1,0 +1,79 @@
+//! Checks that each watch delivers every change once and in order, and that watches and rendered
+//! files show only values that were written.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Operation, Violation};
+use crate::history::{Change, Event, Record, Request, Response};
+use crate::machine::programs::RENDERED_KEY;
+
+/// Half of the configured history, because acknowledged writes show only some of the revisions.
+const HISTORY_MIN: u64 = 500;
+
+pub fn check(history: &[Record], operations: &[Operation<'_>]) -> Vec<Violation> {
+    let written: BTreeSet<(&str, &str)> =
+        operations.iter().filter_map(|it| Some((it.key, it.request.written_value()?))).collect();
+    let revisions = revisions(history, operations);
+    let (mut positions, mut first_revisions) = (BTreeMap::new(), BTreeMap::new());
+    let mut violations = Vec::new();
+    let (mut newest, mut may_be_compacted) = (0, false);
+    for Record { at, host, pid, event } in history {
+        let mut report = |check, detail: String| {
+            violations.push(Violation { at: *at, check, detail: format!("{host}: {detail}") });
+        };
+        match event {
+            Event::Rendered { content } if !written.contains(&(RENDERED_KEY, content)) => {
+                report("file_whole", format!("the file contains {content:?}"));
+            }
+            // A restore ends the history, and a flood fills it with few revisions.
+            Event::Call { request: Request::Restore(_), .. } => may_be_compacted = true,
+            Event::Fault { kind, .. } if kind == "Flood" => may_be_compacted = true,
+            Event::Return { response: Response::Written { revision }, .. } => {
+                newest = newest.max(*revision);
+            }
+            Event::WatchCompacted if !may_be_compacted && positions[pid] + HISTORY_MIN > newest => {
+                report("watch_resumable", format!("{} is compacted at {newest}", positions[pid]));
+            }
+            Event::WatchBegan { after } => drop(positions.insert(pid, *after)),
+            Event::Watched { revision, changes } => {
+                let last = positions.insert(pid, *revision).expect("a watch begins first");
+                if *revision < last + u64::from(!changes.is_empty()) {
+                    report("watch_ordered", format!("revision {revision} follows {last}"));
+                    continue;
+                }
+                let due = revisions.range(last + 1..).take_while(|(it, _)| *it <= revision);
+                let due: Vec<_> = due.collect();
+                let delivered = (!changes.is_empty()).then_some((revision, changes));
+                if due != delivered.as_slice() {
+                    report("watch_complete", format!("{delivered:?} follows {last}, not {due:?}"));
+                }
+                for (key, value) in changes {
+                    let is_written = value.as_ref().is_some_and(|it| written.contains(&(key, it)));
+                    if !is_written || *first_revisions.entry(value).or_insert(revision) != revision
+                    {
+                        let detail = format!("nobody wrote {key} = {value:?} at {revision}");
+                        report("applied_once", detail);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    violations
+}
+
+/// Returns the changes of each revision that a writer or any watcher knows.
+fn revisions(history: &[Record], operations: &[Operation<'_>]) -> BTreeMap<u64, Vec<Change>> {
+    let watched = history.iter().filter_map(|record| match &record.event {
+        Event::Watched { revision, changes } if !changes.is_empty() => {
+            Some((*revision, changes.clone()))
+        }
+        _ => None,
+    });
+    let acknowledged = operations.iter().filter_map(|operation| {
+        let (_, Response::Written { revision }) = operation.response? else { return None };
+        let value = operation.request.written_value().map(str::to_owned);
+        Some((*revision, vec![(operation.key.to_owned(), value)]))
+    });
+    watched.chain(acknowledged).collect()
+}

@@ -1,0 +1,84 @@
+"""Uses registers and the locks in its arguments through the Python package.
+
+It records the events of ../history.rs, as registers.rs and holders.rs do.
+"""
+
+import contextlib
+import json
+import os
+import random
+import sys
+import threading
+import time
+
+import quorumd
+
+HISTORY = os.open(os.environ["FAULTS_HISTORY"], os.O_WRONLY | os.O_APPEND)
+
+
+def now() -> int:
+    return time.clock_gettime_ns(time.CLOCK_MONOTONIC_RAW) // 1000
+
+
+def record(kind: str, **fields: object) -> None:
+    host, event = os.environ["FAULTS_HOST"], {kind: fields}
+    line = json.dumps({"at": now(), "host": host, "pid": os.getpid(), "event": event})
+    os.write(HISTORY, f"\n{line}".encode())
+
+
+def use_registers(client: quorumd.Client) -> None:
+    while True:
+        call, key = f"python-{os.getpid()}-{now()}", f"register/{now() // 10_000_000}-0"
+        is_read = random.random() < 0.5
+        request = "read" if is_read else {"write": call}
+        record("call", id=call, client="python", key=key, request=request)
+        try:
+            if is_read:
+                found = client.get(key)
+                record("return", id=call, response={"found": found.text if found else None})
+            else:
+                revision = client.put(key, call).revision
+                record("return", id=call, response={"written": {"revision": revision}})
+        except quorumd.Error as error:
+            if error.applied == "no":
+                record("return", id=call, response="not_applied")
+        time.sleep(random.uniform(0.2, 0.4))
+
+
+def keep(lock: str, hold: quorumd.Hold, *, is_bound: bool) -> None:
+    end, valid_until = now() + random.randint(200_000, 3_000_000), 0
+    while now() < max(end, valid_until):
+        before, remaining = now(), hold.remaining()
+        until = before + int(remaining * 1e6)
+        if remaining > 0 and until > valid_until + 20_000:
+            valid_until = until
+            record("valid", lock=lock, token=hold.token, until=until, is_bound=is_bound)
+            if now() >= end:
+                break
+        time.sleep(0.15)
+    record("releasing", lock=lock, token=hold.token)
+
+
+def hold_locks(client: quorumd.Client) -> None:
+    while True:
+        time.sleep(random.uniform(0.5, 1))
+        lock, ttl = random.choice(sys.argv[1:]), random.randint(2, 5)
+        is_bound = random.random() < 0.5
+        with (
+            contextlib.suppress(quorumd.Error),
+            client.lock(lock, ttl=ttl, wait=15, outlives_process=not is_bound) as hold,
+        ):
+            keep(lock, hold, is_bound=is_bound)
+
+
+def crash(failure: threading.ExceptHookArgs) -> None:
+    threading.__excepthook__(failure)
+    record("ending", process=os.getpid())
+    os._exit(101)
+
+
+if __name__ == "__main__":
+    threading.excepthook = crash
+    for task in (use_registers, hold_locks):
+        threading.Thread(target=task, args=[quorumd.Client(retry_for=10)]).start()
+    threading.Event().wait()

@@ -1,0 +1,126 @@
+//! Holds the hosts of a run, and lets the threads that disturb them take turns.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex};
+use std::thread::sleep;
+use std::time::Duration;
+
+use quorumd::base::Rng;
+use serde_json::Value;
+
+use crate::history::{Recorder, SECOND, Time, now};
+use crate::machine::disk::WholePages;
+use crate::machine::host::Host;
+use crate::machine::network::Network;
+use crate::machine::programs::Version;
+use crate::support::harness::repository;
+use crate::support::http::{read_answer, request, send};
+
+pub const HOSTS: usize = 5;
+
+/// A part of a host that has one fault at a time. The network can have any number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part {
+    Processes,
+    DiskSpace,
+    DiskSpeed,
+    Date,
+}
+
+pub struct Cluster {
+    pub hosts: Vec<Arc<Host>>,
+    pub network: Arc<Network>,
+    pub recorder: Recorder,
+    /// The folder with the history and the logs.
+    pub results: PathBuf,
+    claimed: Mutex<BTreeSet<(usize, Part)>>,
+}
+
+/// The right to disturb a part of a host, until it is dropped.
+pub struct Claim<'a> {
+    cluster: &'a Cluster,
+    part: (usize, Part),
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.cluster.claimed.lock().unwrap().remove(&self.part);
+    }
+}
+
+/// Repeats `attempt` until it returns a value, or the deadline has passed.
+pub fn repeat_until<T>(deadline: Time, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
+    loop {
+        match attempt() {
+            None if now() < deadline => sleep(Duration::from_millis(200)),
+            result => return result,
+        }
+    }
+}
+
+/// Returns a document from a daemon that responds within two seconds.
+pub fn query(host: &Host, target: &str) -> Option<Value> {
+    let stream = send(&host.socket(), &request(&format!("GET {target}"), &[], b"")).ok()?;
+    stream.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
+    let response = read_answer(&mut std::io::BufReader::new(stream), false).ok()?;
+    (response.status == 200).then(|| response.json())
+}
+
+impl Cluster {
+    /// Creates hosts that have power and empty disks.
+    pub fn new(results: &Path, version: &Version, rng: Rng) -> Self {
+        let mut compiler = Command::new("cc");
+        compiler.args(["-shared", "-fPIC", "-O", "-o"]).arg(results.join("preload.so"));
+        compiler.arg(repository("tests/daemon/locks/preload.c")).arg("-ldl");
+        assert!(compiler.status().unwrap().success());
+        let network = Network::start(rng);
+        let host = |index| Host::new(index, results, network.clone(), version.clone());
+        let hosts: Vec<_> = (0..HOSTS).map(host).collect();
+        hosts.iter().for_each(Host::power_on);
+        let recorder = Recorder::open(&results.join("history"), "");
+        Self { hosts, network, recorder, results: results.to_owned(), claimed: Mutex::default() }
+    }
+
+    /// Returns `None` if another fault keeps this part for `patience` more seconds.
+    pub fn claim(&self, host: &Host, part: Part, patience: Time) -> Option<Claim<'_>> {
+        let part = (host.index, part);
+        repeat_until(now() + patience * SECOND, || {
+            let is_free = self.claimed.lock().unwrap().insert(part);
+            is_free.then(|| Claim { cluster: self, part })
+        })
+    }
+
+    /// Returns a host that believes to be the leader.
+    pub fn leader(&self) -> Option<&Arc<Host>> {
+        let (sender, leaders) = channel();
+        for host in &self.hosts {
+            let (host, sender) = (host.clone(), sender.clone());
+            // A stopped daemon must not delay the question to the others.
+            std::thread::spawn(move || {
+                let status = query(&host, "/v1/status").filter(|status| status["role"] == "leader");
+                status.map(|_| sender.send(host.index))
+            });
+        }
+        drop(sender);
+        leaders.recv().ok().map(|index| &self.hosts[index])
+    }
+
+    pub fn any_host(&self, rng: &mut Rng) -> &Arc<Host> {
+        &self.hosts[rng.below(HOSTS as u64) as usize]
+    }
+
+    /// Chooses the leader in half of the cases.
+    pub fn victim(&self, rng: &mut Rng) -> &Arc<Host> {
+        let any = self.any_host(rng);
+        rng.chance(1, 2).then(|| self.leader()).flatten().unwrap_or(any)
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.hosts.iter().for_each(|host| host.power_off(&mut Rng::new(0), WholePages));
+    }
+}

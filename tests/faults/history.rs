@@ -1,0 +1,198 @@
+//! Records what happens in a run. All processes append to one file, and read one clock that no
+//! fault changes, so the checks can compare the times of different hosts.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+
+/// Microseconds of `CLOCK_MONOTONIC_RAW`.
+pub type Time = i64;
+pub const MILLISECOND: Time = 1_000;
+pub const SECOND: Time = 1_000_000;
+
+pub fn now() -> Time {
+    let now = clock_gettime(ClockId::MonotonicRaw);
+    now.tv_sec * SECOND + now.tv_nsec / 1_000
+}
+
+/// One line of the history.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Record {
+    pub at: Time,
+    /// Empty for events of the whole cluster.
+    pub host: String,
+    /// The process that wrote the record.
+    pub pid: u32,
+    pub event: Event,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Event {
+    /// A request is about to be sent. Without a `Return`, its outcome is unknown.
+    Call {
+        id: String,
+        client: String,
+        key: String,
+        request: Request,
+    },
+    Return {
+        id: String,
+        response: Response,
+    },
+    /// A watch promises all changes after this revision, through any number of reconnections.
+    WatchBegan {
+        after: u64,
+    },
+    /// The daemon no longer has the changes that the watch of this process needs.
+    WatchCompacted,
+    /// The watch of this process has delivered everything up to this revision.
+    Watched {
+        revision: u64,
+        changes: Vec<Change>,
+    },
+    /// A holder knows that nobody else can hold the lock from now until this time. The lock
+    /// of a bound lease also ends with the holder's process.
+    Valid {
+        lock: String,
+        token: u64,
+        until: Time,
+        is_bound: bool,
+    },
+    /// A holder no longer relies on its lock, and is about to release it.
+    Releasing {
+        lock: String,
+        token: u64,
+    },
+    /// Supervised work is running, and writes to a store that checks its fencing token.
+    Working {
+        lock: String,
+        token: u64,
+    },
+    JobStarted {
+        due: String,
+    },
+    /// The host has had the virtual IP from this time until now.
+    HasAddress {
+        since: Time,
+    },
+    /// The file that is rendered from a key has changed.
+    Rendered {
+        content: String,
+    },
+    Usage {
+        program: String,
+        process: u32,
+        memory_kib: u64,
+        descriptors: u64,
+    },
+    /// This process is about to be killed, or to exit.
+    Ending {
+        process: u32,
+    },
+    /// A program has panicked, or a daemon has failed although its disk had space.
+    Crashed {
+        detail: String,
+    },
+    /// All processes of the host are about to be stopped.
+    Freezing,
+    Thawed,
+    /// A fault begins, or an operator's task has succeeded.
+    Fault {
+        kind: String,
+        detail: String,
+    },
+    /// From now on, all members run the version under test.
+    Upgraded,
+    /// All faults have ended, except those that never heal.
+    Healed,
+    /// Text for the timeline.
+    Note(String),
+}
+
+/// Each written value is unique, so a read identifies the write that it saw.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Request {
+    Read,
+    Write(String),
+    /// Compare-and-swap.
+    Swap {
+        expected: String,
+        new: String,
+    },
+    /// Save all keys in the backup with this number.
+    Save(u32),
+    /// Replace all keys by those of the backup with this number.
+    Restore(u32),
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Response {
+    /// The value that a read or a failed compare-and-swap has seen.
+    Found(Option<String>),
+    Written {
+        revision: u64,
+    },
+    /// A backup was saved or restored.
+    Done,
+    NotApplied,
+}
+
+/// A key and its new value. `None` is a deletion.
+pub type Change = (String, Option<String>);
+
+impl Request {
+    pub fn written_value(&self) -> Option<&str> {
+        match self {
+            Self::Write(value) | Self::Swap { new: value, .. } => Some(value),
+            Self::Read | Self::Save(_) | Self::Restore(_) => None,
+        }
+    }
+}
+
+/// Appends the events of one host.
+#[derive(Clone)]
+pub struct Recorder {
+    file: Arc<File>,
+    host: String,
+}
+
+impl Recorder {
+    pub fn open(path: &Path, host: &str) -> Self {
+        let file = File::options().create(true).append(true).open(path).unwrap();
+        Self { file: Arc::new(file), host: host.to_owned() }
+    }
+
+    pub fn record(&self, event: Event) {
+        self.record_at(now(), event);
+    }
+
+    pub fn record_at(&self, at: Time, event: Event) {
+        let record = Record { at, host: self.host.clone(), pid: std::process::id(), event };
+        // SIGKILL can cut a write short. The leading newline keeps the next record whole.
+        let line = format!("\n{}", serde_json::to_string(&record).unwrap());
+        (&*self.file).write_all(line.as_bytes()).unwrap();
+    }
+
+    pub fn note(&self, text: impl Into<String>) {
+        self.record(Event::Note(text.into()));
+    }
+}
+
+/// Returns the complete records of a history, in the order of their times.
+pub fn read(path: &Path) -> Vec<Record> {
+    let parse = |line| match serde_json::from_str(line) {
+        Err(error) if error.is_eof() => None,
+        record => Some(record.unwrap_or_else(|error| panic!("{error}: {line}"))),
+    };
+    let mut records: Vec<Record> =
+        fs::read_to_string(path).unwrap().lines().filter_map(parse).collect();
+    records.sort_by_key(|record| record.at);
+    records
+}

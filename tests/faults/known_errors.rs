@@ -1,0 +1,68 @@
+//! Shows that the runs can fail: they find deliberate errors, and faults of the released version.
+//!
+//! Each error gets runs with the faults that can expose it, until the right check fails. Most need
+//! minutes and luck, so `QUORUMD_FAULTS_ERRORS` must name them, or be `all`.
+
+use std::path::PathBuf;
+
+use quorumd::base::mutation::{AVAILABLE, Mutation};
+
+use crate::history::{SECOND, Time};
+use crate::run::{Plan, run};
+use crate::{is_ready_to_run, plan, setting, version};
+
+const RUNS_MAX: u64 = 6;
+
+/// The name of an error, the seconds of each run, the faults that expose the error, and the checks
+/// of which one must fail.
+const ERRORS: &[(&str, Time, &str, &str)] = &[
+    ("SlotsOffByOne", 5, "Loss", "validity_exclusive"),
+    ("SyncSkipped", 30, "Blackout", "linearizable,no_crash"),
+    ("AckBeforeSync", 60, "SlowDisk,HungDisk,Blackout", "linearizable,no_crash"),
+    ("LeaderCountsUnwritten", 60, "SlowDisk,HungDisk,Blackout", "linearizable,no_crash"),
+    ("LogRecordsSharePage", 60, "SlowDisk,PowerCut", "linearizable,no_crash"),
+    ("BootEndsLocks", 60, "Kill", "validity_exclusive"),
+    ("DaemonEndsReportedLease", 60, "Restart", "validity_exclusive"),
+    ("KeepaliveWithoutQuorum", 60, "Isolate,Partition", "validity_exclusive,work_exclusive"),
+    ("NewLeaderShortensLeases", 60, "Isolate,PowerCut", "validity_exclusive"),
+    ("PromiseFromAnswer", 60, "Delay,Isolate", "validity_exclusive"),
+    ("RestartEndsLeases", 60, "Restart,Pause,Isolate", "validity_exclusive"),
+    ("LostLeaseRenewed", 60, "Isolate", "progress"),
+    ("SteeredClock", 60, "SlewClock,Isolate", "validity_exclusive"),
+    ("SupervisorNeverKills", 60, "Isolate", "work_exclusive"),
+    ("GuardIgnoresDeadline", 60, "Pause", "work_exclusive"),
+    // Faults of commit 138b8c2.
+    ("ReleasedRestartMovesLocks", 60, "Kill", "validity_exclusive"),
+    ("ReleasedLostLeaseBlocks", 60, "Isolate", "progress"),
+    ("ReleasedSectorIsShared", 60, "SlowDisk,PowerCut", "no_crash"),
+];
+
+fn is_found(name: &'static str, seconds: Time, faults: &str, checks: &str) -> bool {
+    let first = setting("SEED").unwrap_or(1);
+    (first..first + RUNS_MAX).any(|seed| {
+        let mut plan = Plan { name, nemeses: 3, released: None, ..plan(seed) };
+        plan.restrict(faults);
+        plan.duration = seconds * SECOND;
+        plan.version.mutation = Mutation::ALL.iter().copied().find(|it| format!("{it:?}") == name);
+        if plan.version.mutation.is_none() {
+            let released = setting::<PathBuf>("RELEASED");
+            plan.version = version(&released.expect("set QUORUMD_FAULTS_RELEASED"));
+        }
+        run(&plan).iter().any(|violation| checks.split(',').any(|check| check == violation.check))
+    })
+}
+
+#[test]
+fn known_errors_are_found() {
+    if !AVAILABLE {
+        return crate::report_skipped("this build lacks the feature `mutants`");
+    }
+    if is_ready_to_run() {
+        let names = setting("ERRORS").unwrap_or_else(|| ERRORS[0].0.to_owned());
+        let is_named = |name: &str| names == "all" || names.split(',').any(|it| it == name);
+        let named: Vec<_> = ERRORS.iter().filter(|(name, ..)| is_named(name)).collect();
+        assert!(!named.is_empty(), "{names} is not in the list of errors");
+        let missed: Vec<_> = named.iter().filter(|it| !is_found(it.0, it.1, it.2, it.3)).collect();
+        assert!(missed.is_empty(), "{RUNS_MAX} runs have not found {missed:?}");
+    }
+}

@@ -1,0 +1,124 @@
+//! Says which programs run on each host, with their command lines and configuration.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use quorumd::base::mutation::Mutation;
+
+use crate::clients;
+use crate::support::harness::repository;
+
+pub const VIRTUAL_IP: &str = "10.77.0.100";
+pub const ETCD_ADDRESS: &str = "127.0.0.1:2379";
+/// The key that `quorumctl files` renders, and its file on the host's disk.
+pub const RENDERED_KEY: &str = "register/file";
+pub const RENDERED_FILE: &str = "rendered";
+/// The locks of all holders. `quorumctl lock` competes for the first two.
+pub const LOCKS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+pub const ELECTION: &str = "election";
+
+/// Elections use the default times. The log and the history are short, so that a host that was away
+/// needs a snapshot, and that memory stays the same.
+pub const DAEMON_SETTINGS: &str = "\
+raft: {retained_entries: 200, retained_bytes: 2MiB}
+history: {revisions: 1000, bytes: 4MiB}
+etcd: {listen: \"127.0.0.1:2379\"}
+log: {format: text}
+";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Program {
+    Daemon,
+    /// Reads, writes and watches keys: `clients/registers.rs` and `clients/watcher.rs`.
+    Keys,
+    /// Holds locks: `clients/holders.rs`.
+    Holders,
+    /// Does both with the Python package: `clients/client.py`.
+    Python,
+    Lock,
+    Job,
+    Service,
+    Files,
+}
+
+/// A folder with `quorumd` and `quorumctl`.
+#[derive(Clone, Debug)]
+pub struct Version {
+    pub folder: PathBuf,
+    /// Commit 138b8c2 has only `quorumctl address`, which reads the same file.
+    pub has_services: bool,
+    /// The deliberate error that the programs make.
+    pub mutation: Option<Mutation>,
+}
+
+impl Version {
+    pub fn new(folder: &Path) -> Self {
+        let mut help = Command::new(folder.join("quorumctl"));
+        let status = help.args(["service", "--help"]).stdout(Stdio::null()).stderr(Stdio::null());
+        let has_services = status.status().unwrap().success();
+        Self { folder: folder.to_owned(), has_services, mutation: None }
+    }
+
+    pub fn path(&self, program: &str) -> String {
+        self.folder.join(program).display().to_string()
+    }
+}
+
+/// Writes the configuration of the programs other than the daemon into the host's `home`.
+pub fn write_configuration(home: &Path) {
+    let disk = home.join("disk").display().to_string();
+    let files = format!(
+        "state_directory: {disk}/notes\nfiles_directories: [{disk}]\n\
+         files: {{rendered: {{path: {disk}/{RENDERED_FILE}, key: {RENDERED_KEY}}}}}\n"
+    );
+    std::fs::write(home.join("files.yaml"), files).unwrap();
+    let service = format!("address: {VIRTUAL_IP}\ninterface: eth0\n");
+    std::fs::write(home.join("web.yaml"), service).unwrap();
+}
+
+impl Program {
+    pub const ALL: [Self; 8] = [
+        Self::Daemon,
+        Self::Keys,
+        Self::Holders,
+        Self::Python,
+        Self::Lock,
+        Self::Job,
+        Self::Service,
+        Self::Files,
+    ];
+
+    /// Returns the words of a command that runs in the host's `home`. `start` counts the starts of
+    /// programs on the host, and varies the command.
+    pub fn command_line(self, version: &Version, start: usize) -> Vec<String> {
+        let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let ctl = |line: &str| [vec![version.path("quorumctl")], words(line)].concat();
+        // The work is a child of the command. Every second time, both have to be killed.
+        let work = |lock: &str| {
+            let signals = ["--default-signal", "--ignore-signal"][start % 2];
+            let shell = words(&format!("-- env {signals}=TERM sh -c \"$@\";exit sh"));
+            [shell, clients::command_line("work", lock)].concat()
+        };
+        match self {
+            Self::Daemon => {
+                [vec![version.path("quorumd")], words("run --config disk/etc/quorumd.yaml")]
+                    .concat()
+            }
+            Self::Keys => clients::command_line("keys", ""),
+            Self::Holders => clients::command_line("holders", ""),
+            Self::Python => {
+                let script = repository("tests/faults/clients/client.py").display().to_string();
+                [vec!["python3".to_owned(), script], LOCKS.map(str::to_owned).into()].concat()
+            }
+            Self::Lock => {
+                let queues = [("lock", LOCKS[0]), ("lock", LOCKS[1]), ("elect", ELECTION)];
+                let (verb, name) = queues[start % queues.len()];
+                [ctl(&format!("{verb} {name} --ttl 5s")), work(name)].concat()
+            }
+            Self::Job => [ctl("once job --every 5s --at-most-once --ttl 5s"), work("job")].concat(),
+            Self::Service if version.has_services => ctl("service web --config web.yaml"),
+            Self::Service => ctl("address web --config web.yaml"),
+            Self::Files => ctl("files --config files.yaml"),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Runs the real programs on five hosts under random faults, and judges what their clients were
+//! told. `docs/correctness.md` says how to run it, and what it covers.
+//!
+//! Start with `run.rs`. The seed decides which faults happen, in which order and for how long. It
+//! cannot decide the timing of real processes, so a failing run leaves everything that explains it.
+
+#![allow(clippy::disallowed_types, clippy::disallowed_methods)]
+
+mod checks;
+mod clients;
+mod cluster;
+mod history;
+mod known_errors;
+mod machine;
+mod nemesis;
+mod operator;
+mod run;
+#[expect(dead_code, reason = "the tests of single topics use the rest")]
+#[path = "../daemon/support/mod.rs"]
+mod support;
+mod timeline;
+
+use std::path::{Path, PathBuf};
+
+use history::SECOND;
+use machine::programs::Version;
+use run::{Plan, run};
+use support::harness::{has, in_namespaces, is_root, program, report_skipped};
+
+fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let text = std::env::var(format!("QUORUMD_FAULTS_{name}")).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("QUORUMD_FAULTS_{name} is invalid: {text:?}")))
+}
+
+/// Returns true inside of the namespaces of a run. No process of a run outlives them.
+fn is_ready_to_run() -> bool {
+    if !["/dev/fuse", "/dev/net/tun"].iter().all(|device| Path::new(device).exists()) {
+        report_skipped("the kernel lacks FUSE or TUN");
+        return false;
+    }
+    // Two clusters at once would overload a small machine.
+    static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _turn = TURN.lock();
+    // The shell is the init process, which reaps orphans.
+    let options =
+        ["--net", "--pid", "--kill-child", "--mount-proc", "sh", "-c", "\"$@\"; exit", "sh"];
+    is_root() && has(&["cc", "ip", "nsenter", "python3"]) && in_namespaces(&options)
+}
+
+fn version(folder: &Path) -> Version {
+    Version::new(&std::fs::canonicalize(folder).unwrap())
+}
+
+fn plan(seed: u64) -> Plan {
+    let built = program("quorumd").parent().unwrap().to_owned();
+    let duration = setting("SECONDS").unwrap_or(20) * SECOND;
+    let tested = setting("PROGRAMS").unwrap_or(built);
+    let released: Option<PathBuf> = setting("RELEASED");
+    let mut plan = Plan::random(seed, duration, version(&tested), released.as_deref().map(version));
+    if let Some(names) = setting::<String>("ONLY") {
+        plan.restrict(&names);
+    }
+    plan
+}
+
+#[test]
+fn guarantees_hold() {
+    if is_ready_to_run() {
+        let first = setting("SEED").unwrap_or(1);
+        let seeds = first..first + setting("RUNS").unwrap_or(1);
+        let failed: Vec<u64> = seeds.filter(|seed| !run(&plan(*seed)).is_empty()).collect();
+        assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+    }
+}

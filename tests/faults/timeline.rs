@@ -1,0 +1,73 @@
+//! Turns a history into text for people: faults, changes of holders, and violations.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+
+use crate::checks::{Violation, exclusion, resources};
+use crate::history::{Event, Record, Response, SECOND, Time};
+
+/// Returns one line for each event that helps to understand a violation.
+pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
+    let mut lines: Vec<(Time, &str, String)> = Vec::new();
+    let (mut holders, mut address_host, mut last_write) = (BTreeSet::new(), "", None);
+    for Record { at, host, pid, event } in history {
+        let text = match event {
+            Event::Valid { lock, token, .. } | Event::Working { lock, token }
+                if holders.insert((lock, token)) =>
+            {
+                format!("process {pid} holds {lock} with token {token}")
+            }
+            Event::Releasing { lock, token } => format!("releases {lock} with token {token}"),
+            Event::HasAddress { .. } if std::mem::replace(&mut address_host, host) != host => {
+                "has the virtual IP".to_owned()
+            }
+            Event::Return { response: Response::Written { .. }, .. } => {
+                match last_write.replace(*at).filter(|last| at - last > SECOND) {
+                    Some(last) => format!("first write for {} s", seconds(at - last)),
+                    None => continue,
+                }
+            }
+            Event::Fault { kind, detail } => format!("FAULT {kind} {detail}"),
+            Event::Note(text) | Event::Crashed { detail: text } => text.clone(),
+            Event::Upgraded => "all members run the version under test".to_owned(),
+            Event::Healed => "the faults have ended".to_owned(),
+            _ => continue,
+        };
+        lines.push((*at, host, text));
+    }
+    lines.extend(violations.iter().map(|it| (it.at, "", format!("VIOLATION {it}"))));
+    lines.sort_by_key(|line| line.0);
+    let start = history.first().map_or(0, |record| record.at);
+    lines.iter().fold(format!("seconds since {start}\n"), |mut all, (at, host, text)| {
+        writeln!(all, "{:>9} {host:2} {text}", seconds(at - start)).unwrap();
+        all
+    })
+}
+
+/// Returns one line that counts the faults and the checked events.
+pub fn summary(history: &[Record]) -> String {
+    let mut faults: BTreeMap<&str, usize> = BTreeMap::new();
+    let (mut operations, mut changes, mut holds) = (0, 0, BTreeSet::new());
+    for record in history {
+        match &record.event {
+            Event::Fault { kind, .. } => *faults.entry(kind).or_default() += 1,
+            Event::Call { .. } => operations += 1,
+            Event::Watched { changes: seen, .. } => changes += seen.len(),
+            Event::Valid { lock, token, .. } | Event::Working { lock, token } => {
+                holds.insert((lock, token));
+            }
+            _ => {}
+        }
+    }
+    let (holds, count) = (holds.len(), faults.values().sum::<usize>());
+    let (refused, lives) =
+        (exclusion::refused_writes(history), resources::long_lives(history).len());
+    format!(
+        "{operations} operations, {changes} watched changes, {holds} holds, {refused} late writes \
+         fenced off, {lives} processes old enough to show leaks, {count} faults {faults:?}"
+    )
+}
+
+pub fn seconds(span: Time) -> String {
+    format!("{:.3}", span as f64 / SECOND as f64)
+}
