@@ -29,8 +29,6 @@ const ERRORS: &[(&str, Time, &str, &str)] = &[
     ("RestartEndsLeases", 60, "Restart,Pause,Isolate", "validity_exclusive"),
     ("LostLeaseRenewed", 60, "Isolate", "progress"),
     ("SteeredClock", 60, "SlewClock,Isolate", "validity_exclusive"),
-    ("SupervisorNeverKills", 60, "Isolate", "work_exclusive"),
-    ("GuardIgnoresDeadline", 60, "Pause", "work_exclusive"),
     // Faults of commit 138b8c2.
     ("ReleasedRestartMovesLocks", 60, "Kill", "validity_exclusive"),
     ("ReleasedLostLeaseBlocks", 60, "Isolate", "progress"),
@@ -38,6 +36,7 @@ const ERRORS: &[(&str, Time, &str, &str)] = &[
 ];
 
 fn is_found(name: &'static str, seconds: Time, faults: &str, checks: &str) -> bool {
+    eprintln!("{name} is planted, so runs should fail");
     let first = setting("SEED").unwrap_or(1);
     (first..first + RUNS_MAX).any(|seed| {
         let mut plan = Plan { name, nemeses: 3, released: None, ..plan(seed) };

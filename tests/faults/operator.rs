@@ -137,7 +137,7 @@ impl Operator<'_> {
         // Faults can make these commands fail. That does no harm, and the timeline shows it.
         let has_succeeded = match task {
             Task::TransferLeadership => self.on_leader("members transfer-leader").is_some(),
-            Task::RotateCa => self.on_leader("ca rotate").is_some(),
+            Task::RotateCa => run(&self.cluster.hosts[0], "quorumctl", "ca rotate").is_ok(),
             Task::MoveService => run(host, "quorumctl", "move web --wait 5s").is_ok(),
             Task::ChangeVoters => self.change_voters()?,
             Task::Restore => self.restore().is_some(),

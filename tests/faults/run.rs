@@ -88,7 +88,7 @@ pub fn run(plan: &Plan) -> Vec<Violation> {
     let mut rng = Rng::new(!plan.seed);
     let cluster =
         Cluster::new(&results, plan.released.as_ref().unwrap_or(&plan.version), rng.fork());
-    cluster.recorder.note(format!("{plan:?}"));
+    cluster.recorder.note(format!("it is {}; {plan:?}", jiff::Timestamp::now()));
     let stuck = disturb(&cluster, plan, rng).and_then(|healthy| recover(&cluster, &healthy));
     let stuck = stuck.err().map(|step| Violation {
         at: now(),
@@ -106,7 +106,11 @@ pub fn run(plan: &Plan) -> Vec<Violation> {
     } else {
         fs::write(results.join("timeline"), timeline(&history, &violations)).unwrap();
         violations.iter().take(5).for_each(|it| eprintln!("seed {} fails: {it}", plan.seed));
-        eprintln!("its timeline, history and logs are in {}", results.display());
+        eprintln!(
+            "{} violations; timeline, history and logs: {}",
+            violations.len(),
+            results.display()
+        );
     }
     violations
 }
@@ -114,11 +118,18 @@ pub fn run(plan: &Plan) -> Vec<Violation> {
 /// Sets the cluster up, and injects faults. Returns the hosts that are healthy afterwards.
 fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'a Host>, String> {
     let mut operator = Operator { cluster, rng: rng.fork(), deadline: now() + RECOVERY_TIME };
+    let upgraded = AtomicBool::new(false);
+    let set_upgraded = || {
+        upgraded.store(true, Ordering::Relaxed);
+        cluster.recorder.record(Event::Upgraded);
+    };
+    if plan.released.is_none() {
+        set_upgraded();
+    }
     operator.bootstrap()?;
     let end = now() + plan.duration;
     operator.deadline = end + RECOVERY_TIME;
-    let upgraded = AtomicBool::new(false);
-    let is_upgraded = || upgraded.load(Ordering::Relaxed);
+    let (is_upgraded, mut victims) = (|| upgraded.load(Ordering::Relaxed), rng.fork());
     let mut nemesis = || Nemesis { cluster, rng: rng.fork(), is_upgraded: &is_upgraded };
     let mut healthy: Vec<&Host> = cluster.hosts.iter().map(|host| &**host).collect();
     scope(|scope| {
@@ -128,16 +139,15 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
         }
         if let Some(released) = &plan.released {
             operator.upgrade(released, &plan.version)?;
+            set_upgraded();
         }
-        upgraded.store(true, Ordering::Relaxed);
-        cluster.recorder.record(Event::Upgraded);
         // The operator stops before the damage, because a second lost voter would be one too many.
         let last_task = plan.lasting.map_or(end, |_| end - plan.duration / 4);
         operator.run(&plan.tasks, last_task)?;
         sleep(Duration::from_micros((last_task - now()).max(0).cast_unsigned()));
         if let Some(fault) = plan.lasting {
             operator.settled_members()?;
-            let host = cluster.victim(&mut operator.rng);
+            let host = cluster.victim(&mut victims);
             if nemesis().damage(fault, host) {
                 healthy.remove(host.index);
             }
@@ -161,7 +171,7 @@ fn recover(cluster: &Cluster, healthy: &[&Host]) -> Result<(), String> {
     // A rotation waits for every member, so a damaged host holds it up.
     if healthy.len() == HOSTS {
         let is_over = || query(healthy[0], "/v1/ca").filter(|ca| ca["phase"].is_null());
-        repeat_until(deadline, is_over).ok_or("the end of the CA's rotation")?;
+        repeat_until(now() + RECOVERY_TIME, is_over).ok_or("the end of the CA's rotation")?;
     }
     for host in &cluster.hosts {
         let mut state = host.state();

@@ -15,7 +15,6 @@
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -275,10 +274,7 @@ fn authority(directory: &Path) -> anyhow::Result<Authority> {
 
 /// Creates a directory that only its owner can enter, if there is none.
 pub(super) fn make_directory(path: &Path) -> anyhow::Result<()> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
+    crate::support::os::create_directories(path, 0o700)
         .with_context(|| format!("cannot create the directory {}", path.display()))
 }
 

@@ -125,9 +125,9 @@ impl Keyring {
             let replaced = replace_file(&options.directory.join(file), mode, &content);
             replaced.map_err(|error| error.to_string())?;
         }
-        let _removing = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         let active = next.join("active");
         fs::remove_file(&active).and_then(|()| sync_name(&active)).map_err(failed)?;
+        let _removing = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         fs::remove_dir_all(&next).map_err(failed)
     }
 

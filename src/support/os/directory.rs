@@ -1,7 +1,8 @@
 //! Makes the names of files and directories durable. An fsync of a file does not cover its name.
 
 use std::fs::{DirBuilder, File};
-use std::io::{self, ErrorKind};
+use std::io;
+use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -21,14 +22,10 @@ pub fn create_directories(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
     // An existing directory is synced too, because its creator may not have got that far.
     for directory in path.ancestors().take(1 + missing) {
-        match sync_name(directory) {
-            // The parent is unreadable, or on a file system that cannot sync.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::PermissionDenied | ErrorKind::InvalidInput
-                ) => {}
-            result => result?,
+        let Err(error) = sync_name(directory) else { continue };
+        // The parent may be unreadable, or on a file system that has nothing to sync.
+        if !matches!(error.kind(), PermissionDenied | InvalidInput | ReadOnlyFilesystem) {
+            return Err(error);
         }
     }
     Ok(())

@@ -85,12 +85,12 @@ fn a_watch_must_deliver_each_write_once_and_in_order() {
     assert_eq!(judge(&[(2, "b")]), ["watch_complete"]);
     assert_eq!(judge(&[(1, "a"), (1, "a")]), ["watch_ordered"]);
     assert_eq!(judge(&[(1, "a"), (2, "b"), (3, "a")]), ["applied_once"]);
-    let compacted = |revision| {
+    let compacted = |revision: u64| {
         let watch =
-            [(1, 2, json!({"watch_began": {"after": 0}})), (9, 2, json!("watch_compacted"))];
+            [(1, 2, json!({"watch_began": {"after": 1_000}})), (9, 2, json!("watch_compacted"))];
         failing(&[&in_turn(&[write("a", revision)])[..], &watch].concat())
     };
-    assert_eq!([5, 5_000].map(compacted), [vec!["watch_resumable"], vec![]]);
+    assert_eq!([1_005, 5_000].map(compacted), [vec!["watch_resumable"], vec![]]);
     assert_eq!(failing(&[(1, 1, json!({"rendered": {"content": ""}}))]), ["file_whole"]);
 }
 

@@ -4,11 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Operation, Violation};
-use crate::history::{Change, Event, Record, Request, Response};
+use crate::history::{Change, Event, Record, Request, Response, SECOND, Time};
 use crate::machine::programs::RENDERED_KEY;
 
 /// Half of the configured history, because acknowledged writes show only some of the revisions.
 const HISTORY_MIN: u64 = 500;
+/// The time in which the requests of a flood or a restore can still arrive.
+const SWEEP_TIME: Time = 60 * SECOND;
 
 pub fn check(history: &[Record], operations: &[Operation<'_>]) -> Vec<Violation> {
     let written: BTreeSet<(&str, &str)> =
@@ -16,7 +18,8 @@ pub fn check(history: &[Record], operations: &[Operation<'_>]) -> Vec<Violation>
     let revisions = revisions(history, operations);
     let (mut positions, mut first_revisions) = (BTreeMap::new(), BTreeMap::new());
     let mut violations = Vec::new();
-    let (mut newest, mut may_be_compacted) = (0, false);
+    // A restore ends the history, and a flood fills it with few revisions.
+    let (mut newest, mut swept, mut swept_until) = (0, 0, 0);
     for Record { at, host, pid, event } in history {
         let mut report = |check, detail: String| {
             violations.push(Violation { at: *at, check, detail: format!("{host}: {detail}") });
@@ -25,14 +28,17 @@ pub fn check(history: &[Record], operations: &[Operation<'_>]) -> Vec<Violation>
             Event::Rendered { content } if !written.contains(&(RENDERED_KEY, content)) => {
                 report("file_whole", format!("the file contains {content:?}"));
             }
-            // A restore ends the history, and a flood fills it with few revisions.
-            Event::Call { request: Request::Restore(_), .. } => may_be_compacted = true,
-            Event::Fault { kind, .. } if kind == "Flood" => may_be_compacted = true,
+            Event::Call { request: Request::Restore(_), .. } => swept_until = at + SWEEP_TIME,
+            Event::Fault { kind, .. } if kind == "Flood" => swept_until = at + SWEEP_TIME,
             Event::Return { response: Response::Written { revision }, .. } => {
                 newest = newest.max(*revision);
+                swept = if *at < swept_until { newest } else { swept };
             }
-            Event::WatchCompacted if !may_be_compacted && positions[pid] + HISTORY_MIN > newest => {
-                report("watch_resumable", format!("{} is compacted at {newest}", positions[pid]));
+            Event::WatchCompacted if *at > swept_until => {
+                let position = positions[pid];
+                if position > swept + HISTORY_MIN && position + HISTORY_MIN > newest {
+                    report("watch_resumable", format!("{position} is compacted at {newest}"));
+                }
             }
             Event::WatchBegan { after } => drop(positions.insert(pid, *after)),
             Event::Watched { revision, changes } => {

@@ -27,6 +27,8 @@ use crate::support::harness::repository;
 
 /// A program is started at most once in this time.
 const START_INTERVAL: Duration = Duration::from_secs(1);
+/// The exit status of a daemon after a write has failed.
+const DISK_FAILED: i32 = 4;
 
 pub struct Host {
     pub index: usize,
@@ -226,15 +228,20 @@ impl Host {
 
     fn restart_programs(&self) {
         let mut state = self.state();
-        state.children.retain(|program, child| {
+        let State { children, stopping, .. } = &mut *state;
+        children.retain(|program, child| {
             let Some(status) = child.try_wait().unwrap() else { return true };
+            let was_asked = stopping.contains(&child.id());
             let detail = format!("{program:?} (process {}) has ended with {status}", child.id());
             match (status.code(), status.signal()) {
                 (Some(0), _) if matches!(program, Program::Job | Program::Lock) => {}
                 (Some(101), _) | (_, Some(SIGABRT | SIGBUS | SIGSEGV)) => {
                     self.recorder.record(Event::Crashed { detail });
                 }
-                (Some(1..), _) if *program == Program::Daemon && !self.disk.take_has_run_full() => {
+                (Some(DISK_FAILED), _) if self.disk.take_has_run_full() => {
+                    self.recorder.note(detail)
+                }
+                (Some(code), _) if *program == Program::Daemon && (code != 0 || !was_asked) => {
                     self.recorder.record(Event::Crashed { detail });
                 }
                 _ => self.recorder.note(detail),
