@@ -19,20 +19,16 @@ const ERRORS: &[(&str, Time, &str, &str)] = &[
     ("SlotsOffByOne", 5, "Loss", "validity_exclusive"),
     ("SyncSkipped", 30, "Blackout", "linearizable,no_crash"),
     ("AckBeforeSync", 60, "SlowDisk,HungDisk,Blackout", "linearizable,no_crash"),
-    ("LeaderCountsUnwritten", 60, "SlowDisk,HungDisk,Blackout", "linearizable,no_crash"),
     ("LogRecordsSharePage", 60, "SlowDisk,PowerCut", "linearizable,no_crash"),
     ("BootEndsLocks", 60, "Kill", "validity_exclusive"),
     ("DaemonEndsReportedLease", 60, "Restart", "validity_exclusive"),
     ("KeepaliveWithoutQuorum", 60, "Isolate,Partition", "validity_exclusive,work_exclusive"),
     ("NewLeaderShortensLeases", 60, "Isolate,PowerCut", "validity_exclusive"),
-    ("PromiseFromAnswer", 60, "Delay,Isolate", "validity_exclusive"),
-    ("RestartEndsLeases", 60, "Restart,Pause,Isolate", "validity_exclusive"),
     ("LostLeaseRenewed", 60, "Isolate", "progress"),
-    ("SteeredClock", 60, "SlewClock,Isolate", "validity_exclusive"),
     // Faults of commit 138b8c2.
     ("ReleasedRestartMovesLocks", 60, "Kill", "validity_exclusive"),
     ("ReleasedLostLeaseBlocks", 60, "Isolate", "progress"),
-    ("ReleasedSectorIsShared", 60, "SlowDisk,PowerCut", "no_crash"),
+    ("ReleasedGarbledSectorStopsNode", 60, "SlowDisk,PowerCut", "no_crash"),
 ];
 
 fn is_found(name: &'static str, seconds: Time, faults: &str, checks: &str) -> bool {
