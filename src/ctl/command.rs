@@ -247,7 +247,6 @@ pub(super) fn definition() -> clap::Command {
 
 /// Runs a command line, whose first argument is the name of the program. Returns the exit status.
 pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8 {
-    crate::base::mutation::switch_on_for_process(std::env::var("QUORUMD_MUTATION").ok());
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let line = match parse(&mut arguments) {
         Ok(Ok(line)) => line,

@@ -38,10 +38,12 @@ fn is_found(name: &'static str, seconds: Time, faults: &str, checks: &str) -> bo
         let mut plan = Plan { name, nemeses: 3, released: None, ..plan(seed) };
         plan.restrict(faults);
         plan.duration = seconds * SECOND;
-        plan.version.mutation = Mutation::ALL.iter().copied().find(|it| format!("{it:?}") == name);
-        if plan.version.mutation.is_none() {
+        if name.starts_with("Released") {
             let released = setting::<PathBuf>("RELEASED");
             plan.version = version(&released.expect("set QUORUMD_FAULTS_RELEASED"));
+        } else {
+            let mutation = Mutation::ALL.iter().find(|it| format!("{it:?}") == name);
+            plan.version.mutation = Some(*mutation.expect("no mutation has this name"));
         }
         run(&plan).iter().any(|violation| checks.split(',').any(|check| check == violation.check))
     })

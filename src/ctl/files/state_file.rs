@@ -38,7 +38,9 @@ impl StateFile {
     }
 
     fn write<T: Serialize>(&self, note: &T) -> io::Result<()> {
-        create_directories(self.0.parent().unwrap_or(Path::new("/")), 0o777)?;
+        if let Some(missing) = self.0.parent().filter(|directory| !directory.exists()) {
+            create_directories(missing, 0o777)?;
+        }
         replace_file(&self.0, 0o644, serde_json::to_vec(note)?)
     }
 }
