@@ -1,0 +1,138 @@
+//! Sets up, starts and stops the daemon of one host, with the commands that an operator uses.
+
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use serde::Deserialize;
+
+use crate::api::{Api, retry};
+use crate::process;
+
+/// The files of one host, and its running `quorumd` command. Dropping it kills the command.
+pub struct Host {
+    pub name: String,
+    address: Ipv4Addr,
+    program: PathBuf,
+    directory: PathBuf,
+    child: Option<Child>,
+    /// CPU time of the commands that have ended.
+    ended_cpu_seconds: f64,
+}
+
+#[derive(Deserialize)]
+struct Status {
+    role: String,
+}
+
+impl Host {
+    /// Creates the directory of a host under `parent`.
+    pub fn create(program: &Path, parent: &Path, number: usize) -> Result<Self> {
+        let name = format!("host{number}");
+        let directory = parent.join(&name);
+        fs::create_dir(&directory)?;
+        // Outgoing connections come from 127.0.0.1. On another address, none of them can take the
+        // port of a daemon while it restarts.
+        let address = Ipv4Addr::from(u32::from(Ipv4Addr::new(127, 1, 0, 0)) + number as u32);
+        let program = program.to_owned();
+        Ok(Self { name, address, program, directory, child: None, ended_cpu_seconds: 0.0 })
+    }
+
+    pub fn socket(&self) -> PathBuf {
+        self.directory.join("socket")
+    }
+
+    pub fn api(&self) -> Api {
+        Api::new(&self.socket())
+    }
+
+    /// Starts `quorumd init` or `quorumd join`, with `arguments` and the settings of this host.
+    pub fn start_setup(&mut self, arguments: &[&str]) -> Result<()> {
+        let listen = TcpListener::bind((self.address, 0))?.local_addr()?;
+        let mut command = Command::new(&self.program);
+        command.args(arguments).args(["--name", &self.name, "--listen", &listen.to_string()]);
+        command.arg("--config-dir").arg(self.directory.join("etc"));
+        command.arg("--data-dir").arg(self.directory.join("data"));
+        command.arg("--socket").arg(self.socket());
+        self.spawn(command)
+    }
+
+    /// Starts the daemon. It ends with this program, even if this program is killed.
+    pub fn start_daemon(&mut self) -> Result<()> {
+        let mut command = Command::new(&self.program);
+        command.args(["run", "--exit-with-parent", &std::process::id().to_string()]);
+        command.arg("--config").arg(self.directory.join("etc/quorumd.yaml"));
+        self.spawn(command)
+    }
+
+    fn spawn(&mut self, mut command: Command) -> Result<()> {
+        let log = File::options().create(true).append(true).open(self.directory.join("log"))?;
+        let child = command.stdout(log.try_clone()?).stderr(log).spawn();
+        self.child =
+            Some(child.with_context(|| format!("cannot start {}", self.program.display()))?);
+        Ok(())
+    }
+
+    /// Sends SIGTERM to the daemon, as `systemctl restart` does.
+    pub fn terminate(&self) -> Result<()> {
+        let child = self.child.as_ref().context("the daemon does not run")?;
+        Ok(kill_process(Pid::from_child(child), Signal::TERM)?)
+    }
+
+    /// Kills the daemon with SIGKILL, and waits until it has ended.
+    pub fn kill(&mut self) -> Result<()> {
+        self.ended_cpu_seconds = self.cpu_seconds()?;
+        if let Some(mut child) = self.child.take() {
+            child.kill()?;
+            child.wait()?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the running command has ended. Fails if the command has failed.
+    pub async fn wait_for_exit(&mut self) -> Result<()> {
+        let exit = retry(async || {
+            // The counter disappears when the process is reaped.
+            let cpu_seconds = self.cpu_seconds()?;
+            let child = self.child.as_mut().context("no command runs")?;
+            Ok((child.try_wait()?.context("still running")?, cpu_seconds))
+        });
+        let (status, cpu_seconds) = exit.await.with_context(|| self.name.clone())?;
+        (self.child, self.ended_cpu_seconds) = (None, cpu_seconds);
+        ensure!(status.success(), "quorumd on {} has ended with {status}", self.name);
+        Ok(())
+    }
+
+    /// Waits until the daemon knows a leader and has caught up.
+    pub async fn wait_until_ready(&self) -> Result<()> {
+        let mut api = self.api();
+        let ready = retry(async || api.call("GET", "/readyz", "").await).await;
+        ready.map(drop).with_context(|| format!("{} is not ready", self.name))
+    }
+
+    /// Returns the daemon's role in Raft, such as `leader` or `learner`.
+    pub async fn role(&self) -> Result<String> {
+        Ok(self.api().json::<Status>("GET", "/v1/status", "").await?.role)
+    }
+
+    /// Returns the CPU time that this host has used, across restarts.
+    pub fn cpu_seconds(&self) -> Result<f64> {
+        let running = self.child.as_ref().map(|child| process::cpu_seconds(child.id()));
+        Ok(self.ended_cpu_seconds + running.transpose()?.unwrap_or(0.0))
+    }
+
+    /// Returns the resident memory of the daemon in megabytes.
+    pub fn resident_mb(&self) -> Result<f64> {
+        let resident = self.child.as_ref().and_then(|child| process::resident_mb(child.id()).ok());
+        resident.with_context(|| format!("the daemon of {} does not run", self.name))
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        let _ = self.kill();
+    }
+}

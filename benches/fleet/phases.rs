@@ -1,0 +1,132 @@
+//! Takes a fleet through the phases of a run.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use tokio::time::{sleep, sleep_until};
+
+use crate::figures::{Column, Figure};
+use crate::holder::TTL;
+use crate::hosts::{Fleet, VOTERS};
+use crate::meter::Meter;
+use crate::watchers::{Watchers, change_key};
+
+/// Number of learners that join or restart at the same time.
+const BATCH: usize = 10;
+/// Longer than the 10 s for which a planned restart protects a lease, so that a lease that nobody
+/// renews after the last restart runs out before the final check.
+const IDLE: Duration = Duration::from_secs(15);
+const CHANGES: usize = 40;
+const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs all phases, and adds their figures to `column`.
+pub async fn run_all(fleet: &mut Fleet, column: &mut Column) -> Result<()> {
+    let size = column.hosts;
+    fleet.add_voters().await?;
+    measure("joining", fleet, column, async |fleet| join_learners(fleet, size).await).await?;
+    measure("idle", fleet, column, idle).await?;
+    measure("changes", fleet, column, change_configuration).await?;
+    measure("leader failure", fleet, column, kill_leader).await?;
+    measure("restart of learners", fleet, column, restart_learners).await?;
+    measure("restart of voters", fleet, column, restart_voters).await?;
+    measure("idle again", fleet, column, idle).await
+}
+
+/// Runs one phase, which returns the figures that only it has.
+async fn measure(
+    name: &str,
+    fleet: &mut Fleet,
+    column: &mut Column,
+    phase: impl AsyncFnOnce(&mut Fleet) -> Result<Vec<Figure>>,
+) -> Result<()> {
+    eprintln!("{} hosts: {name}", column.hosts);
+    let meter = Meter::start(fleet)?;
+    let result = phase(fleet).await;
+    report_losses(fleet);
+    let own_figures = result.with_context(|| format!("in the phase \"{name}\""))?;
+    column.add(name, meter.stop(fleet).await?);
+    column.add(name, own_figures);
+    Ok(())
+}
+
+fn report_losses(fleet: &Fleet) {
+    let mut losses = fleet.holders.iter().filter_map(|holder| Some((&holder.lock, holder.loss()?)));
+    if let Some((host, loss)) = losses.next() {
+        eprintln!("  leases lost so far: {}; on {host} {loss}", 1 + losses.count());
+    }
+}
+
+async fn join_learners(fleet: &mut Fleet, size: usize) -> Result<Vec<Figure>> {
+    let token = fleet.join_token("learner", size - VOTERS).await?;
+    for batch in learner_batches(size) {
+        fleet.add_hosts(batch.len(), &["join", &token]).await?;
+    }
+    Ok(Vec::new())
+}
+
+async fn idle(_: &mut Fleet) -> Result<Vec<Figure>> {
+    sleep(IDLE).await;
+    Ok(Vec::new())
+}
+
+/// Writes a key on a learner, and measures from the request until the last host has the change.
+async fn change_configuration(fleet: &mut Fleet) -> Result<Vec<Figure>> {
+    let mut watchers = Watchers::open(&fleet.hosts).await?;
+    let mut times = Vec::new();
+    for _ in 0..CHANGES {
+        let sent = Instant::now();
+        change_key(&fleet.hosts[VOTERS]).await?;
+        times.push(watchers.last_arrival().await? - sent);
+        sleep_until((sent + CHANGE_INTERVAL).into()).await;
+    }
+    times.sort();
+    Ok(vec![
+        Figure::millis("time to the last host, p50", times[times.len() / 2]),
+        Figure::millis("time to the last host, worst", times[times.len() - 1]),
+    ])
+}
+
+/// Kills the leader and writes a key at once. Starts the killed daemon again as soon as the next
+/// leader has committed the write, which must be in time for the lease of its host.
+async fn kill_leader(fleet: &mut Fleet) -> Result<Vec<Figure>> {
+    let leader = fleet.leader().await?;
+    let survivors = fleet.hosts[..leader].iter().chain(&fleet.hosts[leader + 1..]);
+    let mut watchers = Watchers::open(survivors).await?;
+    let killed = Instant::now();
+    fleet.hosts[leader].kill()?;
+    change_key(&fleet.hosts[VOTERS]).await?;
+    let written = killed.elapsed();
+    fleet.hosts[leader].start_daemon()?;
+    let arrived = watchers.last_arrival().await? - killed;
+    fleet.hosts[leader].wait_until_ready().await?;
+    // A lease that is not renewed after the failure runs out within this phase.
+    sleep(TTL).await;
+    // Taking this figure leaves only the other hosts in the least time left of the phase.
+    let time_left = fleet.holders[leader].take_least_time_left();
+    Ok(vec![
+        Figure::millis("least time left on the killed host", time_left),
+        Figure::millis("time to the next write", written),
+        Figure::millis("time to the last host", arrived),
+    ])
+}
+
+async fn restart_learners(fleet: &mut Fleet) -> Result<Vec<Figure>> {
+    for batch in learner_batches(fleet.hosts.len()) {
+        fleet.restart(batch).await?;
+    }
+    Ok(Vec::new())
+}
+
+/// Restarts one voter after the other, the leader last.
+async fn restart_voters(fleet: &mut Fleet) -> Result<Vec<Figure>> {
+    let leader = fleet.leader().await?;
+    for voter in (1..=VOTERS).map(|step| (leader + step) % VOTERS) {
+        fleet.restart(voter..voter + 1).await?;
+    }
+    Ok(Vec::new())
+}
+
+fn learner_batches(size: usize) -> impl Iterator<Item = Range<usize>> {
+    (VOTERS..size).step_by(BATCH).map(move |first| first..size.min(first + BATCH))
+}
