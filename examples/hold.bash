@@ -4,6 +4,7 @@
 # QUORUMD_SOCKET names the daemon's socket. TTL is the time to live of the lease in seconds. The
 # command continues while the daemon is away for up to a third of it. It runs in the background, so
 # it gets the standard input of the script only if that is no terminal.
+# shellcheck shell=bash disable=SC2154 # `field` assigns variables by name.
 
 socket=${QUORUMD_SOCKET:-/run/quorumd/quorumd.sock}
 ttl=${TTL:-10}
@@ -11,7 +12,7 @@ ttl=${TTL:-10}
 # A tenth of TTL is the time between two renewals, and between SIGTERM and SIGKILL.
 tenth=$((ttl / 10)).$((ttl % 10)) tenth_ms=$((ttl * 100))
 curl=(curl --silent --fail-with-body --path-as-is --noproxy '*' --unix-socket "$socket")
-lease= stream= command= watcher=
+lease='' stream='' command='' watcher=''
 
 ask() { # METHOD PATH [OPTION…]
     "${curl[@]}" --max-time "$(((ttl + 2) / 3))" -X "$1" "http://quorumd/v1/$2" "${@:3}"
@@ -57,7 +58,7 @@ renew() {
 
 # Waits in the queue, and sets `token`.
 wait_for_turn() { # FIELDS
-    local line last= state code position
+    local line last='' state code position
     exec 3< <(exec "${curl[@]}" --no-buffer "http://quorumd/v1/$path" \
         -H 'Accept: application/x-ndjson' -d "{\"lease\": \"$lease\", $1}")
     stream=$!
@@ -89,7 +90,7 @@ let_go() {
         kill -KILL -- "-$command"
     fi
     [ -z "$lease" ] || ask DELETE "leases/$lease" >/dev/null
-    lease= stream= command=
+    lease='' stream='' command=''
 } 2>/dev/null
 
 # Renews the lease in a process of its own, which continues if the script is stopped or killed.
@@ -106,7 +107,7 @@ watch() {
 run() { # COMMAND…
     # The place belongs to the lease, so the stream is no longer needed.
     kill "$stream" 2>/dev/null
-    stream= until=0
+    stream='' until=0
     local attempts=5
     until renew; do
         ((--attempts)) || { echo "the lease could not be renewed" >&2 && return 5; }

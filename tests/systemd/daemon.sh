@@ -20,7 +20,7 @@ make_lease() {
 has_lease() { inside "$1" quorumctl lease get "$2"; }
 
 restarts() {
-    local lease bound= holder
+    local lease bound='' holder
     lease=$(make_lease web1 '{"ttl":"20s"}')
     inside web1 systemd-run --quiet --unit=bound-one sleep 600
     holder=$(property web1 bound-one.service MainPID)

@@ -12,6 +12,7 @@ PACKAGES+=,nginx,postgresql,patroni,python3-etcd,etcd-server,vip-manager,keepali
 # What an administrator runs beside quorumd.
 PACKAGES+=,needrestart,network-manager
 # The Debian release of the machines.
+# shellcheck source=/dev/null
 SUITE=${SUITE:-$(. /etc/os-release && echo "$VERSION_CODENAME")}
 TREE=${QUORUMD_TREE:-/var/tmp/quorumd-tree-$SUITE-$(cksum <<<$PACKAGES | cut -d ' ' -f 1)}
 NET=10.78.0

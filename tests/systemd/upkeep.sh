@@ -116,20 +116,20 @@ standby_package() {
     for unit in quorumd-{elect,lock,service}@nginx; do
         case $unit in
         *lock*)
-            put_file nginx.service.d/lock.conf '[Unit]' {BindsTo,After}=$unit.service
-            on_all systemctl add-wants --quiet $unit.service nginx.service
+            put_file nginx.service.d/lock.conf '[Unit]' {BindsTo,After}="$unit".service
+            on_all systemctl add-wants --quiet "$unit".service nginx.service
             ;;
         *service*) service_file nginx 'units: [nginx]' ;;
         esac
-        inside web2 systemctl enable --quiet --now $unit
+        inside web2 systemctl enable --quiet --now "$unit"
         until_so 20 "web2 runs nginx" active web2 nginx
-        inside web1 systemctl enable --quiet --now $unit
+        inside web1 systemctl enable --quiet --now "$unit"
         exits 0 inside web1 dpkg-reconfigure --frontend=noninteractive nginx-common nginx
         [[ $unit == *service* ]] || refused web1 start proxied
         is web2 "holders nginx"
-        MACHINES="web1 web2" on_all systemctl disable --quiet --now $unit
+        MACHINES="web1 web2" on_all systemctl disable --quiet --now "$unit"
         until_so 20 "nginx has stopped" is "" "holders nginx"
-        on_all rm -rf /etc/systemd/system/{nginx.service.d,$unit.service.wants} /etc/quorumd/services/nginx.yaml
+        on_all rm -rf /etc/systemd/system/{nginx.service.d,"$unit".service.wants} /etc/quorumd/services/nginx.yaml
         on_all systemctl daemon-reload
         shown "under $unit, the package of nginx is configured on a standby, and starts nothing"
     done
@@ -177,8 +177,8 @@ generated_units() {
     until_so 20 "web1 has the lock" active web1 quorumd-lock@pod
     inside web3 systemctl enable --quiet --now quorumd-lock@pod
     for unit in pod-{after,requires,both}; do
-        skipped web3 start $unit
-        inside web1 systemctl start $unit
+        skipped web3 start "$unit"
+        inside web1 systemctl start "$unit"
         is web1 "holders $unit"
     done
     shut_down web3
@@ -335,6 +335,7 @@ networkd() {
     lone_address 'ttl: 5m'
     for command in 'systemctl restart systemd-networkd' 'networkctl reconfigure eth0' \
         "ip address del $VIP/32 dev eth0"; do
+        # shellcheck disable=SC2086 # The command has several words.
         inside web3 $command
         until_so 20 "networkd has configured eth0" prints 'eth0.*configured' inside web3 networkctl list
         until_so 3 "the address is back after $command" is web3 owners
