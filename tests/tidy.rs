@@ -1,5 +1,5 @@
-//! Checks the rules of this repository: which folder may import which, what files look like, and
-//! which names and words are forbidden where.
+//! Checks the rules of this repository: which folder may import which, what files look like,
+//! which names and words are forbidden where, and that links lead somewhere.
 //!
 //! A rule that a person would have to remember is a test here. Each test reports all violations at
 //! once, with file, line and what to do. `cargo test --test tidy` takes less than a second. The
@@ -7,6 +7,8 @@
 
 #[path = "tidy/layers.rs"]
 mod layers;
+#[path = "tidy/links.rs"]
+mod links;
 #[path = "tidy/mutations.rs"]
 mod mutations;
 #[path = "tidy/package.rs"]
@@ -77,6 +79,21 @@ fn rust_sources(root: &Path, folders: &[&str]) -> Vec<Source> {
     sources.into_iter().map(known).collect()
 }
 
+/// Returns the files of the repository that can contain links, or be the target of one.
+fn linked_files(root: &Path) -> links::Files {
+    let top = std::fs::read_dir(root).expect("the repository can be listed");
+    let top = top.flatten().filter(|entry| entry.path().is_file());
+    let mut paths: Vec<String> = top.flat_map(|entry| entry.file_name().into_string()).collect();
+    let folders = ".ci .github benches clients docs examples packaging src systemd tests";
+    paths.extend(folders.split(' ').flat_map(|folder| files(root, folder, &[""])));
+    let text = |path: &str| match path {
+        // The tests in this file contain broken links.
+        "tests/tidy/links.rs" => String::new(),
+        _ => std::fs::read_to_string(root.join(path)).unwrap_or_default(),
+    };
+    paths.iter().map(|path| (path.clone(), text(path))).collect()
+}
+
 #[track_caller]
 fn report(mut violations: Vec<Violation>) {
     violations.sort();
@@ -141,4 +158,14 @@ fn every_example_is_in_the_list() {
     let root = root();
     let examples = files(&root, "examples", &[".rs", ".sh", ".yaml"]);
     report(package::check_examples(&examples, &read(&root, "examples/README.md")));
+}
+
+#[test]
+fn links_lead_to_a_file_and_a_heading() {
+    report(links::check(&linked_files(&root())));
+}
+
+#[test]
+fn every_page_is_in_the_table_of_contents() {
+    report(links::check_summary(&linked_files(&root())));
 }
