@@ -2,9 +2,8 @@
 //! clients do.
 
 use std::fs;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -20,42 +19,23 @@ use crate::messages::{
     StatusResponse, UnlockRequest, UnlockResponse, WatchRequest, WatchResponse,
 };
 use crate::quorumd::Quorumd;
-use crate::service::{Cluster, Session};
+use crate::servers::{Servers, free_ports};
+use crate::service::{Cluster, Session, node_directory, node_name};
 
 /// A cluster of three etcd processes.
 pub struct Etcd {
-    program: PathBuf,
-    directory: PathBuf,
-    /// The port of each node for clients, then the port of each node for its peers.
-    ports: [[u16; 3]; 2],
-    children: Vec<Child>,
+    /// The port of each node for clients.
+    ports: [u16; 3],
+    servers: Servers,
 }
 
 impl Etcd {
     /// Starts a cluster in an empty directory.
     pub fn start(program: &Path, directory: &Path) -> Result<Self> {
         certificates(directory)?;
-        // The listeners stay open until all ports are chosen, so that the ports differ.
-        let mut listeners = Vec::new();
-        let mut ports = [[0; 3]; 2];
-        for port in ports.as_flattened_mut() {
-            let listener = TcpListener::bind("127.0.0.1:0")?;
-            *port = listener.local_addr()?.port();
-            listeners.push(listener);
-        }
-        drop(listeners);
-        let (program, directory) = (program.to_owned(), directory.to_owned());
-        let mut cluster = Self { program, directory, ports, children: Vec::new() };
-        cluster.restart()?;
-        Ok(cluster)
-    }
-
-    fn stop(&mut self) -> Result<()> {
-        for mut child in self.children.drain(..) {
-            child.kill()?;
-            child.wait()?;
-        }
-        Ok(())
+        let ports = free_ports()?;
+        let commands = [0, 1, 2].map(|node| command(program, directory, node, &ports));
+        Ok(Self { ports: ports[0], servers: Servers::start(commands, directory)? })
     }
 }
 
@@ -63,51 +43,37 @@ impl Cluster for Etcd {
     type Session = Client;
 
     async fn session(&self, node: usize) -> Result<Client> {
-        let channel = Channel::connect(self.ports[0][node]).await?;
+        let channel = Channel::connect(self.ports[node]).await?;
         Ok(Client { channel, keepalives: None, events: None })
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
-        Ok(self.children.iter().map(Child::id).collect())
+        Ok(self.servers.pids())
     }
 
     fn restart(&mut self) -> Result<()> {
-        self.stop()?;
-        for node in 0..3 {
-            self.children.push(spawn(&self.program, &self.directory, node, &self.ports)?);
-        }
-        Ok(())
+        self.servers.restart()
     }
 }
 
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.stop();
-    }
-}
-
-fn spawn(
+fn command(
     program: &Path,
     directory: &Path,
     number: usize,
     [clients, peers]: &[[u16; 3]; 2],
-) -> Result<Child> {
-    let name = |number: usize| format!("n{}", number + 1);
+) -> Command {
     let client = format!("http://127.0.0.1:{}", clients[number]);
     let peer = format!("https://127.0.0.1:{}", peers[number]);
     let cluster: Vec<String> = peers
         .iter()
         .enumerate()
-        .map(|(number, port)| format!("{}=https://127.0.0.1:{port}", name(number)))
+        .map(|(number, port)| format!("{}=https://127.0.0.1:{port}", node_name(number)))
         .collect();
-    let log = fs::File::options()
-        .create(true)
-        .append(true)
-        .open(directory.join(format!("{}.log", name(number))))?;
-    Command::new(program)
+    let mut command = Command::new(program);
+    command
         .arg("--data-dir")
-        .arg(directory.join(name(number)))
-        .args(["--name", &name(number), "--log-level", "error"])
+        .arg(node_directory(directory, number))
+        .args(["--name", &node_name(number), "--log-level", "error"])
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
         .args(["--initial-cluster", &cluster.join(","), "--initial-cluster-token", "bench"])
@@ -117,14 +83,11 @@ fn spawn(
         .arg("--peer-cert-file")
         .arg(directory.join("peer.pem"))
         .arg("--peer-key-file")
-        .arg(directory.join("peer.key"))
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn()
-        .with_context(|| format!("cannot start {}", program.display()))
+        .arg(directory.join("peer.key"));
+    command
 }
 
-/// Creates a certificate authority, and one certificate for 127.0.0.1 that all three members use.
+/// Creates a CA, and one certificate for 127.0.0.1 that all three members use.
 fn certificates(directory: &Path) -> Result<()> {
     let authority_key = KeyPair::generate()?;
     let mut authority = CertificateParams::new(Vec::new())?;
@@ -141,8 +104,15 @@ fn certificates(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A cluster of quorumd, used through its ports with the API of etcd.
-pub struct EtcdPorts(pub Quorumd);
+/// A cluster of quorumd, used through its etcd-compatible API.
+pub struct EtcdPorts(Quorumd);
+
+impl EtcdPorts {
+    /// Starts a cluster in an empty directory.
+    pub fn start(program: &Path, directory: &Path) -> Result<Self> {
+        Quorumd::start(program, directory).map(Self)
+    }
+}
 
 impl Cluster for EtcdPorts {
     type Session = Client;

@@ -1,24 +1,21 @@
-//! Draws the results of quorumd and etcd side by side, as an SVG.
+//! Draws the results of quorumd and its peers side by side, as an SVG.
 
 use std::fmt::Write;
 
 use crate::report::number;
+use crate::results::Results;
+use crate::rows::{Better, Row};
+use crate::system::System;
 
-/// One pair of bars.
-pub struct Bars {
-    pub name: &'static str,
-    pub unit: &'static str,
-    pub etcd: f64,
-    pub quorumd: f64,
-    /// The physical limit, which a line shows. NaN if there is none.
-    pub limit: f64,
-}
+/// The systems that have a bar, from the top, with their classes in [`STYLE`].
+const SYSTEMS: [(System, &str); 3] =
+    [(System::Quorumd, "quorumd"), (System::Etcd, "etcd"), (System::ZooKeeper, "zookeeper")];
 
 const WIDTH: f64 = 820.0;
 const MARGIN: f64 = 24.0;
 /// Distance of the bars from the left side.
 const BARS: f64 = 380.0;
-/// Length of the longer bar of a pair.
+/// Length of the longest bar of a row.
 const BAR: f64 = 330.0;
 
 /// The picture has its own background, so that it can be read on any page. It is dark if the
@@ -26,41 +23,30 @@ const BAR: f64 = 330.0;
 const STYLE: &str = "\
 svg { font: 14px system-ui, sans-serif }
 .page { fill: #ffffff } .text { fill: #1f2328 } .faint { fill: #59636e; font-size: 12px }
-.quorumd { fill: #1f77d0 } .etcd { fill: #aab2bb } .limit { fill: #d1570b }
+.quorumd { fill: #1f77d0 } .etcd { fill: #b9c0c8 } .zookeeper { fill: #6b7580 }
+.limit { fill: #d1570b }
 @media (prefers-color-scheme: dark) {
   .page { fill: #151b23 } .text { fill: #f0f6fc } .faint { fill: #9198a1 }
-  .quorumd { fill: #4c9cf0 } .etcd { fill: #656c76 } .limit { fill: #f0883e }
+  .quorumd { fill: #4c9cf0 } .etcd { fill: #565e68 } .zookeeper { fill: #a3abb5 }
+  .limit { fill: #f0883e }
 }
 ";
 
-/// Returns the picture. The first group has values of which more is better, the second of which
-/// less is better.
-pub fn draw(groups: [&[Bars]; 2]) -> String {
+/// Returns the picture, with a warning below the bars if there is one.
+pub fn draw(rows: &[Row], results: &Results, warning: Option<&str>) -> String {
     let (mut text, mut y) = (String::new(), 36.0);
-    let mut legend = MARGIN;
-    for (class, name) in [("quorumd", "quorumd"), ("etcd", "etcd"), ("limit", "physical limit")] {
-        let width = if class == "limit" { 3.0 } else { 12.0 };
-        rectangle(&mut text, class, [legend, y - 11.0, width, 12.0]);
-        write(&mut text, "text", legend + width + 6.0, y, name);
-        legend += 100.0;
-    }
-    for (bars, title) in groups.iter().zip(["Longer is better", "Shorter is better"]) {
+    legend(&mut text, y);
+    let titles = [(Better::Higher, "Longer is better"), (Better::Lower, "Shorter is better")];
+    for (better, title) in titles {
         y += 40.0;
         write(&mut text, "faint", BARS, y, title);
-        for Bars { name, unit, etcd, quorumd, limit } in *bars {
-            y += 14.0;
-            write(&mut text, "text", MARGIN, y + 17.0, name);
-            let scale = BAR / etcd.max(*quorumd);
-            for (class, value) in [("quorumd", *quorumd), ("etcd", *etcd)] {
-                rectangle(&mut text, class, [BARS, y, value * scale, 12.0]);
-                let label = format!("{} {unit}", number(value));
-                write(&mut text, "faint", BARS + value * scale + 6.0, y + 11.0, &label);
-                y += 13.0;
-            }
-            if !limit.is_nan() {
-                rectangle(&mut text, "limit", [BARS + limit * scale, y - 28.0, 3.0, 29.0]);
-            }
+        for row in rows.iter().filter(|row| row.drawn && row.figure.better() == better) {
+            y = bars(&mut text, row, results, y + 14.0);
         }
+    }
+    if let Some(warning) = warning {
+        y += 32.0;
+        write(&mut text, "limit", MARGIN, y, warning);
     }
     let height = y + MARGIN;
     format!(
@@ -68,6 +54,35 @@ pub fn draw(groups: [&[Bars]; 2]) -> String {
          <style>\n{STYLE}</style>\n\
          <rect class=\"page\" width=\"{WIDTH}\" height=\"{height}\" rx=\"8\"/>\n{text}</svg>\n"
     )
+}
+
+fn legend(text: &mut String, y: f64) {
+    let systems = SYSTEMS.map(|(system, class)| (system.name(), class, 12.0));
+    let mut x = MARGIN;
+    for (name, class, width) in systems.into_iter().chain([("physical limit", "limit", 3.0)]) {
+        rectangle(text, class, [x, y - 11.0, width, 12.0]);
+        write(text, "text", x + width + 6.0, y, name);
+        x += 120.0;
+    }
+}
+
+/// Draws the medians of one row from `top` down, and returns the lower edge of the last bar.
+fn bars(text: &mut String, row: &Row, results: &Results, top: f64) -> f64 {
+    let medians = SYSTEMS.map(|(system, class)| (class, results.of(system, row).median()));
+    let scale = BAR / medians.iter().fold(0.0, |longest, (_, value)| value.max(longest));
+    let mut y = top;
+    for (class, value) in medians.into_iter().filter(|(_, value)| !value.is_nan()) {
+        rectangle(text, class, [BARS, y, value * scale, 12.0]);
+        let label = format!("{} {}", number(value), row.figure.unit());
+        write(text, "faint", BARS + value * scale + 6.0, y + 11.0, &label);
+        y += 13.0;
+    }
+    write(text, "text", MARGIN, (top + y) / 2.0 + 4.0, &row.name);
+    let limit = results.limit(row).median();
+    if !limit.is_nan() {
+        rectangle(text, "limit", [BARS + limit * scale, top - 2.0, 3.0, y - top + 3.0]);
+    }
+    y
 }
 
 fn rectangle(text: &mut String, class: &str, [x, y, width, height]: [f64; 4]) {

@@ -8,13 +8,12 @@ use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
 use crate::http1::Http;
-use crate::service::{Cluster, Session};
+use crate::service::{Cluster, Session, node_directory};
 
 /// A cluster of quorumd processes that this program started.
 pub struct Quorumd {
     program: PathBuf,
     directory: PathBuf,
-    learners: usize,
     /// The process `quorumd dev`, which starts and stops the nodes.
     dev: Child,
 }
@@ -49,9 +48,9 @@ struct Granted {
 
 impl Quorumd {
     /// Starts a cluster in an empty directory.
-    pub fn start(program: &Path, directory: &Path, learners: usize) -> Result<Self> {
-        let dev = start_dev(program, directory, learners)?;
-        Ok(Self { program: program.to_owned(), directory: directory.to_owned(), learners, dev })
+    pub fn start(program: &Path, directory: &Path) -> Result<Self> {
+        let dev = start_dev(program, directory)?;
+        Ok(Self { program: program.to_owned(), directory: directory.to_owned(), dev })
     }
 
     /// Returns the port of a node with the API of etcd.
@@ -74,9 +73,9 @@ impl Quorumd {
     }
 }
 
-fn start_dev(program: &Path, directory: &Path, learners: usize) -> Result<Child> {
+fn start_dev(program: &Path, directory: &Path) -> Result<Child> {
     Command::new(program)
-        .args(["dev", "--voters", "3", "--learners", &learners.to_string(), "--dir"])
+        .args(["dev", "--voters", "3", "--dir"])
         .arg(directory)
         .stdout(Stdio::null())
         .spawn()
@@ -87,7 +86,7 @@ impl Cluster for Quorumd {
     type Session = Client;
 
     async fn session(&self, node: usize) -> Result<Client> {
-        let socket = self.directory.join(format!("n{}/quorumd.sock", node + 1));
+        let socket = node_directory(&self.directory, node).join("quorumd.sock");
         Ok(Client { http: Http::connect(&socket).await? })
     }
 
@@ -97,7 +96,7 @@ impl Cluster for Quorumd {
 
     fn restart(&mut self) -> Result<()> {
         self.stop()?;
-        self.dev = start_dev(&self.program, &self.directory, self.learners)?;
+        self.dev = start_dev(&self.program, &self.directory)?;
         Ok(())
     }
 }
@@ -131,17 +130,21 @@ impl Session for Client {
         expect(status, &[200], body)
     }
 
+    /// Forgetting a prefix also compacts the history of all keys up to the current revision.
+    async fn purge(&mut self, prefix: &str) -> Result<()> {
+        for resource in ["kv", "log"] {
+            let target = format!("/v1/{resource}?prefix={prefix}");
+            let (status, body) = self.http.call("DELETE", &target, b"").await?;
+            expect(status, &[200], body)?;
+        }
+        Ok(())
+    }
+
     async fn grant(&mut self, ttl: Duration) -> Result<String> {
         let body = format!(r#"{{"ttl":"{}s","bind":"none"}}"#, ttl.as_secs());
         let (status, body) = self.http.call("POST", "/v1/leases", body.as_bytes()).await?;
         expect(status, &[201], body)?;
         Ok(serde_json::from_slice::<Granted>(body)?.lease)
-    }
-
-    async fn bind(&mut self, ttl: Duration) -> Result<()> {
-        let body = format!(r#"{{"ttl":"{}s","bind":"connection"}}"#, ttl.as_secs());
-        let head = self.http.begin("POST", "/v1/leases", body.as_bytes()).await?;
-        expect(head.status, &[200, 201], b"a lease")
     }
 
     async fn keepalive(&mut self, lease: &str) -> Result<()> {

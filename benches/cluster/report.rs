@@ -26,6 +26,7 @@ pub fn number(value: f64) -> String {
     }
     let whole = value.round() as i64;
     match value.abs() {
+        1_000_000.0.. => format!("{},{:03}", number((whole / 1_000) as f64), whole % 1_000),
         1_000.0.. => format!("{},{:03}", whole / 1_000, whole % 1_000),
         100.0.. => whole.to_string(),
         10.0.. => format!("{value:.1}"),

@@ -14,23 +14,19 @@ use crate::process::{cpu_seconds, disk_bytes, kill, resident_mb};
 use crate::service::{Cluster, Session};
 
 /// The value that is written to each key.
-const VALUE: [u8; 256] = [b'v'; 256];
+pub const VALUE: [u8; 256] = [b'v'; 256];
 /// The key that is watched.
 const WATCHED: &str = "bench-watched";
 /// Number of keys that the clients of a load write to.
 const KEYS: usize = 10_000;
-/// Number of keys of a full store.
-const KEYS_FULL: usize = 100_000;
-/// Number of clients that fill a store.
-const WRITERS: usize = 256;
 /// Time before each measurement, in which connections, caches and batches become steady.
 const WARM_UP: Duration = Duration::from_millis(500);
 /// Pause between two looks at a cluster that starts.
 const READY_PAUSE: Duration = Duration::from_millis(20);
-/// Pause after a lone write, in which it also reaches a hundred learners on the same machine.
-const LONE_PAUSE: Duration = Duration::from_millis(100);
+/// Duration of the scenarios without clients.
+pub const IDLE_TIME: Duration = Duration::from_secs(1);
 /// Time to live of leases that are not kept alive. It is longer than any benchmark.
-const LEASE_TTL: Duration = Duration::from_secs(3_600);
+pub const LEASE_TTL: Duration = Duration::from_secs(3_600);
 /// Number of leases that are kept alive, and the number of clients that do it.
 const LEASES: usize = 5_000;
 const KEEPERS: usize = 30;
@@ -42,46 +38,41 @@ const KEEPALIVE_PAUSE: Duration = Duration::from_millis(20);
 const READY_MAX: Duration = Duration::from_secs(300);
 
 /// The work that a cluster does while it is measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+///
+/// Scenarios share one cluster and run in the order of this enum: the first needs an unused
+/// cluster, and the last leaves only two nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scenario {
-    /// 100,000 keys are written twice before the measurement. At the end, all nodes are killed and
-    /// started again.
-    FullStore,
     /// No client is connected.
     Idle,
-    /// Clients renew 5,000 leases, with 1,500 keepalives per second.
-    Keepalives,
-    /// No client is connected. At the end, the leader is killed.
-    LeaderKilled,
     /// This number of clients repeat an operation, each with its own connection.
     Load(Work, usize, Place),
     /// This number of clients wait for one lock. Each releases it as soon as it holds it.
     OneLock(usize),
-    /// Each node keeps a lease of three seconds alive.
-    ShortLeases,
     /// This number of clients watch one key, and another client writes it.
     Watch(usize, Place),
+    /// Clients renew 5,000 leases, with 1,500 keepalives per second.
+    Keepalives,
+    /// No client is connected. At the end, the leader is killed.
+    LeaderKilled,
 }
 
 /// An operation that clients repeat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Work {
+    /// Writes a key.
+    Put,
     /// Reads a key.
     Get,
     /// Acquires and releases a lock that no other client uses. Only the acquisition is timed.
     Lock,
-    /// Writes a key and pauses, so that the next write meets an idle cluster.
-    LonePut,
-    /// Writes a key.
-    Put,
 }
 
 /// The nodes that clients connect to, in turn.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
-    Follower,
     Leader,
-    Learners,
+    Follower,
     Voters,
 }
 
@@ -91,14 +82,12 @@ pub struct Measured {
     pub times: Vec<f64>,
     /// Duration of the measurement in seconds.
     pub seconds: f64,
-    /// Processor time that each node used, in seconds.
-    pub cpu_seconds: Vec<f64>,
-    /// Resident memory of each node at the end, in megabytes.
-    pub resident_mb: Vec<f64>,
+    /// Processor time that all nodes used, in seconds.
+    pub cpu_seconds: f64,
+    /// Resident memory of a node at the end, on average, in megabytes.
+    pub resident_mb: f64,
     /// Bytes that were written to the disk.
     pub disk_bytes: f64,
-    /// The position of the leader.
-    pub leader: usize,
 }
 
 type Times = Rc<RefCell<Vec<Duration>>>;
@@ -118,6 +107,25 @@ pub async fn wait_until_ready<C: Cluster>(cluster: &C) -> Result<()> {
     Ok(())
 }
 
+/// Runs puts, gets, locks and watches for `time` in all, and discards the results.
+pub async fn warm_up<C: Cluster>(cluster: &mut C, directory: &Path, time: Duration) -> Result<()> {
+    let tenths = [
+        (Scenario::Load(Work::Lock, 32, Place::Voters), 2),
+        (Scenario::Watch(32, Place::Voters), 1),
+        (Scenario::Load(Work::Get, 64, Place::Voters), 2),
+        (Scenario::Load(Work::Put, 64, Place::Voters), 5),
+    ];
+    for (scenario, tenths) in tenths {
+        scenario.run(cluster, directory, time * tenths / 10).await?;
+    }
+    Ok(())
+}
+
+/// Returns the resident memory of a node, on average, in megabytes.
+pub fn memory_per_node<C: Cluster>(cluster: &C) -> Result<f64> {
+    Ok(cluster.pids()?.into_iter().map(resident_mb).sum::<Result<f64>>()? / 3.0)
+}
+
 impl Scenario {
     /// Runs the scenario and measures the cluster for `time`. `directory` is on the disk of the
     /// cluster.
@@ -127,6 +135,7 @@ impl Scenario {
         directory: &Path,
         time: Duration,
     ) -> Result<Measured> {
+        let time = if matches!(self, Self::Idle | Self::LeaderKilled) { IDLE_TIME } else { time };
         let leader = leader(cluster).await?;
         let times = Times::default();
         let mut clients = self.start(cluster, leader, &times).await?;
@@ -134,7 +143,7 @@ impl Scenario {
         times.borrow_mut().clear();
 
         let pids = cluster.pids()?;
-        let cpu = || pids.iter().map(|pid| cpu_seconds(*pid)).collect::<Result<Vec<_>>>();
+        let cpu = || pids.iter().map(|pid| cpu_seconds(*pid)).sum::<Result<f64>>();
         let (begin, cpu_before, disk_before) = (Instant::now(), cpu()?, disk_bytes(directory)?);
         tokio::select! {
             () = sleep(time) => {}
@@ -142,29 +151,18 @@ impl Scenario {
         }
         let mut times = times.take();
         let seconds = begin.elapsed().as_secs_f64();
-        let cpu_after = cpu()?.into_iter().zip(cpu_before);
-        let cpu_seconds = cpu_after.map(|(after, before)| after - before).collect();
+        let cpu_seconds = cpu()? - cpu_before;
         let disk_bytes = disk_bytes(directory)? - disk_before;
-        let resident_mb = pids.iter().map(|pid| resident_mb(*pid)).collect::<Result<_>>()?;
+        let resident_mb = memory_per_node(cluster)?;
         drop(clients);
 
         if self == Self::LeaderKilled {
             kill(pids[leader])?;
             times = vec![first_write(cluster, &[(leader + 1) % 3, (leader + 2) % 3]).await?];
-        } else if self == Self::FullStore {
-            pids.iter().try_for_each(|pid| kill(*pid))?;
-            cluster.restart()?;
-            times = vec![first_write(cluster, &[0, 1, 2]).await?];
         }
         times.sort_unstable();
-        Ok(Measured {
-            times: times.iter().map(|time| time.as_secs_f64() * 1e3).collect(),
-            seconds,
-            cpu_seconds,
-            resident_mb,
-            disk_bytes,
-            leader,
-        })
+        let times = times.iter().map(|time| time.as_secs_f64() * 1e3).collect();
+        Ok(Measured { times, seconds, cpu_seconds, resident_mb, disk_bytes })
     }
 
     /// Starts the clients. They run until the returned set is dropped.
@@ -177,7 +175,6 @@ impl Scenario {
         let mut clients = JoinSet::new();
         match self {
             Self::Idle | Self::LeaderKilled => {}
-            Self::FullStore => fill(cluster).await?,
             Self::Keepalives => {
                 for (session, leases) in grant_leases(cluster).await? {
                     clients.spawn_local(keep_alive(session, leases));
@@ -197,29 +194,21 @@ impl Scenario {
                     clients.spawn_local(pass_on(session, released.clone(), times.clone()));
                 }
             }
-            Self::ShortLeases => {
-                for node in 0..cluster.pids()?.len() {
-                    let mut session = cluster.session(node).await?;
-                    session.bind(Duration::from_secs(3)).await?;
-                    // No event comes, but the client fails if its lease ends.
-                    clients.spawn_local(async move { session.event().await });
-                }
-            }
             Self::Watch(watchers, place) => {
+                // A single watcher is at one follower and the writer at the other, which is the
+                // longest path.
+                let mut writer = cluster.session((leader + 2) % 3).await?;
+                writer.put(WATCHED, &VALUE).await?;
                 let delivered = Rc::new(Semaphore::new(0));
                 for watcher in 0..watchers {
                     let mut session = cluster.session(place.node(leader, watcher)).await?;
+                    // The node must have the key before the watch begins.
+                    session.get(WATCHED).await?;
                     session.watch(WATCHED).await?;
                     clients.spawn_local(count_events(session, delivered.clone()));
                 }
-                if watchers == 0 {
-                    return Ok(clients);
-                }
-                // A single watcher is at one follower and the writer at the other, which is the
-                // longest path.
-                let session = cluster.session((leader + 2) % 3).await?;
                 let count = u32::try_from(watchers)?;
-                clients.spawn_local(write_watched(session, delivered, count, times.clone()));
+                clients.spawn_local(write_watched(writer, delivered, count, times.clone()));
             }
         }
         Ok(clients)
@@ -232,7 +221,6 @@ impl Place {
         match self {
             Self::Follower => (leader + 1) % 3,
             Self::Leader => leader,
-            Self::Learners => 3 + client,
             Self::Voters => client % 3,
         }
     }
@@ -248,7 +236,7 @@ async fn leader<C: Cluster>(cluster: &C) -> Result<usize> {
 }
 
 /// Returns the time until one of these nodes has acknowledged a write.
-async fn first_write<C: Cluster>(cluster: &C, nodes: &[usize]) -> Result<Duration> {
+pub async fn first_write<C: Cluster>(cluster: &C, nodes: &[usize]) -> Result<Duration> {
     let begin = Instant::now();
     let mut ticks = interval(Duration::from_millis(5));
     // Each attempt has its own connection, so that one that hangs does not delay the others.
@@ -256,6 +244,7 @@ async fn first_write<C: Cluster>(cluster: &C, nodes: &[usize]) -> Result<Duratio
     let mut nodes = nodes.iter().cycle();
     while begin.elapsed() < READY_MAX {
         tokio::select! {
+            biased;
             Some(Ok(Ok(()))) = attempts.join_next() => return Ok(begin.elapsed()),
             _ = ticks.tick() => {
                 let node = *nodes.next().context("no node to write to")?;
@@ -266,21 +255,6 @@ async fn first_write<C: Cluster>(cluster: &C, nodes: &[usize]) -> Result<Duratio
         }
     }
     bail!("no write was acknowledged within {READY_MAX:?}")
-}
-
-/// Writes each key of a full store twice.
-async fn fill<C: Cluster>(cluster: &C) -> Result<()> {
-    let mut writers = JoinSet::new();
-    for writer in 0..WRITERS {
-        let mut session = cluster.session(writer % 3).await?;
-        writers.spawn_local(async move {
-            for number in (writer..2 * KEYS_FULL).step_by(WRITERS) {
-                session.put(&format!("bench/{:06}", number % KEYS_FULL), &VALUE).await?;
-            }
-            anyhow::Ok(())
-        });
-    }
-    writers.join_all().await.into_iter().collect()
 }
 
 async fn repeat<S: Session>(
@@ -307,15 +281,12 @@ async fn repeat<S: Session>(
                 session.unlock(&own, &held).await?;
                 took
             }
-            Work::LonePut | Work::Put => {
+            Work::Put => {
                 session.put(&key, &VALUE).await?;
                 sent.elapsed()
             }
         };
         times.borrow_mut().push(took);
-        if work == Work::LonePut {
-            sleep(LONE_PAUSE).await;
-        }
     }
     Ok(())
 }

@@ -1,13 +1,13 @@
-//! Defines what the benchmark needs from a cluster, so that quorumd and etcd are measured by the
-//! same code.
+//! Defines what the benchmark needs from a cluster, so that the same code measures all systems.
 //!
-//! `quorumd.rs` and `etcd.rs` implement these traits.
+//! `quorumd.rs`, `etcd.rs` and `zookeeper.rs` implement these traits.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-/// A running cluster. Its first three nodes are voters. All processes end when it is dropped.
+/// A running cluster of three nodes. All processes end when it is dropped.
 pub trait Cluster {
     /// A client with its own connection.
     type Session: Session + 'static;
@@ -28,20 +28,30 @@ pub trait Session {
     async fn put(&mut self, key: &str, value: &[u8]) -> Result<()>;
     /// Reads a key, linearizably. Fails if the key does not exist.
     async fn get(&mut self, key: &str) -> Result<()>;
+    /// Deletes all keys with a prefix, together with their history.
+    async fn purge(&mut self, _prefix: &str) -> Result<()> {
+        bail!("only the client of quorumd can purge keys")
+    }
     /// Creates a lease.
     async fn grant(&mut self, ttl: Duration) -> Result<String>;
-    /// Creates a lease that the node keeps alive for as long as this connection is open.
-    async fn bind(&mut self, _ttl: Duration) -> Result<()> {
-        bail!("this system leaves keepalives to its clients")
-    }
     /// Renews a lease.
     async fn keepalive(&mut self, lease: &str) -> Result<()>;
     /// Waits for a lock and returns what is needed to release it.
     async fn lock(&mut self, name: &str, lease: &str) -> Result<String>;
     /// Releases a lock.
     async fn unlock(&mut self, name: &str, held: &str) -> Result<()>;
-    /// Watches one key on this connection. Returns when the watch is active.
+    /// Watches an existing key on this connection. Returns when the watch is active.
     async fn watch(&mut self, key: &str) -> Result<()>;
-    /// Waits until the watch reports a change.
+    /// Waits until the watched key has changed and the client has the new value.
     async fn event(&mut self) -> Result<()>;
+}
+
+/// Returns the name of a node, which is the same in all systems.
+pub fn node_name(node: usize) -> String {
+    format!("n{}", node + 1)
+}
+
+/// Returns the directory with the files of a node, inside the directory of its cluster.
+pub fn node_directory(cluster: &Path, node: usize) -> PathBuf {
+    cluster.join(node_name(node))
 }

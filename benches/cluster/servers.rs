@@ -1,0 +1,72 @@
+//! Starts, restarts and kills the three server processes of etcd or ZooKeeper.
+
+use std::fs::File;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context, Result};
+
+use crate::service::node_name;
+
+/// Three running servers, which are killed when this value is dropped.
+pub struct Servers {
+    commands: [Command; 3],
+    children: Vec<Child>,
+}
+
+impl Servers {
+    /// Starts the servers. Each writes its errors to a file in `directory`.
+    pub fn start(mut commands: [Command; 3], directory: &Path) -> Result<Self> {
+        for (node, command) in commands.iter_mut().enumerate() {
+            let log = File::create(directory.join(format!("{}.log", node_name(node))))?;
+            command.stdout(Stdio::null()).stderr(log);
+        }
+        let mut servers = Self { commands, children: Vec::new() };
+        servers.restart()?;
+        Ok(servers)
+    }
+
+    /// Returns the process ids, in the order of the nodes.
+    pub fn pids(&self) -> Vec<u32> {
+        self.children.iter().map(Child::id).collect()
+    }
+
+    /// Kills the servers that still run, and starts all three.
+    pub fn restart(&mut self) -> Result<()> {
+        self.stop()?;
+        for command in &mut self.commands {
+            let child = command.spawn();
+            let program = command.get_program().display();
+            self.children.push(child.with_context(|| format!("cannot start {program}"))?);
+        }
+        Ok(())
+    }
+
+    fn stop(&mut self) -> Result<()> {
+        for mut child in self.children.drain(..) {
+            child.kill()?;
+            child.wait()?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Servers {
+    fn drop(&mut self) {
+        let _ = self.stop();
+    }
+}
+
+/// Returns `N` groups of unused loopback ports. Each group has one port for each server.
+pub fn free_ports<const N: usize>() -> Result<[[u16; 3]; N]> {
+    // The listeners stay open until all ports are chosen, so that the ports differ.
+    let mut listeners = Vec::new();
+    let mut ports = [[0; 3]; N];
+    for port in ports.as_flattened_mut() {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        *port = listener.local_addr()?.port();
+        listeners.push(listener);
+    }
+    Ok(ports)
+}
