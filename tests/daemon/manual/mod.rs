@@ -1,4 +1,5 @@
-//! Runs what the README and the examples show.
+//! Runs what the README, the tutorial and the examples show.
 
 pub mod examples;
 pub mod readme;
+pub mod tutorial;

@@ -1,4 +1,4 @@
-//! Runs the tour of README.md, and some of the examples, against a real cluster.
+//! Runs the commands of README.md, and some of the examples, against a real cluster.
 //!
 //! `examples.rs` runs the examples that need a cluster of their own.
 
@@ -7,35 +7,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::api::python;
+use crate::manual::tutorial::follow;
 use crate::support::harness::{has, program, repository};
 use crate::support::started::{Dev, Started, ask, ask_until, until};
-
-/// Returns the fenced blocks of README.md that are marked `sh tour`, in order.
-fn tour(readme: &str) -> Vec<String> {
-    let mut blocks = Vec::new();
-    let mut block: Option<String> = None;
-    for line in readme.lines() {
-        match (&mut block, line) {
-            (None, "```sh tour") => block = Some(String::new()),
-            (Some(_), "```") => blocks.extend(block.take()),
-            (Some(text), line) => {
-                text.push_str(line);
-                text.push('\n');
-            }
-            (None, _) => {}
-        }
-    }
-    blocks
-}
-
-/// Prepares a directory for the tour. Relative paths lead to the programs under test.
-fn prepare_tour(directory: &Path) {
-    let bin = directory.join("target/debug");
-    fs::create_dir_all(&bin).expect("a new directory");
-    for name in ["quorumd", "quorumctl"] {
-        std::os::unix::fs::symlink(program(name), bin.join(name)).expect("a new link");
-    }
-}
 
 /// Returns a command that runs one of the Rust examples.
 pub fn example(name: &str) -> Command {
@@ -64,14 +38,17 @@ fn readme_shows_the_commands_to_start_and_to_test() {
 }
 
 #[test]
-fn readme_tour_and_examples_work() {
+fn readme_commands_print_what_it_shows() {
+    if has(&["curl"]) {
+        follow("README.md");
+    }
+}
+
+#[test]
+fn examples_work() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let home = directory.path().join("quorumd-dev");
     let dev = Dev::start(&home, &[]);
-    prepare_tour(directory.path());
-    if has(&["curl", "bash"]) {
-        run_tour(directory.path());
-    }
     rust_examples(&dev, directory.path());
     if python::is_installed() {
         let mut python = python::interpreter();
@@ -85,25 +62,6 @@ fn readme_tour_and_examples_work() {
         let mut lock = spawn(lock, &dev.socket(0), &directory.path().join("lock.out"));
         assert_eq!(lock.until_ended().code(), Some(3), "{}", lock.said());
         assert!(lock.said().contains("token "), "{}", lock.said());
-    }
-}
-
-fn run_tour(directory: &Path) {
-    let readme = fs::read_to_string(repository("README.md")).expect("README.md exists");
-    let blocks = tour(&readme);
-    assert!(blocks.len() >= 3, "the tour has only {} parts", blocks.len());
-    let script = format!("set -eu\nshopt -s expand_aliases\n{}", blocks.join("\n"));
-    let output = Command::new("bash")
-        .arg("-c")
-        .arg(script)
-        .current_dir(directory)
-        .output()
-        .expect("bash is installed");
-    let said = String::from_utf8_lossy(&output.stdout);
-    let complained = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}\n{complained}");
-    for expected in ["leader", "token ", "blue"] {
-        assert!(said.contains(expected), "the tour did not show {expected}:\n{said}\n{complained}");
     }
 }
 

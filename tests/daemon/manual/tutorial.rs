@@ -1,0 +1,145 @@
+//! Follows docs/tutorial.md as a reader would: types its commands into one shell beside a real
+//! cluster, and waits for the output that the page shows. `readme.rs` does the same with README.md.
+//!
+//! A block that is marked `sh tour` is typed as a whole. In a `console` block, a line that begins
+//! with `$ ` is a command, and the lines below it are its output. Every command must succeed.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::support::harness::{has, program, repository, test_directory};
+use crate::support::started::{Dev, Started, until};
+
+/// Commands that show state which changes in the background. They are repeated until their output
+/// matches, because the test types faster than a reader.
+const REPEATED: [&str; 2] = ["cat app.json", " services "];
+
+/// A command of a page, and the lines that it or a background job must print.
+struct Step {
+    command: String,
+    output: Vec<String>,
+}
+
+/// Returns the steps of a page, in order.
+fn steps(page: &str) -> Vec<Step> {
+    let step = |command: &str| Step { command: command.to_owned(), output: Vec::new() };
+    let mut steps = Vec::new();
+    for block in page.split("```").skip(1).step_by(2) {
+        if let Some(script) = block.strip_prefix("sh tour\n") {
+            steps.push(step(script));
+        }
+        for line in block.strip_prefix("console\n").unwrap_or_default().lines() {
+            match line.strip_prefix("$ ") {
+                Some(command) => steps.push(step(command)),
+                None => steps.last_mut().expect("a command").output.push(line.to_owned()),
+            }
+        }
+    }
+    steps
+}
+
+/// Returns true if the `printed` line has the words of the `shown` one. Words that begin with a
+/// digit, such as tokens and times, may differ, and `…` stands for the rest of the line.
+fn matches(shown: &str, printed: &str) -> bool {
+    let is_number = |word: &str| word.starts_with(|first: char| first.is_ascii_digit());
+    let mut printed = printed.split_whitespace();
+    for word in shown.split_whitespace() {
+        if word == "…" {
+            return true;
+        }
+        if !printed.next().is_some_and(|it| it == word || (is_number(it) && is_number(word))) {
+            return false;
+        }
+    }
+    printed.next().is_none()
+}
+
+/// A bash that reads commands from a pipe. Dropping it ends its background jobs too.
+struct Shell {
+    process: Started,
+    /// The shell creates this file after each command. A mark in the output could split a line of a
+    /// background job.
+    done: PathBuf,
+}
+
+impl Shell {
+    /// Starts the shell in `directory`, where `target/debug` leads to the programs under test.
+    fn start(directory: &Path) -> Self {
+        let programs = directory.join("target/debug");
+        fs::create_dir_all(&programs).expect("a new directory");
+        for name in ["quorumd", "quorumctl"] {
+            std::os::unix::fs::symlink(program(name), programs.join(name)).expect("a new link");
+        }
+        let (output, done) = (directory.join("shell.out"), directory.join("done"));
+        let file = fs::File::create(&output).expect("a new file");
+        let both = file.try_clone().expect("one more descriptor");
+        let mut bash = Command::new("bash");
+        bash.arg("-eu").current_dir(directory).env("DONE", &done).process_group(0);
+        bash.stdin(Stdio::piped()).stdout(file).stderr(both);
+        Self { process: Started::of(bash.spawn().expect("bash is installed"), &output), done }
+    }
+
+    /// Types a command, and waits until it has succeeded.
+    fn run(&mut self, command: &str) {
+        let input = self.process.child.stdin.as_mut().expect("a pipe");
+        writeln!(input, "{command}\n: > \"$DONE\"").expect("the shell reads its input");
+        until(&format!("`{command}` returns"), || {
+            let status = self.process.child.try_wait().expect("the shell is our child");
+            assert!(status.is_none(), "`{command}` failed");
+            fs::remove_file(&self.done).is_ok()
+        });
+    }
+
+    /// Runs a step, and waits for its output. The lines may come in any order, because background
+    /// jobs share the terminal.
+    fn perform(&mut self, step: &Step) {
+        let Step { command, output } = step;
+        let start = self.process.said().len();
+        let repeated = REPEATED.iter().any(|part| command.contains(part));
+        if !repeated {
+            self.run(command);
+        }
+        until(&format!("`{command}` prints {output:#?}"), || {
+            if repeated {
+                self.run(&format!("{command} || true"));
+            }
+            let said = self.process.said();
+            output.iter().all(|shown| said[start..].lines().any(|line| matches(shown, line)))
+        });
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("the shell printed:\n{}", self.process.said());
+        }
+        // Fails only if the shell and all its jobs have ended already.
+        let _ = kill_process_group(Pid::from_child(&self.process.child), Signal::TERM);
+    }
+}
+
+/// Runs all steps of a page of the repository against a new cluster of `quorumd dev`.
+pub fn follow(page: &str) {
+    if !has(&["bash", "jq"]) {
+        return;
+    }
+    let steps = steps(&fs::read_to_string(repository(page)).expect("the page exists"));
+    assert!(steps.iter().any(|step| !step.output.is_empty()), "{page} shows no output");
+    let directory = test_directory();
+    let _dev = Dev::start(&directory.path().join("quorumd-dev"), &[]);
+    let mut shell = Shell::start(directory.path());
+    for step in &steps {
+        shell.perform(step);
+    }
+}
+
+#[test]
+fn tutorial_commands_print_what_it_shows() {
+    follow("docs/tutorial.md");
+}
