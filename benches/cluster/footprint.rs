@@ -24,7 +24,7 @@ const CATCH_UP: Duration = Duration::from_secs(4);
 pub enum Store {
     /// This number of keys of 256 bytes are written twice. Then all nodes are killed and restarted.
     Restarted(usize),
-    /// The same keys are written and then purged. The cluster stays quiet for this time.
+    /// The same keys are written and then purged. The cluster stays quiet for this time after each.
     Purged(usize, Duration),
     /// 400 values of 1 MiB are written. The cluster stays quiet for this time.
     LargeValues(Duration),
@@ -36,7 +36,7 @@ pub struct Footprint {
     pub data_mb: f64,
     /// Before the data was written.
     pub idle: Usage,
-    /// Shortly after the last write.
+    /// Shortly after the last write, or just before the keys are purged.
     pub written: Usage,
     /// After the quiet time, if there is one.
     pub quiet: Option<Usage>,
@@ -67,7 +67,7 @@ impl Store {
         let idle = usage(cluster, directory)?;
         let writes = self.writes();
         writes.send(cluster).await?;
-        sleep(CATCH_UP).await;
+        sleep(if let Self::Purged(_, time) = self { time } else { CATCH_UP }).await;
         let written = usage(cluster, directory)?;
         let (mut quiet, mut restart) = (None, None);
         match self {

@@ -86,6 +86,7 @@ pub fn footprint(keys: usize, quiet: Duration) -> Vec<Row> {
     let (count, later) = (number(keys as f64), format!("after {} s", quiet.as_secs()));
     let written = (format!("{count} keys written twice"), Store::Restarted(keys));
     let deleted = (format!("{count} keys deleted, {later}"), Store::Purged(keys, quiet));
+    let kept = (format!("{}, {later}", written.0), deleted.1);
     let large = ("400 values of 1 MiB".to_owned(), Store::LargeValues(quiet));
     let large_later = (format!("{}, {later}", large.0), large.1);
     let row = |(subject, store): &(String, Store), name: &str, quantity| {
@@ -94,9 +95,10 @@ pub fn footprint(keys: usize, quiet: Duration) -> Vec<Row> {
     vec![
         row(&("idle".to_owned(), written.1), "memory", IdleMemory),
         row(&written, "memory", Memory).drawn(),
-        row(&written, "memory above idle", MemoryPerData),
-        row(&written, "disk", Disk),
         row(&written, "restart", Restart).drawn(),
+        row(&kept, "memory", Memory),
+        row(&kept, "memory above idle", MemoryPerData),
+        row(&kept, "disk", Disk),
         row(&deleted, "memory", QuietMemory),
         row(&deleted, "relative memory", QuietMemoryPerIdle),
         row(&deleted, "disk", QuietDisk),
