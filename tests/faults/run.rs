@@ -127,6 +127,14 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
         set_upgraded();
     }
     operator.bootstrap()?;
+    if plan.released.is_some() {
+        // `init` of 138b8c2 does not sync the directories that it creates. A kernel writes them
+        // back long before an upgrade, but these disks would lose them at any later time.
+        for host in &cluster.hosts {
+            let words = ["find", "disk", "-type", "d", "-exec", "sync", "{}", "+"];
+            assert!(host.command(&words.map(str::to_owned)).status().unwrap().success());
+        }
+    }
     let end = now() + plan.duration;
     operator.deadline = end + RECOVERY_TIME;
     let (is_upgraded, mut victims) = (|| upgraded.load(Ordering::Relaxed), rng.fork());
