@@ -57,7 +57,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Parser, value_parser};
-use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::task::LocalSet;
 
 use crate::results::Results;
@@ -142,9 +141,7 @@ fn prepare(arguments: &Arguments) -> Result<()> {
         machine::require_idle()?;
     }
     // Each client needs an open file.
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files)?;
+    process::raise_open_files_limit()?;
     Ok(fs::create_dir_all(&arguments.dir)?)
 }
 

@@ -45,7 +45,6 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, value_parser};
-use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::figures::Column;
 use crate::holder::Bind;
@@ -76,9 +75,7 @@ struct Arguments {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     // Each holder and each watcher needs an open file.
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files)?;
+    process::raise_open_files_limit()?;
     fs::create_dir_all(&arguments.dir)?;
     // Holders and watchers run on the worker thread, so starting a process does not delay them.
     let runtime =

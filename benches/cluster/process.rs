@@ -1,4 +1,4 @@
-//! Reads the kernel's counters of processes and disks, and kills processes.
+//! Reads the kernel's counters of processes and disks, sets limits, and kills processes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use rustix::fs::{major, minor};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 
 /// Returns the processor time that a process has used, in seconds.
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
@@ -50,4 +50,11 @@ pub fn disk_bytes(directory: &Path) -> Result<f64> {
 pub fn kill(pid: u32) -> Result<()> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("not a process id")?;
     Ok(kill_process(pid, Signal::KILL)?)
+}
+
+/// Raises this process's soft limit on open files to the hard limit.
+pub fn raise_open_files_limit() -> Result<()> {
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    Ok(setrlimit(Resource::Nofile, files)?)
 }
