@@ -20,7 +20,8 @@ use crate::client::{
     Acquiring, BootInstant, CandidateState, HexId, Hold, Place, ServiceView, StopCause, Turn,
 };
 
-/// After a pause all candidates return at once. The first one waits this long for a better one.
+/// After a pause or a failed move, all candidates return at once. The first one waits this long
+/// for a better one, so that it does not start the work only to be preempted.
 const GATHER_FOR: Duration = Duration::from_secs(1);
 
 /// Work that this process starts itself, each time it holds.
@@ -238,7 +239,7 @@ impl Runner<'_> {
             if self.idle_until(changed, task).await?.is_err() {
                 return Err(Failure::new(CONDITION_FAILED, reason).into());
             }
-            if let Requirement::NotPaused(_) = requirement {
+            if let Requirement::NotPaused(_) | Requirement::NotMovedAway(_) = requirement {
                 wait.gather_until = BootInstant::now() + GATHER_FOR;
             }
         }
