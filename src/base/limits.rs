@@ -383,6 +383,10 @@ pub const PROGRESS_INTERVAL: Span = Span::from_secs(5);
 /// Number of the newest revisions that a node keeps for active watchers even when they are
 /// compacted: a compaction at the newest revision must not end watches that are a moment behind.
 pub const WATCH_GRACE_REVISIONS: usize = 1_000;
+/// Time after a compaction from which those revisions are kept only up to `WATCH_GRACE_BYTES`.
+pub const WATCH_GRACE: Span = Span::from_secs(15);
+/// Size in bytes up to which the history for watchers keeps compacted revisions for any time.
+pub const WATCH_GRACE_BYTES: u64 = 64 * 1024;
 /// Size in bytes of the unread revisions above which no further one is set aside for a watcher.
 pub const WATCH_UNREAD_BYTES: u64 = 64 * 1024;
 /// Maximum size in bytes of one such revision: the largest request, and the values that it

@@ -52,6 +52,9 @@ impl Cluster {
         let Some(process) = &mut host.process else { return };
         let (mut token, mut batch) = process.writing.take().expect("a write is in progress");
         let result = match &mut process.raft_store {
+            Some(store) if self.rng.chance(1, 8) => {
+                store.shrink().and_then(|()| store.write(&batch))
+            }
             Some(store) => store.write(&batch),
             None => {
                 // Batches that arrived meanwhile become part of this write.

@@ -354,6 +354,11 @@ impl Raft {
         self.log.bytes()
     }
 
+    /// Returns the size in bytes of the entries in the log up to `index`. Visits each of them.
+    pub fn log_bytes_up_to(&self, index: Index) -> u64 {
+        self.log.bytes_between(self.log.start_index(), index)
+    }
+
     /// Returns the entry at `index`, if the log holds it.
     pub fn entry(&self, index: Index) -> Option<&Entry> {
         self.log.entry(index)

@@ -169,6 +169,9 @@ impl Log {
         for entry in self.entries.drain(..count) {
             self.bytes -= entry.size_bytes() as u64;
         }
+        if self.entries.capacity() > 4 * self.entries.len() + 1_024 {
+            self.entries.shrink_to_fit();
+        }
         self.start_index = index;
         self.start_term = term;
     }

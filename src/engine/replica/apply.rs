@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::grace::Grace;
 use super::{Action, Replica, View};
 use crate::base::{Index, Instant, LeaseId, Term};
 use crate::engine::raft::{Entry, Payload};
@@ -91,7 +92,10 @@ impl Replica {
                 view.history = History::of(self.options.watch_history(), &view.machine);
                 self.published.installed = Some(revision);
             }
-            Some(revision) => view.history.trim(revision),
+            Some(revision) => {
+                view.history.trim(revision);
+                self.grace.get_or_insert(Grace::begin(revision, now));
+            }
             None => {}
         }
         self.apply_to_leases(view, now, &applied);

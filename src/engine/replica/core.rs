@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 
 use super::disk::Disk;
 use super::divergence::Digests;
+use super::grace::Grace;
 use super::handover::LeadershipTransfer;
 use super::leases::LeaseRecords;
 use super::leases::expiry::ExpiryTable;
@@ -72,6 +73,7 @@ pub struct Replica {
     pub(super) leases: LeaseRecords,
     pub(super) checkpoint: Checkpoint,
     pub(super) retention: Retention,
+    pub(super) grace: Option<Grace>,
     pub(super) own_membership: OwnMembership,
     pub(super) members: Members,
     pub(super) sender: Sender,
@@ -223,6 +225,7 @@ impl Replica {
         self.update_contacts();
         self.publish_own_membership();
         self.save_and_cut(now);
+        self.end_grace(at);
         if !self.published.is_empty() {
             let published = std::mem::take(&mut self.published);
             self.actions.push(Action::Published(published));
@@ -246,6 +249,7 @@ impl Replica {
             self.snapshot_deadline(),
             self.save_deadline(),
             self.group_deadline(),
+            self.grace.map(|grace| grace.ends),
             self.resend_at,
             self.forwarding_paused_until,
         ];

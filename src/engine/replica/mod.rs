@@ -52,6 +52,7 @@ mod divergence;
 #[cfg(test)]
 mod divergence_test;
 mod event;
+mod grace;
 mod handover;
 #[cfg(test)]
 mod handover_test;

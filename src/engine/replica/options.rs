@@ -29,8 +29,8 @@ pub struct Options {
     pub save_after_bytes: u64,
     /// ... or after this time, if any entry was applied.
     pub save_interval: Span,
-    /// Minimum number of entries that a cut removes from the log, unless the log has too many
-    /// bytes. Each cut writes the members of the cluster.
+    /// Minimum number of entries that a cut removes from the log, unless they are large. Each
+    /// cut writes the members of the cluster.
     pub cut_entries_min: u64,
     /// Entries that the log keeps for members that lag.
     pub log_retained_entries: u64,

@@ -95,7 +95,7 @@ impl Replica {
                 hard_state,
                 begin: begin.map(Box::new),
                 entries,
-                cut: self.checkpoint.take_cut(),
+                cut: None,
                 marks: self.due_marks(),
                 must_sync: true,
             };
@@ -109,6 +109,15 @@ impl Replica {
             is_outdated: false,
             messages,
         });
+    }
+
+    /// Writes a cut at once, so that an idle node frees its disk too. No message waits for a cut,
+    /// so the write repeats the token of the write before it.
+    pub(super) fn write_cut(&mut self, cut: Cut) {
+        let token = self.unwritten.back().map(|unwritten| unwritten.token).unwrap_or_default();
+        let hard_state = self.lazy_hard_state.take();
+        let batch = LogBatch { hard_state, cut: Some(cut), must_sync: true, ..LogBatch::default() };
+        self.actions.push(Action::Write { token, batch });
     }
 
     /// Returns when the oldest write began that is not durable yet.

@@ -115,6 +115,7 @@ impl Replica {
             own_membership: OwnMembership::since(genesis.index),
             checkpoint: Checkpoint::new(applied, &options),
             retention: Retention::default(),
+            grace: None,
             unwritten: VecDeque::new(),
             lazy_hard_state: None,
             written_term: log.hard_state.term,

@@ -287,7 +287,7 @@ impl StateMachine {
         self.revision_times.add_sample(self.wall, revision);
         let events = Arc::new(RevisionEvents { revision, events });
         self.changed.push_back(Arc::clone(&events));
-        self.unsaved.add_revision(Arc::clone(&events), author);
+        self.unsaved.add_revision(&events, author);
         Some(events)
     }
 

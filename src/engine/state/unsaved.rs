@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::keys::{Keys, Version};
 use super::rows::version_row;
-use super::{Author, Event, EventKind, RevisionEvents, Row, RowChange, RowKey};
+use super::{Author, Event, EventKind, Record, RevisionEvents, Row, RowChange, RowKey};
 use crate::base::Revision;
 
 /// The rows that changed since the last save. They are collected while entries are applied, and
@@ -36,7 +36,10 @@ enum VersionsChange {
     Discarded(Box<Discarded>),
     /// A revision whose only version was dropped again.
     Forgotten,
-    /// A new revision. Its events contain the new versions.
+    /// A new revision with one version. It does not refer to its event, which would keep the
+    /// previous value and two more allocations in memory until the save.
+    Single(Record, EventKind, Option<Author>),
+    /// A new revision with several versions, which its events contain.
     Revision(Arc<RevisionEvents>, Option<Author>),
     /// Versions that no event contains: those of a backup.
     Set(Vec<(Bytes, Version)>),
@@ -60,9 +63,14 @@ struct OtherChange {
 }
 
 impl UnsavedRows {
-    pub(super) fn add_revision(&mut self, events: Arc<RevisionEvents>, author: Option<Author>) {
-        self.newest = events.revision;
-        self.versions.push(VersionsChange::Revision(events, author));
+    pub(super) fn add_revision(&mut self, made: &Arc<RevisionEvents>, author: Option<Author>) {
+        self.newest = made.revision;
+        self.versions.push(match &made.events[..] {
+            [event] => {
+                VersionsChange::Single(event.record.clone(), event.kind, author_of(event, author))
+            }
+            _ => VersionsChange::Revision(Arc::clone(made), author),
+        });
     }
 
     pub(super) fn add_versions(&mut self, versions: Vec<(Bytes, Version)>) {
@@ -79,9 +87,7 @@ impl UnsavedRows {
         // Its age is the position of a revision, unless a restore or a new epoch came after it.
         let age = self.newest.get().saturating_sub(revision.get());
         if let Some(change) = self.versions.iter_mut().nth_back(age as usize)
-            && let VersionsChange::Revision(made, _) = change
-            && made.revision == revision
-            && made.events.len() == 1
+            && matches!(change, VersionsChange::Single(made, ..) if made.mod_revision == revision)
         {
             *change = VersionsChange::Forgotten;
         } else {
@@ -124,14 +130,13 @@ impl UnsavedRows {
                     removed.extend(discarded.keys.into_versions().map(removal));
                 }
                 VersionsChange::Forgotten => {}
+                VersionsChange::Single(record, kind, author) => {
+                    rows.push(new_version(record, kind, author));
+                }
                 VersionsChange::Revision(made, author) => {
-                    rows.extend(made.events.iter().map(|event| {
-                        change(
-                            event.record.key.clone(),
-                            made.revision,
-                            Some(event_row(event, author)),
-                        )
-                    }));
+                    let set =
+                        |it: &Event| new_version(it.record.clone(), it.kind, author_of(it, author));
+                    rows.extend(made.events.iter().map(set));
                 }
                 VersionsChange::Set(versions) => {
                     let set =
@@ -158,6 +163,7 @@ impl UnsavedRows {
     fn len(&self) -> usize {
         let count = |change: &VersionsChange| match change {
             VersionsChange::Discarded(_) | VersionsChange::Forgotten => 0,
+            VersionsChange::Single(..) => 1,
             VersionsChange::Revision(made, _) => made.events.len(),
             VersionsChange::Set(versions) => versions.len(),
         };
@@ -173,18 +179,17 @@ impl Discarded {
     }
 }
 
+/// Returns the author of an event, given that of its revision.
+fn author_of(event: &Event, author: Option<Author>) -> Option<Author> {
+    author.map(|author| Author { order: event.order, ..author })
+}
+
 /// Returns the row of the version that an event has made.
-fn event_row(event: &Event, author: Option<Author>) -> Row {
-    let record = &event.record;
-    let author = author.map(|author| Author { order: event.order, ..author });
-    match event.kind {
+fn new_version(record: Record, kind: EventKind, author: Option<Author>) -> RowChange {
+    let Record { key, value, create_revision, mod_revision, version, lease } = record;
+    let row = match kind {
         EventKind::Delete => Row::Tombstone { author },
-        EventKind::Put => Row::Version {
-            value: record.value.clone(),
-            create_revision: record.create_revision,
-            version: record.version,
-            lease: record.lease,
-            author,
-        },
-    }
+        EventKind::Put => Row::Version { value, create_revision, version, lease, author },
+    };
+    RowChange { key: RowKey::Version(key, mod_revision), row: Some(row) }
 }

@@ -44,8 +44,9 @@ pub(super) struct FileMonitor {
     notes: Arc<FileNotes>,
 }
 
-/// The size of the cache that redb keeps for a file, in bytes.
-const CACHE_BYTES: usize = 16 * 1024 * 1024;
+/// The size of the cache that redb keeps for a file, in bytes. It can be small, because no request
+/// reads the file, and saves and snapshots visit its pages in order.
+const CACHE_BYTES: usize = 1024 * 1024;
 
 impl FileMonitor {
     /// Opens the database on `backend`, or creates it if `backend` is empty. Verifies all

@@ -12,7 +12,8 @@
 use redb::WriteTransaction;
 
 use super::format::{FACTS, KEY_INSTALLED, encode_cut};
-use super::state_rows::{ROWS, begin};
+use super::row_table::{PARTS, ROWS, RowWriter};
+use super::state_rows::{begin, format_in};
 use super::{Cut, StateStore, StorageError};
 use crate::engine::state::{RestoreError, Restorer, Row, RowKey, StateMachine};
 use crate::engine::wire::{SnapshotChunk, SnapshotOffer, SnapshotRefusal, StoredRow, decode_row};
@@ -27,6 +28,8 @@ pub(super) struct Incoming {
     next: u32,
     /// The length of the received keys and values in bytes.
     row_bytes: u64,
+    /// The format of the state; 1 until its counters have arrived, which precede the keys.
+    format: u32,
 }
 
 impl StateStore {
@@ -69,17 +72,18 @@ impl StateStore {
             }
         };
         {
-            let table = incoming.transaction.open_table(ROWS);
+            let table = RowWriter::open(&incoming.transaction);
             let mut rows = table.map_err(|e| self.monitor.error(e))?;
             for StoredRow { key, value } in &chunk.rows {
                 let Ok((name, mut row)) = decode_row(key, value) else {
                     return Ok(Err(SnapshotRefusal::Rows));
                 };
                 share(&name, &mut row);
+                incoming.format = format_in(&row).unwrap_or(incoming.format);
                 if incoming.state.add(name, row).is_err() {
                     return Ok(Err(SnapshotRefusal::Rows));
                 }
-                rows.insert(&key[..], &value[..]).map_err(|e| self.monitor.error(e))?;
+                rows.insert(key, value, incoming.format).map_err(|e| self.monitor.error(e))?;
                 incoming.row_bytes += (key.len() + value.len()) as u64;
             }
         }
@@ -89,9 +93,11 @@ impl StateStore {
 
     fn begin_snapshot(&self) -> Result<Incoming, StorageError> {
         let transaction = begin(&self.database, &self.monitor)?;
-        // Delete the whole table, so that no row of the old state remains.
-        transaction.delete_table(ROWS).map_err(|e| self.monitor.error(e))?;
-        Ok(Incoming { transaction, state: Restorer::default(), next: 0, row_bytes: 0 })
+        // Delete whole tables, so that no row of the old state remains.
+        for table in [ROWS, PARTS] {
+            transaction.delete_table(table).map_err(|e| self.monitor.error(e))?;
+        }
+        Ok(Incoming { transaction, state: Restorer::default(), next: 0, row_bytes: 0, format: 1 })
     }
 
     /// Replaces the saved state with the received one, if that is the offered one, and returns it.

@@ -26,12 +26,12 @@
 //! - **Two segments in use.** Neighbouring records lie in different segments. So a start detects
 //!   that the disk has lost a page of 4 KiB with several of the newest records.
 //! - **Space.** A segment is free when all its records are older than the oldest needed one. The
-//!   file grows when no segment is free, and shrinks when most are. Each record names the length of
-//!   the file: a file that was cut short is refused.
+//!   file grows when no segment is free, and [shrinks](Journal::shrink) on request. Each record
+//!   names the length of the file: a file that was cut short is refused.
 //! - **Speed.** Segments are filled with zeros before they are used. The sync of a record then has
 //!   no metadata of the file system to write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use redb::StorageBackend;
@@ -58,8 +58,8 @@ const KEPT_SEGMENTS_MIN: usize = 12;
 /// The file grows by at most 1 MiB at once, unless one record needs more, because a write must wait
 /// for the growth.
 const GROWTH_SEGMENTS_MAX: usize = 32;
-/// A past need counts for at most 64 MiB, so that a file of twice that size shrinks at once.
-const KEPT_SEGMENTS_MAX: usize = 2048;
+/// At most 4 MiB of records are moved to the front of the file, because writes wait meanwhile.
+const MOVED_SEGMENTS_MAX: usize = 128;
 
 /// First byte of the first sector of a record.
 const BEGINS: u8 = 1;
@@ -81,9 +81,10 @@ pub(super) struct Journal {
     node: NodeId,
     /// The number of the newest record in each segment; 0 if the segment has no needed record.
     segments: Vec<u64>,
-    /// The numbers of segments that were needed before the last two advances of `oldest`. One cut
-    /// can make two, because the facts are repeated later.
-    needed_before_cut: [usize; 2],
+    /// The numbers and positions of the needed records, oldest first.
+    records: VecDeque<(u64, u64)>,
+    /// The most segments that were needed at once since the last call of `shrink`.
+    needed_peak: usize,
     /// The positions at which the last two records end, the older one first.
     ends: [u64; 2],
     /// The number of the newest record; 0 if there is none.
@@ -128,20 +129,21 @@ pub(super) struct Record {
 }
 
 impl Journal {
-    /// Opens the journal and returns the positions of all needed records, oldest first. A new
-    /// journal has none, and belongs to the node that `fresh` returns.
+    /// Opens the journal. A new journal has no records, and belongs to the node that `fresh`
+    /// returns.
     ///
     /// Nothing is written before the first append.
     pub(super) fn open(
         backend: Box<dyn StorageBackend>,
         fresh: impl FnOnce() -> NodeId,
-    ) -> Result<(Self, Vec<u64>), StorageError> {
+    ) -> Result<Self, StorageError> {
         let file_bytes = backend.len().map_err(read_failed)?;
         let mut journal = Self {
             backend,
             node: NodeId(0),
             segments: Vec::new(),
-            needed_before_cut: [0; 2],
+            records: VecDeque::new(),
+            needed_peak: 0,
             ends: [0; 2],
             newest: 0,
             next: 1,
@@ -153,11 +155,19 @@ impl Journal {
         journal.sync_earlier_writes()?;
         let Some(node) = journal.read_head()? else {
             journal.node = fresh();
-            return Ok((journal, Vec::new()));
+            return Ok(journal);
         };
         (journal.node, journal.is_made) = (node, true);
-        let records = journal.find_records()?;
-        Ok((journal, records))
+        journal.find_records()?;
+        Ok(journal)
+    }
+
+    /// Reads the needed records, oldest first.
+    pub(super) fn records(&self) -> impl Iterator<Item = Result<Record, StorageError>> {
+        self.records.iter().map(|(number, offset)| {
+            let record = self.read(*offset)?.filter(|record| record.number == *number);
+            record.ok_or_else(|| corrupt(format!("record {number} differs from what was written")))
+        })
     }
 
     /// Returns the length of the file in bytes.
@@ -198,6 +208,47 @@ impl Journal {
             self.write_record(body, self.newest, oldest)?;
         }
         Ok(bytes)
+    }
+
+    /// Returns free space to the file system if the file is several times as long as the most that
+    /// it has needed since the last call. Each cut frees nearly the whole file, which a steady load
+    /// then fills again, so the need of one moment is no guide.
+    pub(super) fn shrink(&mut self) -> Result<(), StorageError> {
+        let needed = self.needed();
+        let useful = (2 * std::mem::take(&mut self.needed_peak).max(needed)).max(KEPT_SEGMENTS_MIN);
+        if self.segments.len() < 2 * useful {
+            return Ok(());
+        }
+        if self.free_at_end() > useful && needed <= MOVED_SEGMENTS_MAX {
+            self.move_to_front()?;
+        }
+        let kept = self.free_at_end().max(useful);
+        if kept == self.segments.len() {
+            return Ok(());
+        }
+        self.segments.truncate(kept);
+        self.records.shrink_to_fit();
+        // The last but one record may be gone with its segment.
+        (self.ends[0], self.unpacked) = (0, Unpacked::default());
+        // A record with the new length must be durable before the file is truncated.
+        self.write_record(Vec::new(), self.newest, self.oldest)?;
+        self.truncate()
+    }
+
+    /// Packs all needed records into one, in the first segments that are free.
+    fn move_to_front(&mut self) -> Result<(), StorageError> {
+        let segments = (0..self.segments.len()).collect();
+        let mut all = Unpacked { segments, ..Unpacked::default() };
+        for record in self.records() {
+            let record = record?;
+            if all.count == 0 {
+                all.previous = record.previous;
+            }
+            all.count += 1;
+            all.bodies.extend(record.body);
+        }
+        self.unpacked = Unpacked::default();
+        self.write_packed(all, &[], self.oldest)
     }
 
     /// Cuts off the segments that were dropped, or all that an interrupted creation has left.
@@ -250,10 +301,11 @@ impl Journal {
         let record = Record { segments, number, previous, oldest, body };
         self.write(HEAD_BYTES + offset, &record.encode(self.node))?;
         self.sync()?;
+        self.records.truncate(self.records.partition_point(|(it, _)| *it <= previous));
         self.occupy(number, offset, bytes);
         if oldest > self.oldest {
-            self.needed_before_cut =
-                [self.needed_before_cut[1], self.needed().min(KEPT_SEGMENTS_MAX)];
+            self.needed_peak = self.needed_peak.max(self.needed());
+            self.records.drain(..self.records.partition_point(|(it, _)| *it < oldest));
         }
         (self.newest, self.next, self.oldest) = (number, number + 1, oldest);
         if !self.is_made {
@@ -265,7 +317,7 @@ impl Journal {
     }
 
     /// Reads the record that begins at `offset`. Returns `None` if no complete record begins there.
-    pub(super) fn read(&self, offset: u64) -> Result<Option<Record>, StorageError> {
+    fn read(&self, offset: u64) -> Result<Option<Record>, StorageError> {
         let start = HEAD_BYTES + offset;
         let mut sectors = vec![0; SECTOR_BYTES];
         self.backend.read(start, &mut sectors).map_err(read_failed)?;
@@ -287,7 +339,6 @@ impl Journal {
             return Ok(end);
         }
         let count = bytes.div_ceil(SEGMENT_BYTES) as usize;
-        self.drop_free_segments(count);
         let oldest = self.oldest;
         let is_free = |run: &[u64]| run.iter().all(|newest| *newest < oldest);
         let first = match self.segments.windows(count).position(is_free) {
@@ -295,20 +346,6 @@ impl Journal {
             None => self.grow(count)?,
         };
         Ok(first as u64 * SEGMENT_BYTES)
-    }
-
-    /// Drops free segments at the end if less than a quarter of the file is in use. The next append
-    /// truncates the file, because the record that contains the new length must be durable before
-    /// that.
-    ///
-    /// Each cut frees nearly the whole file, which the same load then fills again. To spare it that
-    /// growth, the file keeps what it needed before the last cuts.
-    fn drop_free_segments(&mut self, wanted: usize) {
-        let useful = self.free_at_end().max(2 * (self.needed() + wanted)).max(KEPT_SEGMENTS_MIN);
-        let useful = self.needed_before_cut.into_iter().fold(useful, usize::max);
-        if 2 * useful <= self.segments.len() {
-            self.segments.truncate(useful);
-        }
     }
 
     /// Returns the number of segments that are not free.
@@ -345,6 +382,7 @@ impl Journal {
         let (first, last) = (offset / SEGMENT_BYTES, (end - 1) / SEGMENT_BYTES);
         self.segments[first as usize..=last as usize].fill(number);
         self.ends = [self.ends[1], end];
+        self.records.push_back((number, offset));
     }
 
     /// Returns the length of the file that the segments need.
@@ -352,8 +390,8 @@ impl Journal {
         HEAD_BYTES + self.segments.len() as u64 * SEGMENT_BYTES
     }
 
-    /// Searches the whole file for records, and returns the positions of those that are needed.
-    fn find_records(&mut self) -> Result<Vec<u64>, StorageError> {
+    /// Searches the whole file for records, and notes the positions of those that are needed.
+    fn find_records(&mut self) -> Result<(), StorageError> {
         let (mut all, mut found) = (BTreeMap::new(), None::<Record>);
         let (mut offset, end) = (0, self.file_bytes.saturating_sub(HEAD_BYTES));
         while offset + SECTOR_BYTES as u64 <= end {
@@ -389,7 +427,7 @@ impl Journal {
             self.occupy(*number, *offset, *bytes);
         }
         (self.newest, self.next, self.oldest) = (newest.number, newest.number + 2, newest.oldest);
-        Ok(needed.into_iter().map(|(_, offset, _)| offset).collect())
+        Ok(())
     }
 
     /// Returns the node to which the file belongs. Returns `None` if the file is empty, or if a

@@ -86,6 +86,9 @@ fn the_file_stays_small_over_many_writes_and_crashes() {
             disk.power_off_after(rng.below(4));
         }
         let acknowledged = store.write(&batch).is_ok();
+        if acknowledged && rng.chance(1, 10) {
+            assert!(store.shrink().is_ok() || crash, "write {number}: cannot shrink");
+        }
         assert!(acknowledged || crash, "write {number} failed without a fault");
         longest = longest.max(disk.length());
         if !crash {
@@ -105,28 +108,54 @@ fn the_file_stays_small_over_many_writes_and_crashes() {
     eprintln!("raft.log: {crashes} crashes while space is used again, {longest} bytes at most");
 }
 
-#[test]
-fn a_file_grows_with_its_log_and_shrinks_after_it() {
-    let disk = Disk::new();
-    let (mut store, _) = open(&disk).unwrap();
-    let small = disk.length();
-    assert!(small < 70_000, "a new file has {small} bytes");
-    for index in 1..=300 {
-        store.write(&append(vec![entry(index, vec![7; 50_000])])).unwrap();
-    }
-    let large = disk.length();
-    assert!((15_000_000..30_000_000).contains(&large), "{large} bytes for 15 MB");
-    for index in 301..=900 {
-        let mut batch = append(vec![entry(index, vec![7; 300])]);
-        batch.cut = if index % 100 == 0 { cut(index - 10) } else { None };
+/// Returns a store that was large, and whose last ten entries are at the end of its file.
+fn after_a_burst(disk: &Disk, entries: u64) -> (RaftStore, Model) {
+    let (mut store, _) = open(disk).unwrap();
+    let mut model = Model::default();
+    for index in 1..=entries + 10 {
+        let bytes = if index > entries { 300 } else { 50_000 };
+        let mut batch = append(vec![entry(index, vec![7; bytes])]);
+        batch.cut = if index == entries + 10 { cut(entries) } else { None };
         store.write(&batch).unwrap();
+        model.apply(&batch);
     }
+    store.shrink().unwrap();
+    (store, model)
+}
+
+#[test]
+fn a_file_grows_with_its_log_and_shrinks_without_further_writes() {
+    let disk = Disk::new();
+    let (mut store, model) = after_a_burst(&disk, 300);
+    let large = disk.length();
+    assert!((15_000_000..30_000_000).contains(&large), "{large} bytes just after 15 MB were cut");
+    store.shrink().unwrap();
     let after = disk.length();
-    assert!(after < 1_000_000, "{after} bytes after {large}, for few small entries");
+    assert!(after < 500_000, "{after} bytes after {large}, for few small entries");
     assert_eq!(store.file_bytes(), after as u64);
+    let changes = disk.changes();
+    store.shrink().unwrap();
+    assert_eq!(disk.changes(), changes, "a small file is not written again");
     drop(store);
-    let (_, log) = open(&disk).unwrap();
-    assert_eq!((log.cut.index, log.entries.len()), (Index(890), 10));
+    assert_eq!(Model::of(&open(&disk).unwrap().1), model);
+}
+
+#[test]
+fn a_crash_at_each_point_of_shrinking_loses_nothing() {
+    let rng = &mut Rng::new(5);
+    for at in 0.. {
+        let disk = Disk::new();
+        let (mut store, model) = after_a_burst(&disk, 30);
+        disk.power_off_after(at);
+        let is_done = store.shrink().is_ok();
+        for image in disk.garbled_images().into_iter().chain((0..10).map(|_| disk.crash(rng))) {
+            let (_, log) = open(&image).unwrap_or_else(|error| panic!("change {at}: {error}"));
+            assert_eq!(Model::of(&log), model, "change {at}");
+        }
+        if is_done {
+            return assert!(at >= 4 && disk.length() < 500_000, "the file has not shrunk");
+        }
+    }
 }
 
 #[test]
@@ -138,6 +167,9 @@ fn a_file_keeps_its_length_under_steady_load() {
         let mut batch = append(vec![entry(index, vec![7; 20_000])]);
         batch.cut = if index % 100 == 0 { cut(index) } else { None };
         store.write(&batch).unwrap();
+        if index % 50 == 0 {
+            store.shrink().unwrap();
+        }
         lengths.push(disk.length());
     }
     assert!(lengths[100..].iter().all(|length| *length == lengths[100]), "{lengths:?}");

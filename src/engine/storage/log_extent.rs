@@ -75,6 +75,7 @@ impl LogExtent {
             self.runs.partition_point(|run| run.first <= index.next()).saturating_sub(1)
         };
         self.runs.drain(..behind);
+        self.runs.shrink_to(2 * self.runs.len());
         (self.cut, self.last) = (index, self.last.max(index));
     }
 

@@ -47,6 +47,7 @@ mod log_extent;
 mod raft_load;
 mod raft_log;
 mod recover;
+mod row_table;
 mod snapshot;
 mod state_rows;
 
@@ -65,6 +66,8 @@ mod install_test;
 mod journal_test;
 #[cfg(test)]
 mod recovery_test;
+#[cfg(test)]
+mod row_table_test;
 #[cfg(test)]
 mod store_test;
 

@@ -25,12 +25,11 @@ pub(super) struct Replayed {
     pub(super) entries: Vec<Entry>,
 }
 
-/// Applies the changes of the records at these positions, oldest first.
-pub(super) fn replay(journal: &Journal, offsets: &[u64]) -> Result<Replayed, StorageError> {
+/// Applies the changes of all needed records, oldest first.
+pub(super) fn replay(journal: &Journal) -> Result<Replayed, StorageError> {
     let mut replayed = Replayed::default();
-    for offset in offsets {
-        let record = journal.read(*offset)?;
-        let record = record.ok_or_else(|| corrupt("a record changes while it is read".into()))?;
+    for record in journal.records() {
+        let record = record?;
         let mut rest = &record.body[..];
         while !rest.is_empty() {
             read_part(&mut rest)

@@ -174,8 +174,8 @@ impl RaftStore {
         fresh: impl FnOnce() -> Identity,
     ) -> Result<(Self, RecoveredLog), StorageError> {
         let mut drawn = None;
-        let (journal, records) = Journal::open(backend, || drawn.insert(fresh()).node)?;
-        let Replayed { mut facts, facts_record, mut log, entries } = replay(&journal, &records)?;
+        let journal = Journal::open(backend, || drawn.insert(fresh()).node)?;
+        let Replayed { mut facts, facts_record, mut log, entries } = replay(&journal)?;
         if let Some(identity) = drawn {
             facts.insert(KEY_IDENTITY.to_vec(), encode_identity(&identity));
             facts.insert(KEY_BOOT.to_vec(), encode_boot(Boot(0)));
@@ -244,6 +244,12 @@ impl RaftStore {
         self.commit(batch, Facts::from([genesis]))
     }
 
+    /// Returns space to the file system that the log has not needed since the last call. Errors as
+    /// [`RaftStore::write`] does, and never changes the content.
+    pub fn shrink(&mut self) -> Result<(), StorageError> {
+        self.unless_failed(|store| store.journal.shrink())
+    }
+
     /// Returns the length of the file in bytes.
     pub fn file_bytes(&self) -> u64 {
         self.journal.file_bytes()
@@ -263,12 +269,24 @@ impl RaftStore {
     }
 
     /// Appends one record with the changes of `batch` and the facts in `changed`.
-    fn commit(&mut self, batch: &LogBatch, mut changed: Facts) -> Result<(), StorageError> {
-        if self.is_failed {
+    fn commit(&mut self, batch: &LogBatch, changed: Facts) -> Result<(), StorageError> {
+        self.unless_failed(|store| store.append_record(batch, changed))
+    }
+
+    /// Changes the file. The store refuses all further changes unless this one becomes durable.
+    fn unless_failed(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        if std::mem::replace(&mut self.is_failed, true) {
             return Err(StorageError::AlreadyFailed { file: FILE });
         }
-        // The store refuses further writes unless the record becomes durable.
-        self.is_failed = true;
+        change(self)?;
+        self.is_failed = false;
+        Ok(())
+    }
+
+    fn append_record(&mut self, batch: &LogBatch, mut changed: Facts) -> Result<(), StorageError> {
         let hard_state = batch.hard_state.or(self.deferred.take());
         if let Some(state) = hard_state.filter(|state| *state != self.hard_state) {
             changed.insert(KEY_HARD_STATE.to_vec(), encode_hard_state(&state));
@@ -276,6 +294,8 @@ impl RaftStore {
         }
         if let Some(cut) = batch.cut.as_ref().or(batch.begin.as_deref()) {
             changed.insert(KEY_CUT.to_vec(), encode_cut(KEY_CUT, cut));
+            // Otherwise the facts would keep the records in use that the cut frees.
+            self.bytes_until_facts = 0;
         }
         changed.extend(batch.marks.iter().map(|mark| (mark_key(mark.node), encode_mark(mark))));
         let is_dropped =
@@ -305,7 +325,6 @@ impl RaftStore {
             true => (8 * written).max(SEGMENT_BYTES),
             false => self.bytes_until_facts.saturating_sub(written),
         };
-        self.is_failed = false;
         Ok(())
     }
 

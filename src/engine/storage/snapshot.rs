@@ -4,17 +4,18 @@
 //! pages before it is closed. So close it in time. `replica/` decides how to send the rows.
 
 use bytes::Bytes;
-use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata};
+use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTableMetadata};
 
 use super::StorageError;
 use super::backend::FileMonitor;
-use super::state_rows::ROWS;
+use super::row_table::{PARTS, ROWS, whole_value};
 use crate::engine::state::{Meta, Row, RowKey};
 use crate::engine::wire::{StoredRow, decode_row, encode_row_key};
 
 /// The saved state at one applied index. Later saves do not change it.
 pub struct StateSnapshot {
     table: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    transaction: ReadTransaction,
     monitor: FileMonitor,
     meta: Meta,
     rows: u64,
@@ -48,7 +49,7 @@ impl StateSnapshot {
             return Err(StorageError::Corrupt { file: monitor.file(), what });
         };
         let rows = table.len().map_err(|e| monitor.error(e))?;
-        Ok(Some(Self { table, monitor: monitor.clone(), meta, rows }))
+        Ok(Some(Self { table, transaction, monitor: monitor.clone(), meta, rows }))
     }
 
     /// Returns the counters of the state, for example its applied index and digest.
@@ -73,15 +74,18 @@ impl StateSnapshot {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         for row in self.table.range::<&[u8]>(from).map_err(|e| self.monitor.error(e))? {
             let (key, value) = row.map_err(|e| self.monitor.error(e))?;
-            decode_row(key.value(), value.value()).map_err(|error| {
+            let value =
+                whole_value(key.value(), value.value(), || self.transaction.open_table(PARTS))
+                    .map_err(|e| self.monitor.error(e))?;
+            decode_row(key.value(), &value).map_err(|error| {
                 StorageError::row(self.monitor.file(), "a row of the state", error)
             })?;
-            bytes += key.value().len() + value.value().len();
+            bytes += key.value().len() + value.len();
             if bytes > bytes_max && !rows.is_empty() {
                 return Ok(RowChunk { rows, is_last: false });
             }
             let key = Bytes::copy_from_slice(key.value());
-            rows.push(StoredRow { key, value: Bytes::copy_from_slice(value.value()) });
+            rows.push(StoredRow { key, value: value.into_owned().into() });
         }
         Ok(RowChunk { rows, is_last: true })
     }

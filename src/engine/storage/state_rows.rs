@@ -5,8 +5,7 @@
 //! allocator, because each open verifies all pages and computes it again.
 
 use redb::{
-    CompactionError, Database, Durability, ReadableTable, StorageBackend, TableDefinition,
-    WriteTransaction,
+    CompactionError, Database, Durability, ReadableTable, StorageBackend, WriteTransaction,
 };
 
 use super::backend::{FileMonitor, copy_in_memory, open_file};
@@ -15,14 +14,12 @@ use super::format::{
     encode_identity, is_new_file, marker,
 };
 use super::install::Incoming;
+use super::row_table::{PARTS, ROWS, RowWriter, whole_value};
 use super::{Cut, Identity, StateSnapshot, StorageError};
 use crate::engine::state::{Row, RowChange, RowKey};
 use crate::engine::wire::{decode_row, encode_row, encode_row_key};
 
 const FILE: &str = "state.redb";
-
-/// The table with the rows of the state. Encoded keys sort like [`RowKey`].
-pub(super) const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
 
 /// `state.redb`, open for saving. After an error nothing is written any more.
 #[derive(Debug)]
@@ -44,7 +41,7 @@ pub struct StateStore {
 }
 
 /// Shorter files are not compacted.
-const COMPACTED_BYTES_MIN: u64 = 64 * 1024 * 1024;
+const COMPACTED_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// A file is compacted when it is this many times longer than its rows. Pages that are partly
 /// filled make up to twice the length.
 const COMPACTED_RATIO: u64 = 4;
@@ -143,8 +140,9 @@ impl StateStore {
         // A save puts its pages beside the old ones, and the next one needs that room again.
         let needed = rows + self.written_bytes;
         let is_large = file > COMPACTED_BYTES_MIN.max(needed.saturating_mul(COMPACTED_RATIO));
-        // Without a change, compacting again would result in the same length.
-        let has_changed = rows < self.compacted.0 / 2 || file > self.compacted.1;
+        // Without a change, compacting again would result in the same length. The first save after
+        // a compaction is no change, although redb doubles the file for it.
+        let has_changed = rows < self.compacted.0 / 2 || file > 3 * self.compacted.1;
         if self.is_failed || !is_large || !has_changed {
             return Ok(());
         }
@@ -192,26 +190,30 @@ impl StateStore {
             facts.remove(KEY_INSTALLED).map_err(|e| self.monitor.error(e))?;
         }
         {
-            let mut rows = transaction.open_table(ROWS).map_err(|e| self.monitor.error(e))?;
+            let mut rows = RowWriter::open(&transaction).map_err(|e| self.monitor.error(e))?;
+            let format = changes.iter().find_map(|it| format_in(it.row.as_ref()?)).unwrap_or(1);
             mutant!(SaveLosesRow, let changes = &changes[usize::from(changes.len() > 1)..]);
             for change in changes {
                 let key = encode_row_key(&change.key);
-                let former = match &change.row {
+                let former_bytes = match &change.row {
                     Some(row) => {
                         let value = encode_row(&key, row);
                         written += (key.len() + value.len()) as u64;
-                        rows.insert(&key[..], &value[..])
+                        rows.insert(&key, &value, format)
                     }
-                    None => rows.remove(&key[..]),
+                    None => rows.remove(&key),
                 };
-                if let Some(former) = former.map_err(|e| self.monitor.error(e))? {
-                    removed += (key.len() + former.value().len()) as u64;
-                }
+                removed += former_bytes.map_err(|e| self.monitor.error(e))?;
             }
         }
         transaction.commit().map_err(|e| self.monitor.error(e))?;
         Ok((self.row_bytes + written - removed, written))
     }
+}
+
+/// Returns the format in which the members write, if `row` contains the counters.
+pub(super) fn format_in(row: &Row) -> Option<u32> {
+    if let Row::Meta(meta) = row { Some(meta.format) } else { None }
 }
 
 pub(super) fn begin(
@@ -286,9 +288,11 @@ fn read_rows(
     let (mut rows, mut bytes) = (Vec::new(), 0);
     for row in table.iter().map_err(|e| monitor.error(e))? {
         let (key, value) = row.map_err(|e| monitor.error(e))?;
-        let row = decode_row(key.value(), value.value())
+        let value = whole_value(key.value(), value.value(), || transaction.open_table(PARTS))
+            .map_err(|e| monitor.error(e))?;
+        let row = decode_row(key.value(), &value)
             .map_err(|error| StorageError::row(FILE, "a row of the state", error))?;
-        bytes += (key.value().len() + value.value().len()) as u64;
+        bytes += (key.value().len() + value.len()) as u64;
         rows.push(row);
     }
     Ok((rows, bytes))

@@ -4,6 +4,9 @@
 //! While there is space, some is allocated beyond the end of `raft.log`. When another program then
 //! fills the disk, a follower goes on with it, and keeps serving and voting. A
 //! copy-on-write file system needs free space for every write, so nothing is allocated there.
+//!
+//! Shrinking `raft.log` gives up that space. So on a nearly full disk the file shrinks only if it
+//! is long enough to be the cause.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -14,14 +17,21 @@ use rustix::fs::FallocateFlags;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use super::heap;
 use super::mailbox::Mailbox;
 use super::runner::Gauges;
 use crate::engine::replica::Event;
 
 /// Time between two checks of the free space.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// The same while more than `AMPLE_BYTES` are free beyond the reserve.
+const AMPLE_INTERVAL: Duration = Duration::from_secs(1);
+const AMPLE_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 /// Pause after an allocation that failed, or that the file system ignored.
 const ALLOCATE_RETRY: Duration = Duration::from_secs(60);
+/// Time between two attempts to return unused memory and disk space. `raft.log` keeps twice what it
+/// has needed in this time, so half of the time between two saves keeps it stable under load.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Maximum number of bytes that are allocated ahead for the log: some 30,000 small writes.
 const SPARE_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -65,16 +75,18 @@ pub(super) async fn run(
     let spare_max = if is_copy_on_write(&data_dir) { 0 } else { SPARE_BYTES_MAX };
     let (log_path, spare_wanted) = (data_dir.join("raft.log"), spare_max.min(reserve / 4));
     let state_path = data_dir.join("state.redb");
-    let mut allocate_from = Instant::now();
-    let mut ticks = tokio::time::interval(INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut allocate_from, mut shrink_from) = (Instant::now(), Instant::now() + SHRINK_INTERVAL);
+    let mut pause = Duration::ZERO;
     loop {
         tokio::select! {
-            _ = ticks.tick() => {}
+            () = tokio::time::sleep(pause) => {}
             // An error means that the last handle and all threads of the node are gone.
             _ = stopped.wait_for(|&stopped| stopped) => return,
         }
-        let Ok(bytes) = free_bytes(&data_dir) else { continue };
+        let free = free_bytes(&data_dir);
+        let is_ample = free.as_ref().is_ok_and(|bytes| *bytes > reserve + AMPLE_BYTES);
+        pause = if is_ample { AMPLE_INTERVAL } else { INTERVAL };
+        let Ok(bytes) = free else { continue };
         gauges.free_bytes.store(bytes, Ordering::Relaxed);
         let (log_bytes, spare) = length_and_spare(&log_path);
         // An earlier version may have allocated space that cannot be relied on.
@@ -99,6 +111,12 @@ pub(super) async fn run(
             let allocated = spawn_blocking(move || allocate_ahead(&path, spare_wanted)).await;
             if !matches!(allocated, Ok(Ok(()))) || length_and_spare(&log_path).1 <= spare {
                 allocate_from = Instant::now() + ALLOCATE_RETRY;
+            }
+        } else if Instant::now() >= shrink_from {
+            shrink_from = Instant::now() + SHRINK_INTERVAL;
+            heap::collect();
+            if !is_low || log_bytes > 4 * SPARE_BYTES_MAX {
+                mailbox.shrink();
             }
         }
         // Repeated while the disk is full, because the writer reports "not full" after each

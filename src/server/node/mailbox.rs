@@ -37,6 +37,8 @@ pub(super) enum Mail {
     OrderMembers(Event, Ticket, oneshot::Sender<MembersResult>),
     /// The watchdog's check. The replica thread passes it to the writer thread, which answers.
     CheckThreads(oneshot::Sender<()>),
+    /// Return unused memory, and let the writer thread return unused space of `raft.log`.
+    Shrink,
     /// Stop after everything before this item was handled.
     Stop,
     /// An event without an answer.
@@ -91,6 +93,12 @@ impl Mailbox {
     pub(super) fn check_threads(&self, answer: oneshot::Sender<()>) {
         // If the node has stopped, the answer's sender is dropped, and the watchdog notices that.
         self.send(Mail::CheckThreads(answer));
+    }
+
+    /// Asks the threads to return unused memory and disk space, unless the mailbox is full.
+    pub(super) fn shrink(&self) {
+        // The next request follows soon.
+        let _ = self.ask(Mail::Shrink);
     }
 
     /// Asks the replica thread to stop.

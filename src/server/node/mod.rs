@@ -32,6 +32,7 @@ mod error;
 #[cfg(test)]
 mod failed_disk_test;
 mod handle;
+mod heap;
 mod introduce;
 mod mailbox;
 #[cfg(test)]

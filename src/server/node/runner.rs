@@ -18,7 +18,7 @@ use super::pauses::Pauses;
 use super::saver::Work;
 use super::timings::RoundTrips;
 use super::writer::Write;
-use super::{Clock, NodeStatus, PeerStatus, StorageStatus, diverged_file};
+use super::{Clock, NodeStatus, PeerStatus, StorageStatus, diverged_file, heap};
 use crate::base::{Instant, NodeId, Span};
 use crate::engine::raft::{Member, PersistToken};
 use crate::engine::replica::{Action, Event, Replica, ReplicaStatus, Ticket, View};
@@ -32,6 +32,9 @@ const BATCH_EVENTS_MAX: usize = 4_096;
 const LAST_REQUESTS_WAIT: Span = Span::from_millis(700);
 /// Maximum age of the published status while anything happens.
 const STATUS_AGE_MAX: Span = Span::from_millis(100);
+/// In a large cluster the maximum age is this time for each member, because the status lists
+/// them all. A change of role, leader or members is always published at once.
+const STATUS_AGE_PER_MEMBER: Span = Span::from_millis(3);
 
 /// Measurements of the node's disk, updated by other threads and tasks.
 #[derive(Clone, Debug, Default)]
@@ -74,7 +77,7 @@ pub(super) struct Runner {
     pub(super) contacts: BTreeMap<NodeId, Member>,
     pub(super) waiting: HashMap<Ticket, oneshot::Sender<RequestResult>>,
     pub(super) waiting_orders: HashMap<Ticket, oneshot::Sender<MembersResult>>,
-    pub(super) status_at: Instant,
+    pub(super) status_due: Instant,
     pub(super) pauses: Pauses,
     pub(super) round_trips: RoundTrips,
 }
@@ -127,7 +130,7 @@ impl Runner {
             }
             let actions = self.replica.poll(Clock.now());
             self.perform_all(actions)?;
-            if Clock.instant().since(self.status_at) >= STATUS_AGE_MAX {
+            if Clock.instant() >= self.status_due {
                 self.refresh_status();
             }
             self.pauses.add(start, Clock.instant());
@@ -176,6 +179,11 @@ impl Runner {
             Mail::CheckThreads(answer) => {
                 // Closed only if the writer has failed, which itself ends the process.
                 let _ = self.writes.send(Write::CheckThreads(answer));
+            }
+            Mail::Shrink => {
+                heap::collect();
+                // Closed only if the writer has failed, which itself ends the process.
+                let _ = self.writes.send(Write::Shrink);
             }
             Mail::Stop => return true,
             Mail::OneWay(event) => {
@@ -255,9 +263,10 @@ impl Runner {
 
     fn refresh_status(&mut self) {
         let replica = self.replica.status();
+        let age = STATUS_AGE_PER_MEMBER.times(replica.members.len() as u64).max(STATUS_AGE_MAX);
         let status = Arc::new(self.status(replica));
         *self.shared.status.write().unwrap_or_else(PoisonError::into_inner) = status;
-        self.status_at = Clock.instant();
+        self.status_due = Clock.instant() + age;
     }
 
     fn update_contacts(&mut self) {

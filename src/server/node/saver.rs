@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::mpsc::Receiver;
 
 use super::error::Ended;
+use super::heap;
 use super::mailbox::Mailbox;
 use crate::base::Span;
 use crate::engine::replica::{Event, OpenSnapshots, SnapshotJob};
@@ -49,6 +50,8 @@ impl Saver {
                         }
                         Err(error) => return Err(Ended::Storage(error)),
                     }
+                    drop(changes);
+                    heap::collect();
                     Some(Event::Saved)
                 }
                 Work::Snapshot(job) => {

@@ -93,7 +93,7 @@ pub(super) fn spawn(
         contacts: BTreeMap::new(),
         waiting: HashMap::new(),
         waiting_orders: HashMap::new(),
-        status_at: Clock.instant(),
+        status_due: Clock.instant(),
         pauses: Pauses::default(),
         round_trips: RoundTrips::default(),
     };

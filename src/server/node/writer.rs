@@ -12,10 +12,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::oneshot;
 
-use super::Clock;
 use super::error::Ended;
 use super::mailbox::Mailbox;
 use super::timings::observe;
+use super::{Clock, heap};
 use crate::base::Span;
 use crate::engine::raft::PersistToken;
 use crate::engine::replica::Event;
@@ -27,6 +27,8 @@ pub(super) enum Write {
     Batch(PersistToken, Box<LogBatch>),
     /// Answer the watchdog's check.
     CheckThreads(oneshot::Sender<()>),
+    /// Return unused memory and disk space. A busy writer may skip this.
+    Shrink,
 }
 
 /// One batch for the log, with the token to report.
@@ -53,25 +55,12 @@ pub(super) struct Writer {
 impl Writer {
     /// Runs until the queue is closed. If it returns an error, the process ends.
     pub(super) fn run(mut self) -> Result<(), Ended> {
-        while let Some((mut token, mut batch)) = self.wait() {
-            while self.next.is_empty()
-                && let Ok(write) = self.queue.try_recv()
-            {
-                self.next.extend(join(&mut token, &mut batch, write));
+        while let Some(write) = self.wait() {
+            match write {
+                Write::Batch(token, batch) => self = self.write(token, *batch)?,
+                Write::CheckThreads(answer) => confirm_check(answer),
+                Write::Shrink => self = self.shrink()?,
             }
-            let started = Clock.instant();
-            match self.store.write(&batch) {
-                Ok(()) => {}
-                Err(StorageError::Full { .. }) => {
-                    self = self.write_when_space_is_free(&mut token, &mut batch)?;
-                }
-                Err(error) => return Err(Ended::Storage(error)),
-            }
-            let took = Clock.instant().since(started);
-            self.last_write.store(took.as_micros(), Ordering::Relaxed);
-            observe(&self.durations, took);
-            // A replica that has stopped needs no report, but its last writes still count.
-            self.mailbox.send_always(Event::Written(token));
         }
         match self.store.flush() {
             // The next start learns the commit index from the leader.
@@ -80,17 +69,49 @@ impl Writer {
         }
     }
 
-    /// Waits for the next batch. Returns `None` if the queue is closed.
-    fn wait(&mut self) -> Option<Batch> {
-        if let Some(batch) = self.next.pop_front() {
-            return Some(batch);
+    /// Waits for the next item of work. Returns `None` if the queue is closed.
+    fn wait(&mut self) -> Option<Write> {
+        match self.next.pop_front() {
+            Some((token, batch)) => Some(Write::Batch(token, Box::new(batch))),
+            None => self.queue.recv().ok(),
         }
-        loop {
-            match self.queue.recv().ok()? {
-                Write::Batch(token, batch) => return Some((token, *batch)),
-                Write::CheckThreads(answer) => confirm_check(answer),
+    }
+
+    /// Writes a batch together with those that wait behind it, and reports the last token.
+    fn write(mut self, mut token: PersistToken, mut batch: LogBatch) -> Result<Self, Ended> {
+        while self.next.is_empty()
+            && let Ok(write) = self.queue.try_recv()
+        {
+            self.next.extend(join(&mut token, &mut batch, write));
+        }
+        let started = Clock.instant();
+        match self.store.write(&batch) {
+            Ok(()) => {}
+            Err(StorageError::Full { .. }) => {
+                self = self.write_when_space_is_free(&mut token, &mut batch)?;
             }
+            Err(error) => return Err(Ended::Storage(error)),
         }
+        let took = Clock.instant().since(started);
+        self.last_write.store(took.as_micros(), Ordering::Relaxed);
+        observe(&self.durations, took);
+        // A replica that has stopped needs no report, but its last writes still count.
+        self.mailbox.send_always(Event::Written(token));
+        Ok(self)
+    }
+
+    fn shrink(mut self) -> Result<Self, Ended> {
+        heap::collect();
+        match self.store.shrink() {
+            Ok(()) => {}
+            Err(StorageError::Full { .. }) => {
+                let (mut token, mut batch) = Batch::default();
+                self = self.write_when_space_is_free(&mut token, &mut batch)?;
+                self.mailbox.send_always(Event::Written(token));
+            }
+            Err(error) => return Err(Ended::Storage(error)),
+        }
+        Ok(self)
     }
 
     /// Opens the store again and repeats the batch, until there is space on the disk. After an
@@ -155,6 +176,7 @@ fn join(token: &mut PersistToken, batch: &mut LogBatch, write: Write) -> Option<
             confirm_check(answer);
             return None;
         }
+        Write::Shrink => return None,
     };
     if !batch.can_merge(&more) {
         return Some((later, more));

@@ -6,7 +6,7 @@ use std::fs;
 use serde_json::Value;
 
 use crate::support::harness::{Cluster, Node, Options, quorumctl, quorumd, wait_until};
-use crate::support::http::{Stream, ask, post, try_ask};
+use crate::support::http::{Stream, ask, try_ask};
 
 fn single(more: &str) -> Cluster {
     Cluster::with(&Options { size: Some(1), more: more.to_owned(), ..Options::default() })
@@ -141,8 +141,6 @@ fn members_change_through_a_follower_after_the_log_was_cut() {
             let bytes = cluster.nodes[follower].status()?["storage"]["log_bytes"].as_u64()?;
             (bytes < 10_000_000).then_some(())
         });
-        // The cut reaches the disk with the next entry.
-        post(cluster.socket(follower), "/v1/leases", "{}").expect(201);
         cluster.nodes[follower].stop();
         cluster.restart_node(follower);
         let index = |node: usize| cluster.nodes[node].get("/v1/members").json()["index"].clone();

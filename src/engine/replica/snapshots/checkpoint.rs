@@ -10,6 +10,9 @@ use crate::engine::replica::{Action, Now, Options, Replica};
 use crate::engine::state::UnsavedRows;
 use crate::engine::storage::Cut;
 
+/// A cut is worthwhile if it frees this many bytes, however few entries it removes.
+const CUT_BYTES_MIN: u64 = 1024 * 1024;
+
 /// The last save, the save under way, and the entries applied since it began.
 ///
 /// Invariants:
@@ -26,7 +29,6 @@ pub(crate) struct Checkpoint {
     entries: u64,
     bytes: u64,
     due: Option<Instant>,
-    cut: Option<Cut>,
     save_interval: crate::base::Span,
 }
 
@@ -39,7 +41,6 @@ impl Checkpoint {
             entries: 0,
             bytes: 0,
             due: None,
-            cut: None,
             save_interval: options.save_interval,
         }
     }
@@ -76,12 +77,7 @@ impl Checkpoint {
         assert!(self.saving.is_none(), "a save was under way when {index} was installed");
         assert!(index > self.saved, "the installed state {index} is not newer than {}", self.saved);
         self.saved = index;
-        (self.entries, self.bytes, self.due, self.cut) = (0, 0, None, None);
-    }
-
-    /// Returns the cut that must be written with the next batch, if any.
-    pub(crate) fn take_cut(&mut self) -> Option<Cut> {
-        self.cut.take()
+        (self.entries, self.bytes, self.due) = (0, 0, None);
     }
 
     /// Returns when the next save is due even if nothing more is applied.
@@ -138,18 +134,21 @@ impl Replica {
         };
         let saved = self.checkpoint.saved;
         mutant!(LogCutBeyondSave, let saved = self.raft.status().applied);
-        // An eighth above the limit, so that large entries are not cut one by one.
-        let is_too_long = self.raft.log_bytes() > retain.bytes + retain.bytes / 8;
-        let entries_min = if is_too_long { 1 } else { self.options.cut_entries_min };
-        let worthwhile = self.raft.first_index().previous().plus(entries_min);
         // Most polls end here, without a look at each of hundreds of members.
-        if saved < worthwhile {
+        if !self.is_worth_cutting(saved) {
             return;
         }
         let up_to = saved.min(self.raft.compactable(retain));
-        if up_to >= worthwhile {
+        if self.is_worth_cutting(up_to) {
             let (term, membership) = self.raft.compact(up_to);
-            self.checkpoint.cut = Some(Cut { index: up_to, term, membership: Some(membership) });
+            self.write_cut(Cut { index: up_to, term, membership: Some(membership) });
         }
+    }
+
+    /// Returns true if the log has enough entries or bytes up to `index` to pay for a write.
+    fn is_worth_cutting(&self, index: Index) -> bool {
+        let bytes_min = CUT_BYTES_MIN.min(self.options.log_retained_bytes.div_ceil(8));
+        index >= self.raft.first_index().previous().plus(self.options.cut_entries_min)
+            || (self.raft.log_bytes() >= bytes_min && self.raft.log_bytes_up_to(index) >= bytes_min)
     }
 }

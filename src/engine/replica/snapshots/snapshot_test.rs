@@ -129,16 +129,14 @@ fn log_that_is_kept_for_a_member_is_bounded() {
 /// A few large writes do not reach the minimum number of entries of a cut.
 #[test]
 fn log_of_few_large_entries_is_cut() {
-    let options = Options { log_retained_bytes: 100_000, cut_entries_min: 1_000, ..options() };
-    let mut cluster = Cluster::with(3, &options);
+    let mut cluster = Cluster::with(3, &Options { save_interval: SECOND, ..Options::default() });
     let leader = cluster.elect();
-    for key in 0..40 {
-        cluster.submit(leader, put(&key.to_string(), &"v".repeat(10_000)), TIMEOUT);
+    for key in 0..4 {
+        cluster.submit(leader, put(&key.to_string(), &"v".repeat(500_000)), TIMEOUT);
     }
     cluster.advance(SECOND + SECOND);
     for (node, replica) in &cluster.replicas {
-        let held = replica.raft().log_bytes();
-        assert!(held <= 112_500, "n{node} holds {held} bytes of entries");
+        assert_eq!(replica.raft().log_bytes(), 0, "n{node} holds entries");
     }
 }
 

@@ -87,22 +87,33 @@ impl Version {
 /// - Each version has a greater revision than the one before.
 /// - A tombstone never follows a tombstone, and is never the oldest version.
 ///
-/// The newest version is stored separately. Most keys have no older ones, and then need no second
-/// allocation.
+/// The newest version is stored separately. Most keys have no older ones, and then need only an
+/// empty pointer for them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct History {
-    older: VecDeque<Version>,
+    /// `None` instead of an empty queue.
+    #[expect(clippy::box_collection, reason = "a queue would add 24 bytes to every key")]
+    older: Option<Box<VecDeque<Version>>>,
     newest: Version,
 }
 
 impl History {
+    fn of(newest: Version) -> Box<Self> {
+        Box::new(Self { older: None, newest })
+    }
+
+    fn older(&self) -> &VecDeque<Version> {
+        static NONE: VecDeque<Version> = VecDeque::new();
+        self.older.as_deref().unwrap_or(&NONE)
+    }
+
     pub(super) fn newest(&self) -> &Version {
         &self.newest
     }
 
     /// Returns all retained versions, oldest first.
     pub(super) fn versions(&self) -> impl DoubleEndedIterator<Item = &Version> {
-        self.older.iter().chain(std::iter::once(&self.newest))
+        self.older().iter().chain(std::iter::once(&self.newest))
     }
 
     /// Returns the version that was the newest at `revision`.
@@ -110,8 +121,8 @@ impl History {
         if self.newest.revision <= revision {
             return Some(&self.newest);
         }
-        let count = self.older.partition_point(|version| version.revision <= revision);
-        count.checked_sub(1).map(|last| &self.older[last])
+        let count = self.older().partition_point(|version| version.revision <= revision);
+        count.checked_sub(1).map(|last| &self.older()[last])
     }
 
     fn push(&mut self, version: Version) {
@@ -121,23 +132,35 @@ impl History {
             version.revision,
             self.newest.revision
         );
-        if self.older.is_empty() {
-            // Most keys never have a second one, and a queue would make room for four.
-            self.older.reserve_exact(1);
+        // Most keys never have a second one, and a queue would make room for four.
+        let older = self.older.get_or_insert_with(|| Box::new(VecDeque::with_capacity(1)));
+        older.push_back(std::mem::replace(&mut self.newest, version));
+    }
+
+    /// Removes and returns the `count` oldest versions, which must not include the newest.
+    fn take_oldest(&mut self, count: usize) -> Vec<Version> {
+        let Some(mut older) = self.older.take() else { return Vec::new() };
+        if count == older.len() {
+            return (*older).into();
         }
-        self.older.push_back(std::mem::replace(&mut self.newest, version));
+        let taken = older.drain(..count).collect();
+        if older.capacity() > 4 * older.len() + 8 {
+            older.shrink_to_fit();
+        }
+        self.older = Some(older);
+        taken
     }
 
     /// Returns how many of the older versions no reader at `revision` or later can see.
     fn count_unreadable(&self, revision: Revision) -> usize {
         if self.newest.revision <= revision {
-            return self.older.len();
+            return self.older().len();
         }
-        let reached = self.older.partition_point(|version| version.revision <= revision);
+        let reached = self.older().partition_point(|version| version.revision <= revision);
         let Some(last) = reached.checked_sub(1) else { return 0 };
         mutant!(CompactionDropsLiveValue, return reached);
         // A reader at `revision` sees the last of these versions, unless it is a tombstone.
-        if self.older[last].content.is_none() { reached } else { last }
+        if self.older()[last].content.is_none() { reached } else { last }
     }
 }
 
@@ -158,7 +181,8 @@ pub(super) struct Trimmed {
 /// - Keys and values have their own allocations, so that they keep no larger buffer in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Keys {
-    map: BTreeMap<Bytes, History>,
+    /// Histories are boxed, because up to half of the slots of the tree are empty.
+    map: BTreeMap<Bytes, Box<History>>,
     pub(super) live_bytes: u64,
     pub(super) history_bytes: u64,
     pub(super) digest: Digest,
@@ -167,7 +191,7 @@ pub(super) struct Keys {
 impl Keys {
     /// Returns the history of a key, and the stored copy of the key.
     pub(super) fn history(&self, key: &[u8]) -> Option<(&Bytes, &History)> {
-        self.map.get_key_value(key)
+        self.map.get_key_value(key).map(unboxed)
     }
 
     /// Returns the present content of a key, and the revision that set it.
@@ -190,13 +214,14 @@ impl Keys {
 
     /// Returns all keys with their histories, in key order.
     pub(super) fn all(&self) -> impl Iterator<Item = (&Bytes, &History)> {
-        self.map.iter()
+        self.map.iter().map(unboxed)
     }
 
     /// Returns the key and the revision of each retained version, and frees the values meanwhile.
     pub(super) fn into_versions(self) -> impl Iterator<Item = (Bytes, Revision)> {
-        self.map.into_iter().flat_map(|(key, History { older, newest })| {
-            let versions = older.into_iter().chain([newest]);
+        self.map.into_iter().flat_map(|(key, history)| {
+            let History { older, newest } = *history;
+            let versions = older.into_iter().flat_map(|older| *older).chain([newest]);
             versions.map(move |version| (key.clone(), version.revision))
         })
     }
@@ -226,7 +251,7 @@ impl Keys {
             false => [Some(rest), None],
         };
         let keys = ranges.into_iter().flatten();
-        let keys = keys.flat_map(|range| self.map.range::<[u8], _>(range));
+        let keys = keys.flat_map(|range| self.map.range::<[u8], _>(range)).map(unboxed);
         keys.take_while(move |(key, _)| selection.reaches(key))
     }
 
@@ -272,7 +297,7 @@ impl Keys {
         match entry {
             Entry::Occupied(mut entry) => entry.get_mut().push(version),
             Entry::Vacant(entry) => {
-                entry.insert(History { older: VecDeque::new(), newest: version });
+                entry.insert(History::of(version));
             }
         }
         Ok(event)
@@ -286,9 +311,8 @@ impl Keys {
         self.live_bytes += bytes;
         self.history_bytes += bytes;
         self.digest.add(version.hash);
-        let history = History { older: VecDeque::new(), newest: version };
-        let Some(former) = self.map.insert(key.clone(), history) else { return false };
-        assert!(former.older.is_empty(), "{key:?} had {} older versions", former.older.len());
+        let Some(former) = self.map.insert(key.clone(), History::of(version)) else { return false };
+        assert!(former.older.is_none(), "{key:?} had {} older versions", former.older().len());
         let bytes = former.newest.bytes(&key);
         self.live_bytes -= bytes;
         self.history_bytes -= bytes;
@@ -300,15 +324,8 @@ impl Keys {
     pub(super) fn trim(&mut self, key: &Bytes, revision: Revision) -> Option<Trimmed> {
         let Entry::Occupied(mut entry) = self.map.entry(key.clone()) else { return None };
         let history = entry.get_mut();
-        let count = history.count_unreadable(revision);
-        let mut versions: Vec<Version> = match count == history.older.len() {
-            true => std::mem::take(&mut history.older).into(),
-            false => history.older.drain(..count).collect(),
-        };
-        let next = history.older.front().unwrap_or(&history.newest).revision;
-        if history.older.capacity() > 4 * history.older.len() + 8 {
-            history.older.shrink_to_fit();
-        }
+        let mut versions = history.take_oldest(history.count_unreadable(revision));
+        let next = history.older().front().unwrap_or(&history.newest).revision;
         // A tombstone is needed only while a watch can ask for it.
         if history.newest.revision <= revision && history.newest.content.is_none() {
             versions.push(entry.remove().newest);
@@ -322,6 +339,10 @@ impl Keys {
         let until = if last.content.is_some() { next } else { last.revision };
         Some(Trimmed { versions, until })
     }
+}
+
+fn unboxed<'a>((key, history): (&'a Bytes, &'a impl AsRef<History>)) -> (&'a Bytes, &'a History) {
+    (key, history.as_ref())
 }
 
 fn event_of(key: &Bytes, version: &Version, previous: Option<Record>) -> Event {
