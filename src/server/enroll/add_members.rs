@@ -12,11 +12,11 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::records::{JOINS, JoinRecord, Role, TOKENS, TokenRecord};
-use super::store::{Change, Stored, has_expired, list, now_ms};
-use crate::base::{NodeId, Span};
+use super::store::{Change, has_expired, list, now_ms};
+use crate::base::{NodeId, Revision, Span};
 use crate::engine::raft;
 use crate::server::node::{
-    Member, MembersAction, MembersRefusal, MembersReply, Membership, Node, NodeStatus,
+    Member, MembersAction, MembersRefusal, MembersReply, Membership, Node, NodeStatus, Topic,
     WantedMembers,
 };
 use crate::support::os::Backoff;
@@ -30,6 +30,8 @@ const PAUSE_LONGEST: Duration = Duration::from_secs(5);
 const ORDER_TIMEOUT: Span = Span::from_secs(10);
 /// Number of hosts that are dialed at the same time.
 const DIALS_MAX: usize = 16;
+/// Number of records that one transaction deletes.
+const DELETES_MAX: usize = 32;
 /// How long the record of an expired token is kept, so that a host that still uses the token
 /// receives the reason for the refusal.
 const EXPIRED_TOKEN_RETENTION_MS: u64 = 60 * 60 * 1_000;
@@ -40,9 +42,14 @@ const DELETE_EXPIRED_INTERVAL: Duration = Duration::from_secs(20);
 pub(super) async fn run(node: Node) {
     let mut schedule = DialSchedule::default();
     let mut last_deletion: Option<Instant> = None;
+    let mut changes = node.follow(Topic::Status);
     loop {
         let status = node.status();
-        if status.replica.role == raft::Role::Leader && status.replica.ready {
+        if status.replica.role != raft::Role::Leader {
+            changes.changed().await;
+            continue;
+        }
+        if status.replica.ready {
             if last_deletion.is_none_or(|at| at.elapsed() >= DELETE_EXPIRED_INTERVAL) {
                 delete_expired(&node).await;
                 last_deletion = Some(Instant::now());
@@ -101,23 +108,25 @@ enum Step {
 async fn process_joins(node: &Node, schedule: &mut DialSchedule) {
     let joins = list::<JoinRecord>(node, JOINS);
     schedule.next.retain(|name, _| joins.iter().any(|(other, _)| other == name));
-    let mut due = Vec::new();
+    let (mut due, mut finished) = (Vec::new(), Vec::new());
     for (name, found) in joins {
         let key = format!("{JOINS}{name}");
         let status = node.status();
         match step(&status, &name, &found.record) {
-            Step::Delete => change(node, Change::default().delete(&key), &key, &found).await,
+            Step::Delete => finished.push((key, found.revision)),
             Step::Dial if schedule.is_due(&name, Instant::now()) && due.len() < DIALS_MAX => {
                 due.push((name, found.record));
             }
             Step::Dial | Step::Wait => {}
             Step::Note(member) => {
                 let record = JoinRecord { added: Some(member.get()), ..found.record.clone() };
-                change(node, Change::default().put(&key, &record), &key, &found).await;
+                let change = Change::default().only_if(&key, found.revision).put(&key, &record);
+                submit(node, change).await;
             }
             Step::Promote(member) => promote(node, &name, member).await,
         }
     }
+    delete_records(node, &finished).await;
     if !due.is_empty() {
         add(node, schedule, due).await;
     }
@@ -154,10 +163,21 @@ fn step(status: &NodeStatus, name: &str, join: &JoinRecord) -> Step {
     }
 }
 
-/// Changes the record of one host, unless it has changed since it was read.
-async fn change(node: &Node, change: Change, key: &str, found: &Stored<JoinRecord>) {
-    if let Err(error) = change.only_if(key, found.revision).submit_to(node).await {
-        tracing::debug!(%error, key, "cannot change the record of a joining host; retrying");
+/// Submits a change of records. If it fails, a later check repeats it.
+async fn submit(node: &Node, change: Change) {
+    if let Err(error) = change.submit_to(node).await {
+        tracing::debug!(%error, "cannot change the records of tokens and joins; retrying");
+    }
+}
+
+/// Deletes records unless they have changed since the given revisions. Uses few transactions,
+/// because each one is written to the disks of all hosts.
+async fn delete_records(node: &Node, records: &[(String, Revision)]) {
+    for records in records.chunks(DELETES_MAX) {
+        let delete = |change: Change, (key, revision): &(String, Revision)| {
+            change.only_if(key, *revision).delete(key)
+        };
+        submit(node, records.iter().fold(Change::default(), delete)).await;
     }
 }
 
@@ -264,29 +284,24 @@ async fn order(node: &Node, edit: impl Fn(&Membership, &mut WantedMembers)) -> b
 
 /// Deletes the records of tokens that expired long ago, and of hosts that never started.
 async fn delete_expired(node: &Node) {
-    let now = now_ms(node);
+    let (now, mut expired) = (now_ms(node), Vec::new());
     for (id, found) in list::<TokenRecord>(node, TOKENS) {
         if is_forgotten(found.record.expires_ms, now) {
-            delete_record(node, &format!("{TOKENS}{id}"), found.revision).await;
+            expired.push((format!("{TOKENS}{id}"), found.revision));
         }
     }
     for (name, found) in list::<JoinRecord>(node, JOINS) {
         if has_expired(found.record.expires_ms, now) {
             tracing::info!(name, "a host got a certificate but never started; giving up on it");
-            delete_record(node, &format!("{JOINS}{name}"), found.revision).await;
+            expired.push((format!("{JOINS}{name}"), found.revision));
         }
     }
+    delete_records(node, &expired).await;
 }
 
 /// Returns true if the record of a token is no longer kept.
 fn is_forgotten(expires_ms: u64, now: u64) -> bool {
     has_expired(expires_ms, now) && now.abs_diff(expires_ms) >= EXPIRED_TOKEN_RETENTION_MS
-}
-
-async fn delete_record(node: &Node, key: &str, revision: crate::base::Revision) {
-    if let Err(error) = Change::default().only_if(key, revision).delete(key).submit_to(node).await {
-        tracing::debug!(%error, key, "cannot delete an expired record; retrying");
-    }
 }
 
 #[cfg(test)]

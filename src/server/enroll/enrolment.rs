@@ -108,8 +108,12 @@ impl Enrolment {
         if let Err(error) = keyring.load() {
             tracing::warn!(%error, "cannot use the key of the authority (`ca`)");
         }
-        let issuer =
-            Issuer { node: node.clone(), keyring: keyring.clone(), options: options.clone() };
+        let issuer = Issuer {
+            node: node.clone(),
+            keyring: keyring.clone(),
+            options: options.clone(),
+            admitting: Default::default(),
+        };
         let (failure, rotation_failure) = watch::channel(None);
         let (undecided, split_undecided) = watch::channel(());
         // Only `quorumd init` makes a new CA by itself.

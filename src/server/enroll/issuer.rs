@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::enrolment::LiveOptions;
@@ -42,6 +43,9 @@ pub(super) struct Issuer {
     pub(super) node: Node,
     pub(super) keyring: Arc<Keyring>,
     pub(super) options: LiveOptions,
+    /// Admits one host at a time. Hosts that share a token change the same record, so all but one
+    /// of their transactions would fail, after being replicated to every member.
+    pub(super) admitting: Mutex<()>,
 }
 
 impl Issuer {
@@ -111,6 +115,7 @@ impl Issuer {
         }
         self.token(&key, requester, order)?;
         self.wait_until_current().await?;
+        let _turn = self.admitting.lock().await;
         for _ in 0..ADMIT_ATTEMPTS {
             let found = self.token(&key, requester, order)?;
             match self.admit(&key, found, order, &request).await {

@@ -22,6 +22,9 @@ use crate::server::pki::{PkiError, replace_file};
 
 /// Longest time between two comparisons of the file with the members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Pause after a comparison, for each member. While hundreds of hosts join, every host would
+/// otherwise write and sync the whole list for each of them.
+const PAUSE_PER_MEMBER: Duration = Duration::from_millis(15);
 /// For so long after `quorumd init`, a host without the file may be before its first start.
 const FIRST_START_WITHIN: Duration = Duration::from_secs(60 * 60);
 
@@ -159,12 +162,14 @@ pub(super) async fn keep(node: Node, mut options: LiveOptions) {
     let mut has_failed = false;
     loop {
         let (file, status) = (options.borrow_and_update().member_file.clone(), node.status());
+        let pause = PAUSE_PER_MEMBER.mul_f64(status.replica.members.len() as f64);
         let updated = tokio::task::spawn_blocking(move || file.update(&status).map(drop)).await;
         let error = updated.ok().and_then(Result::err);
         if let Some(error) = error.as_ref().filter(|_| !has_failed) {
             tracing::warn!("this host cannot remember its cluster: {error}");
         }
         has_failed = error.is_some();
+        sleep(pause).await;
         tokio::select! {
             () = follower.changed() => {}
             Ok(()) = options.changed() => {}

@@ -34,6 +34,8 @@ use crate::support::os::millis_since_1970;
 
 /// Wait between two checks of the rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// The same wait while there is no rotation, and this node has reported its certificate.
+const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Wait after a step has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -45,12 +47,13 @@ pub(super) async fn follow(
     options: LiveOptions,
     failure: watch::Sender<Option<String>>,
 ) {
+    let own_key = format!("{NODES}{}", node.status().name);
     loop {
         if node.status().replica.ready {
             let options = options.borrow().clone();
             let done = async {
                 update_certificates(&node, &keyring, &options).await?;
-                report(&node).await?;
+                report(&node, &own_key).await?;
                 start_next_phase(&node, &keyring).await
             };
             let reason = done.await.err();
@@ -62,7 +65,9 @@ pub(super) async fn follow(
                 sleep(RETRY_DELAY).await;
             }
         }
-        sleep(POLL_INTERVAL).await;
+        let has_reported = find::<NodeRecord>(&node, &own_key).is_some();
+        let is_idle = has_reported && find::<RotationRecord>(&node, ROTATION).is_none();
+        sleep(if is_idle { IDLE_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 
@@ -138,7 +143,7 @@ fn check_successor(rotation: &RotationRecord, trusted_pem: &str) -> Result<(), S
 
 /// Keeps the record `_ca/nodes/<name>` up to date. Does nothing in a cluster without an authority
 /// of its own: nobody reads the record there, and only requests of callers should create revisions.
-async fn report(node: &Node) -> Result<(), String> {
+async fn report(node: &Node, key: &str) -> Result<(), String> {
     if list::<SignerRecord>(node, SIGNERS).is_empty() {
         return Ok(());
     }
@@ -148,11 +153,10 @@ async fn report(node: &Node) -> Result<(), String> {
         issuer: credentials.issuer().map(|pin| pin.to_string()),
         not_after_ms: millis_since_1970(credentials.not_after()),
     };
-    let key = format!("{NODES}{}", node.status().name);
-    if find::<NodeRecord>(node, &key).map(|found| found.record).as_ref() == Some(&record) {
+    if find::<NodeRecord>(node, key).map(|found| found.record).as_ref() == Some(&record) {
         return Ok(());
     }
-    let made = Change::default().put(&key, &record).submit_to(node).await;
+    let made = Change::default().put(key, &record).submit_to(node).await;
     made.map(drop).map_err(|error| error.to_string())
 }
 
