@@ -81,7 +81,6 @@ impl Raft {
                     return Err(ReadError::TooMany { reads_max });
                 }
                 leader.rounds.waiting.insert((node, context));
-                leader.dirty = true;
             }
             State::Follower(follower) => {
                 let leader = follower.leader.ok_or(ReadError::NoLeader)?;
@@ -114,7 +113,6 @@ impl Raft {
         if leader.rounds.len() < limits::PENDING_REQUESTS_MAX && !leader.rounds.holds(from, context)
         {
             leader.rounds.waiting.insert((from, context));
-            leader.dirty = true;
         }
     }
 
@@ -143,15 +141,20 @@ impl Raft {
         }
     }
 
-    /// Starts a round for all waiting reads, unless one is in progress or this leader does not know
+    /// Returns true if reads wait and no round is in progress, unless this leader does not know
     /// yet what earlier leaders committed (etcd#7331).
+    pub(super) fn can_start_round(&self) -> bool {
+        let State::Leader(leader) = &self.state else { return false };
+        mutant!(ReadBeforeOwnCommit, return leader.rounds.can_start());
+        leader.rounds.can_start() && self.has_committed_in_term()
+    }
+
+    /// Starts a round for all waiting reads, if that is possible.
     pub(super) fn start_round(&mut self) {
-        let confirmed = self.has_committed_in_term();
-        let State::Leader(leader) = &mut self.state else { return };
-        mutant!(ReadBeforeOwnCommit, let confirmed = true);
-        if !confirmed || !leader.rounds.can_start() {
+        if !self.can_start_round() {
             return;
         }
+        let State::Leader(leader) = &mut self.state else { return };
         leader.rounds.last_number += 1;
         let number = leader.rounds.last_number;
         let reads = std::mem::take(&mut leader.rounds.waiting);
@@ -176,9 +179,7 @@ impl Raft {
             return;
         }
         round.answered.insert(from);
-        if self.finish_round() {
-            self.set_dirty();
-        }
+        self.finish_round();
     }
 
     /// Aborts all reads that wait for an answer, because the role or the leader changes.

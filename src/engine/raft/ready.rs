@@ -200,6 +200,7 @@ impl Raft {
     pub fn has_ready(&self) -> bool {
         let dirty = matches!(&self.state, State::Leader(leader) if leader.dirty);
         dirty
+            || self.can_start_round()
             || !self.out.is_empty()
             || self.hard_state() != self.writes.hard_state
             || self.log.handed() < self.log.last_index()
@@ -209,8 +210,8 @@ impl Raft {
     /// Returns everything that is to be done since the last call. Several `Ready`s may be in
     /// progress at the same time.
     pub fn ready(&mut self) -> Ready {
+        self.start_round();
         if matches!(&self.state, State::Leader(leader) if leader.dirty) {
-            self.start_round();
             self.send_appends();
             if let State::Leader(leader) = &mut self.state {
                 leader.dirty = false;

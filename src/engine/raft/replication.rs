@@ -59,13 +59,18 @@ impl Raft {
     /// Processes an acknowledgement: `from` holds everything up to `matched`, durably.
     pub(super) fn append_accepted(&mut self, from: NodeId, matched: Index) {
         let (now, last, start) = (self.now, self.log.last_index(), self.log.start_index());
+        let commit = self.commit;
         let Some(peer_progress) = self.peer_progress(from) else { return };
         peer_progress.last_contact(now);
         // A member cannot have received more than this leader's log contains.
         if matched > last || !peer_progress.accepted(matched, start, now) {
             return;
         }
-        self.set_dirty();
+        peer_progress.compare_with(commit);
+        // Otherwise each of hundreds of learners would cause a look at all of them.
+        if peer_progress.needs_append(last, commit) {
+            self.set_dirty();
+        }
         self.advance_commit();
         self.request_campaign(from);
         self.forget_removed();
