@@ -24,19 +24,20 @@ enum Command {
         #[arg(long, hide = true)]
         exit_with_parent: Option<u32>,
     },
-    /// Check a configuration file and print its mistakes, without starting a node
+    /// Validate a configuration file and print its errors, without starting a node
     Check {
+        /// Configuration file
         #[arg(long, default_value = "/etc/quorumd/quorumd.yaml")]
         config: PathBuf,
-        /// Read certificates and keys as this user [default for root: the user of the daemon]
+        /// Read certificates and keys as this user [default for root: the daemon's user]
         #[arg(long)]
         user: Option<String>,
     },
-    /// Create the first node of a new cluster, with a certificate authority of its own
+    /// Bootstrap a new cluster: create its first node and its certificate authority (CA)
     Init(daemon::InitOptions),
-    /// Create a node on this host that joins a cluster with a token
+    /// Set up a node on this host and join it to a cluster with a join token
     Join(daemon::JoinOptions),
-    /// Create a certificate authority on this voter, after the key of the old one was lost
+    /// Create a new certificate authority (CA) on this voter, after the old CA key was lost
     NewAuthority {
         /// Configuration file
         #[arg(long, default_value = "/etc/quorumd/quorumd.yaml")]
@@ -47,7 +48,7 @@ enum Command {
     Recover(daemon::RecoverOptions),
     /// Run a local cluster on loopback addresses, for trials and tests
     Dev(daemon::DevOptions),
-    /// Write the manual pages into a directory
+    /// Write the man pages to a directory
     #[command(hide = true)]
     Manual { directory: PathBuf },
     /// Print the version

@@ -53,7 +53,7 @@ pub enum ChangeError {
         to: NodeId,
     },
     /// The target is the configuration in force.
-    #[error("the target is the configuration in force")]
+    #[error("the target is already the current configuration")]
     Unchanged,
     /// The previous change is not committed yet, or its joint configuration is still in force.
     #[error("the membership change at entry {index} is still in progress")]

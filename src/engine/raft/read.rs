@@ -18,7 +18,7 @@ pub enum ReadError {
     #[error("no leader is known")]
     NoLeader,
     /// Too many batches of reads are waiting already.
-    #[error("{reads_max} batches of reads are waiting already, which is the limit")]
+    #[error("the limit of {reads_max} waiting batches of reads has been reached")]
     TooMany {
         /// The maximum number of waiting batches.
         reads_max: usize,

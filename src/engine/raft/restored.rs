@@ -53,7 +53,7 @@ pub enum RestoreError {
         last: Index,
     },
     /// An entry of the log is missing or repeated.
-    #[error("the log holds entry {found} where entry {expected} belongs")]
+    #[error("the log contains entry {found} where entry {expected} belongs")]
     Gap {
         /// The index that should follow.
         expected: Index,

@@ -20,7 +20,7 @@ pub enum TransferError {
         to: NodeId,
     },
     /// The node leads already.
-    #[error("this node leads already")]
+    #[error("this node is already the leader")]
     LeadsAlready,
     /// This node does not lead.
     #[error("this node is not the leader")]
@@ -35,7 +35,7 @@ pub enum TransferError {
         to: NodeId,
     },
     /// The node has not answered for an election timeout.
-    #[error("{to} has not answered for an election timeout")]
+    #[error("{to} has not responded for an election timeout")]
     Silent {
         /// The node that was to lead.
         to: NodeId,

@@ -39,10 +39,10 @@ const LOG_INTERVAL: Span = Span::from_secs(60);
 /// the same log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the state of this node is wrong: after log entry {index} its digest is {own:016x}, but that \
-     of a majority is {expected:016x}; check the memory and the disk of this host, move the data \
-     directory away, and start this daemon again: `quorumctl status` then shows the command that \
-     replaces this member"
+    "the state of this node is wrong: after log entry {index} its digest is {own:016x}, but the \
+     majority's digest is {expected:016x}; check the memory and the disk of this host, move the \
+     data directory away, and start this daemon again: `quorumctl status` then shows the command \
+     that replaces this member"
 )]
 pub struct Divergence {
     /// The index of the entry after which the digests differed.
@@ -246,8 +246,8 @@ impl Replica {
         if !differing.is_empty() && !is_quiet {
             tracing::error!(
                 voters = ?differing,
-                "these voters have another state than this node after the same log entry: check \
-                 the memory and the disks of all voters"
+                "these voters have a different state from this node after the same log entry: \
+                 check the memory and the disks of all voters"
             );
             self.digests.logged_at = Some(now);
         }

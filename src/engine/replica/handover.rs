@@ -145,9 +145,9 @@ impl Replica {
         {
             self.transfer.attempted = Some(to);
             let why = match own.filter(|_| !is_stopping) {
-                None => "this node stops",
+                None => "this node is stopping",
                 Some(Unfitness::Witness) => "this node is a witness",
-                Some(_) if self.disk.hangs => "the disk of this node hangs",
+                Some(_) if self.disk.hangs => "the disk of this node is not responding",
                 Some(_) => "the disk of this node is nearly full",
             };
             tracing::info!(%to, why, "transferring leadership");

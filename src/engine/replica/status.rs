@@ -146,7 +146,7 @@ pub enum RequestError {
     #[error("the request was not confirmed in time: retry it")]
     Timeout,
     /// Not applied: too many requests wait on this node.
-    #[error("too many requests wait on this node; nothing was applied: retry later")]
+    #[error("too many requests are waiting on this node; nothing was applied: retry later")]
     TooManyRequests,
     /// Not applied, for another reason.
     #[error("{0}; nothing was applied")]
@@ -161,8 +161,8 @@ pub enum UnavailableReason {
     DiskFull,
     /// The user has reached the limit of remembered idempotency keys.
     #[error(
-        "this user has sent more writes with an Idempotency-Key in the last 10 minutes than one \
-         user may (10,000 a second): try again later"
+        "this user has sent more writes with an Idempotency-Key in the last 10 minutes than the \
+         limit per user allows (10,000 a second): try again later"
     )]
     IdempotencyKeys,
     /// The cluster has reached the limit of leases.

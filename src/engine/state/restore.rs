@@ -75,7 +75,10 @@ impl fmt::Display for RestoreError {
                  are damaged, missing or superfluous"
             ),
             Self::History { key, revision } => {
-                write!(f, "key {key:?}: revision {revision} does not follow from the one before")
+                write!(
+                    f,
+                    "key {key:?}: revision {revision} does not follow from the previous revision"
+                )
             }
             Self::Kind(name) => write!(f, "row {name:?} has invalid content"),
             Self::Lease(lease) => write!(f, "lease {lease} contradicts its id or another lease"),
@@ -84,7 +87,11 @@ impl fmt::Display for RestoreError {
             }
             Self::MetaMissing => write!(f, "the stored state has no counters"),
             Self::Queue(name) => {
-                write!(f, "queue {name:?} is stored without places, or places without it")
+                write!(
+                    f,
+                    "queue {name:?} is stored without entries, or its entries are stored without \
+                     the queue"
+                )
             }
             Self::AppliedRequests(node) => {
                 write!(f, "an applied request of node {node} is below its floor")

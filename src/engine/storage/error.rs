@@ -32,7 +32,7 @@ pub enum StorageError {
     },
     /// The disk is full. The file contains the interrupted write as a whole or not at all. Open the
     /// store again once there is space.
-    #[error("the disk that contains {file} is full: free some space, then writes continue")]
+    #[error("the disk that contains {file} is full: free some space, and writes will resume")]
     Full {
         /// The name of the file.
         file: &'static str,
@@ -55,7 +55,7 @@ pub enum StorageError {
     },
     /// An earlier operation of this store failed, so the store may differ from its file. Open the
     /// store again.
-    #[error("{file} had an error before and has not been opened again since")]
+    #[error("{file} had an earlier error and has not been reopened since")]
     AlreadyFailed {
         /// The name of the file.
         file: &'static str,

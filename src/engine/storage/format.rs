@@ -119,8 +119,8 @@ pub(super) fn check_format(file: &'static str, format: &[u8]) -> Result<(), Stor
     }
     let what = match version.try_into().map(u32::from_le_bytes) {
         Ok(version) => format!(
-            "its format version is {version}, and this program knows {FORMAT_VERSION}; start the \
-             version of quorumd that wrote it, or a newer one"
+            "its format version is {version}, and this program supports {FORMAT_VERSION}; start \
+             the version of quorumd that wrote it, or a newer one"
         ),
         Err(_) => "its format version is unreadable".to_owned(),
     };

@@ -80,8 +80,9 @@ pub fn check(log: &RecoveredLog, meta: Option<&Meta>) -> Result<(), StorageError
     let last = log.entries.last().map_or(cut, |entry| entry.index);
     if applied > last {
         return mismatch(format!(
-            "the saved state ends at entry {applied} and the log at {last}: raft.log is older \
-             than state.redb, and what it promised since is lost; replace the member"
+            "the saved state ends at entry {applied} and the log at {last}: raft.log is older than \
+             state.redb, and the votes and entries that this node has acknowledged since are lost; \
+             replace the member"
         ));
     }
     let expected = if applied == cut { log.cut.term } else { term_at(log, applied) };

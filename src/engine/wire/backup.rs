@@ -99,7 +99,9 @@ pub enum BackupError {
     #[error("the backup is incomplete, because its end is missing: use another copy")]
     Truncated,
     /// The file has a format that this program does not know.
-    #[error("the backup has format {0}, but this program knows only format {VERSION}: upgrade it")]
+    #[error(
+        "the backup has format {0}, but this program supports only format {VERSION}: upgrade it"
+    )]
     UnknownVersion(u32),
 }
 

@@ -143,7 +143,8 @@ pub enum HelloRefusal {
     CertificateCluster,
     /// The certificate contains another node name than the hello.
     #[error(
-        "the certificate is for another node name: compare it with `name` in the configuration"
+        "the certificate is for another node name: compare the certificate with `name` in the \
+         configuration"
     )]
     CertificateName,
     /// The configured cluster names differ.
@@ -151,15 +152,15 @@ pub enum HelloRefusal {
     ClusterName,
     /// The data directory belongs to another cluster of the same name.
     #[error(
-        "the refused node's data directory belongs to another cluster: restore the one of this \
-         cluster, or start the node with an empty one and run `quorumctl members replace NAME` on \
-         a voter (after `quorumd recover`: `members add`)"
+        "the refused node's data directory belongs to another cluster: restore this cluster's data \
+         directory, or start the node with an empty directory and run `quorumctl members replace \
+         NAME` on a voter (after `quorumd recover`: `members add`)"
     )]
     ClusterIdentity,
     /// A member has this name, but another data directory: it was wiped or exchanged.
     #[error(
         "a member of this name exists with another data directory: the refused node's directory \
-         was wiped or exchanged, and the votes and acknowledgements in it are lost; restore the \
+         was wiped or replaced, and the votes and acknowledgements in it are lost; restore the \
          directory, or replace the member with `quorumctl members replace NAME`"
     )]
     Incarnation,
@@ -177,22 +178,22 @@ pub enum HelloRefusal {
     WrongNode,
     /// No member has this name.
     #[error(
-        "no member of the cluster has this name: add it with `quorumctl members add \
-         NAME=HOST:PORT`"
+        "no member of the cluster has this name: after `quorumd join`, the leader adds the node \
+         automatically; otherwise add it with `quorumctl members add NAME=HOST:PORT`"
     )]
     Unknown,
     /// The node cannot read the format in which the members write.
     #[error(
-        "the refused node cannot read what the cluster writes: install the version of the other \
-         members there"
+        "the refused node cannot read the cluster's format: install the version of the other \
+         members on that node"
     )]
     Format,
     /// The node claims an older boot, term or entry than it has acknowledged before: its disk was
     /// rolled back.
     #[error(
         "the refused node's data directory is older than what the node acknowledged before: it was \
-         restored from a copy; restore the newest directory, or start the node with an empty one \
-         and run `quorumctl members replace NAME` on a voter"
+         restored from a copy; restore the newest directory, or start the node with an empty \
+         directory and run `quorumctl members replace NAME` on a voter"
     )]
     RolledBack,
     /// One of the two nodes has no cluster identity yet. The dialer retries.

@@ -100,30 +100,29 @@ pub struct Admission {
 #[non_exhaustive]
 pub enum JoinRefusal {
     /// Too many hosts ask at the same time.
-    #[error("this member is busy with requests of other hosts; try again in a moment")]
+    #[error("this member is busy with requests from other hosts; try again in a moment")]
     Busy,
     /// The token has expired.
-    #[error("the join token has expired; make a new one with `quorumctl token create`")]
+    #[error("the join token has expired; create a new one with `quorumctl token create`")]
     Expired,
     /// The name, the address or the certificate signing request is invalid.
     #[error("the request is invalid; compare the quorumd versions of both hosts")]
     Malformed,
     /// A member already has this name.
     #[error(
-        "a member of this name exists; to replace it, make the token with \
-         `quorumctl token create --replace NAME`"
+        "a member of this name exists; to replace it, create the token with `quorumctl token \
+         create --replace NAME`"
     )]
     NameTaken,
     /// Another host is joining under this name and is not a member yet.
     #[error(
-        "another host is joining under this name; use another name, or, if that host is lost, make \
-         the token with `quorumctl token create --replace NAME`"
+        "another host is joining under this name; use another name, or, if that host is lost, \
+         create the token with `quorumctl token create --replace NAME`"
     )]
     NameJoining,
     /// This member knows no member that has the key of the certificate authority.
     #[error(
-        "no known member has the key of the certificate authority; docs/operations.md explains how \
-         to install it on a voter"
+        "no known member has the CA key; docs/operations.md explains how to install it on a voter"
     )]
     NoAuthority,
     /// The certificate of this connection does not belong to a member.
@@ -139,25 +138,25 @@ pub enum JoinRefusal {
     #[error("the secret of the join token is wrong; copy the whole token again")]
     Proof,
     /// The token was revoked.
-    #[error("the join token was revoked; make a new one with `quorumctl token create`")]
+    #[error("the join token was revoked; create a new one with `quorumctl token create`")]
     Revoked,
     /// The token is for a learner, and the host wants to become a voter.
     #[error(
-        "the join token is for a learner; join without --voter, or make a token with \
-         `quorumctl token create --role voter`"
+        "the join token is for a learner; join without --voter, or create a token with `quorumctl \
+         token create --role voter`"
     )]
     Role,
     /// The token is for another name.
-    #[error("the join token was made for another name; use that name, or make another token")]
+    #[error("the join token was made for another name; use that name, or create another token")]
     TokenName,
     /// There is no such token.
     #[error(
         "the cluster does not know this join token: it was used or expired long ago, or is for \
-         another cluster of the same authority; make a new one with `quorumctl token create`"
+         another cluster with the same CA; create a new one with `quorumctl token create`"
     )]
     Unknown,
     /// The token was used by another host.
-    #[error("the join token has been used; make a new one with `quorumctl token create`")]
+    #[error("the join token has been used; create a new one with `quorumctl token create`")]
     Used,
 }
 

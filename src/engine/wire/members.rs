@@ -118,7 +118,7 @@ pub struct Newcomer {
 pub enum MembersRefusal {
     /// The leader cannot start the change yet, for example because the previous one is not
     /// committed. The asking node retries.
-    #[error("the leader cannot change the members at the moment; try again in a moment")]
+    #[error("the leader cannot change the membership right now; try again in a moment")]
     Busy,
     /// The asking node may not administer the cluster.
     #[error(
@@ -137,11 +137,11 @@ pub enum MembersRefusal {
     )]
     ChangedMeanwhile,
     /// Two of the wanted members have the same name.
-    #[error("two of the wanted members have the same name: each name may occur only once")]
+    #[error("two of the requested members have the same name: each name may occur only once")]
     NameTwice,
     /// No other voter can become the leader.
     #[error(
-        "no other voter can become the leader: none answers, or the cluster has only one voter"
+        "no other voter can become the leader: none responds, or the cluster has only one voter"
     )]
     NoSuccessor,
     /// The wanted set has no voter.
@@ -155,7 +155,7 @@ pub enum MembersRefusal {
     NotVoter,
     /// Without the wanted voters that do not answer, nothing could be committed.
     #[error(
-        "of the {voters} wanted voters, {} do not answer, and the others are no majority: the \
+        "of the {voters} requested voters, {} do not answer, and the rest are not a majority: the \
          cluster could not commit anything; start them first, or use `force` if you know that they \
          will return", silent.len()
     )]
@@ -167,8 +167,8 @@ pub enum MembersRefusal {
     },
     /// The wanted leader does not answer, or lags too far behind.
     #[error(
-        "the wanted leader does not answer, or its log lags too far behind; choose another voter, \
-         or try again later"
+        "the requested leader does not respond, or its log lags too far behind; choose another \
+         voter, or try again later"
     )]
     SuccessorNotReady,
     /// More members than are supported.
@@ -182,9 +182,9 @@ pub enum MembersRefusal {
     TooManyVoters,
     /// Another change of members is in progress.
     #[error(
-        "another change of members is in progress: wait for it (`quorumctl members list` shows \
-         it). Until its new voters vote, `quorumctl members cancel` ends it, and `supersede` \
-         replaces it"
+        "another membership change is in progress: wait for it (`quorumctl members list` shows \
+         it). Until its new voters have been promoted, `quorumctl members cancel` ends it, and \
+         `supersede` replaces it"
     )]
     UnderWay,
 }

@@ -103,7 +103,7 @@ pub enum SnapshotRefusal {
     #[error("a part of the snapshot does not match its checksum")]
     Checksum,
     /// The state in the rows is not the one that was announced.
-    #[error("the state does not have the digest that was announced")]
+    #[error("the state does not match the announced digest")]
     Digest,
     /// The disk of the member has no room for the snapshot.
     #[error("the disk of the member is full: free some space there")]

@@ -269,7 +269,7 @@ impl Upload {
         let outcome = outcome.map_err(|error| match error {
             // It does not matter if this entry was applied, because the last one is missing.
             RequestError::OutcomeUnknown | RequestError::Timeout => {
-                ApiError::unavailable("the cluster did not answer in time: nothing was restored")
+                ApiError::unavailable("the cluster did not respond in time: nothing was restored")
             }
             error => error.into(),
         })?;

@@ -34,7 +34,7 @@ pub(super) async fn finish(context: &Context, request: ApiRequest) -> ApiResult 
         body::json(request.body, context.options.request_bytes_max).await?;
     if !payload.force {
         return Err(ApiError::invalid(
-            "a rotation completes by itself; with \"force\", its current phase ends although some \
+            "a rotation completes by itself; with \"force\", its current phase ends even if some \
              members have not completed it",
         ));
     }

@@ -70,7 +70,7 @@ async fn ask_member(
     let text = enrolment.member_status(&member.name, &member.address).await?;
     let after = millis_since_1970(SystemTime::now());
     let status: StatusAnswer = serde_json::from_slice(&text).map_err(|error| {
-        format!("its answer cannot be understood ({error}): compare the versions of both nodes")
+        format!("its response is invalid ({error}): compare the versions of both nodes")
     })?;
     if status.incarnation != member.incarnation {
         return Err("the node there has another data directory than the member".to_owned());

@@ -75,7 +75,8 @@ pub(super) async fn forget_prefix(context: &Context, request: ApiRequest) -> Api
         (false, _) => context.check_key(&prefix)?,
         (true, true) => {}
         (true, false) => {
-            let detail = "an empty prefix forgets the past of all keys: confirm this with all=true";
+            let detail =
+                "an empty prefix deletes the history of all keys: confirm this with all=true";
             return Err(ApiError::invalid(detail));
         }
     }

@@ -384,7 +384,8 @@ impl Change {
                 ChangeProgress::Joint => Some(MembersMessage::Joint {
                     index: status.replica.membership_index.get(),
                     waits: status.replica.leader.is_none().then(|| {
-                        "this node has no leader: a majority of the voters must run".to_owned()
+                        "this node has no leader: a majority of the voters must be running"
+                            .to_owned()
                     }),
                 }),
                 ChangeProgress::NotReceived => None,
@@ -421,7 +422,7 @@ impl Change {
             && *members.voters() == self.goal.voters
             && *members.learners() == self.goal.learners;
         if !is_wanted {
-            let sentence = "another change of members has replaced this one";
+            let sentence = "another membership change has replaced this one";
             return Err(ApiError::conflict(sentence));
         }
         let is_complete = replica.membership_committed && !members.is_joint();
@@ -516,7 +517,7 @@ fn waits_for(status: &NodeStatus, report: &ChangeReport) -> Option<String> {
     }
     (!report.silent.is_empty()).then(|| {
         format!(
-            "the new voters would have no majority, because these do not answer: {}; start them, \
+            "the new voters would have no majority, because these do not respond: {}; start them, \
              or repeat the request with `force`",
             names(status, &report.silent)
         )

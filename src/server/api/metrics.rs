@@ -31,13 +31,17 @@ pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
             ),
             (
                 "connections_max",
-                "Limit of connections: further ones are refused",
+                "Maximum number of connections; further connections are refused",
                 context.options.connections_max,
             ),
-            ("streams", "Watches, and callers that wait or hold", context.open_streams()),
+            (
+                "streams",
+                "Open streams of watches, waiters and lock holders",
+                context.open_streams(),
+            ),
             (
                 "streams_max",
-                "Limit of streams: further ones are refused",
+                "Maximum number of streams; further streams are refused",
                 context.options.streams_max(),
             ),
         ] {

@@ -15,7 +15,8 @@ use crate::support::yaml::{Finding, Node, Report, Section, Setting, Value, found
 /// The message about a section without content. It is only a warning while the file is read,
 /// because a daemon that ran with such a file must start again.
 const EMPTY: &str = "`access` has no rules, which lets the group of the socket use all keys: \
-                     remove this line if you mean that, or write `access: {}` to admit only root";
+                     remove this line if that is intended, or write `access: {}` to admit only \
+                     root";
 /// Names of built-in rules.
 const RESERVED: [&str; 2] = ["root", "daemon"];
 /// Without a section `access`, the members of this group may use the daemon.

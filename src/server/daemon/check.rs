@@ -199,8 +199,8 @@ fn with_advice(config: &Config, error: &PkiError) -> String {
     );
     match error {
         PkiError::Expired { .. } if can_renew(config) => format!(
-            "{error}; the daemon renews it when the daemon with the key of the authority is \
-             started or restarted; if that fails, {join_again}"
+            "{error}; the daemon renews it when the daemon with the CA key is started or \
+             restarted; if that fails, {join_again}"
         ),
         PkiError::Expired { .. } if config.tls.renew => format!("{error}; {join_again}"),
         PkiError::Expired { .. } => format!("{error}; issue a new one for this node"),

@@ -48,7 +48,7 @@ pub struct DevOptions {
     /// Number of learners [default: 0, or the number that --dir already contains]
     #[arg(long, value_name = "N")]
     pub learners: Option<usize>,
-    /// Directory for everything: configurations, certificates, data, sockets and logs
+    /// Directory for the nodes' configuration files, certificates, data, sockets and logs
     #[arg(long = "dir", value_name = "DIR", default_value = "quorumd-dev")]
     pub directory: PathBuf,
 }
@@ -89,7 +89,7 @@ async fn supervise(cluster: &DevCluster) -> Result<(), Failure> {
         Err(error) => Err(error),
     };
     if let Ok(signal) = &outcome {
-        print_line(&format!("{signal}: stopping; a second signal stops at once"));
+        print_line(&format!("{signal}: stopping; a second signal stops immediately"));
     }
     let clean = processes.stop(&mut signals).await;
     remove_cluster_file(cluster)?;
@@ -148,7 +148,7 @@ impl<'a> Processes<'a> {
         for node in &cluster.nodes {
             let child = start_node(&program, node)
                 .with_context(|| format!("cannot start node {}", node.name))?;
-            let pid = child.id().with_context(|| format!("node {} has ended", node.name))?;
+            let pid = child.id().with_context(|| format!("node {} has exited", node.name))?;
             running.push(Process { node, pid, child: Some(child) });
         }
         Ok(Self { running })
@@ -295,9 +295,9 @@ async fn wait_until_ready(socket: &Path, deadline: Instant) -> Result<(), String
     while Instant::now() < deadline {
         match timeout_at(deadline, timeout(ANSWER_TIMEOUT, ask_ready(socket))).await {
             Ok(Ok(Ok(status))) if status == "200" => return Ok(()),
-            Ok(Ok(Ok(status))) => last = format!("/readyz answers {status}"),
+            Ok(Ok(Ok(status))) => last = format!("/readyz returns {status}"),
             Ok(Ok(Err(error))) => last = format!("{}: {error}", socket.display()),
-            Ok(Err(_)) | Err(_) => last = "it does not answer".to_owned(),
+            Ok(Err(_)) | Err(_) => last = "it does not respond".to_owned(),
         }
         sleep(POLL_INTERVAL).await;
     }

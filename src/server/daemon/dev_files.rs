@@ -107,8 +107,8 @@ pub(super) fn prepare(
     let found = (plan.voters, plan.nodes.len() - plan.voters);
     if (voters.unwrap_or(found.0), learners.unwrap_or(found.1)) != found {
         return Err(usage(anyhow!(
-            "{} holds a cluster made with --voters {} --learners {}: leave both options out, or \
-             use another --dir",
+            "{} contains a cluster made with --voters {} --learners {}: omit both options, or use \
+             another --dir",
             directory.display(),
             found.0,
             found.1

@@ -22,7 +22,7 @@ pub struct InitOptions {
     #[arg(long, default_value = "main")]
     cluster: String,
     /// Lifetime of the nodes' certificates, such as 720h or 90d; nodes renew them after two thirds
-    /// of it
+    /// of their lifetime
     #[arg(long, value_name = "DURATION", default_value = "2160h")]
     certificate_life: String,
 }
@@ -42,7 +42,7 @@ fn create_node(options: &InitOptions) -> Result<(), Failure> {
         return Err(Failure::new(
             ExitCode::DataDirectory,
             anyhow!(
-                "{} exists and is not overwritten, because a lost authority cannot be restored; if \
+                "{} exists and is not overwritten, because a lost CA key cannot be recreated; if \
                  no node needs it, move it away",
                 files.authority.display()
             ),

@@ -41,7 +41,7 @@ pub struct JoinOptions {
     /// list: use --token-file to hide it
     #[arg(required_unless_present = "token_file", conflicts_with = "token_file")]
     token: Option<String>,
-    /// File that contains the join token; "-" reads the standard input, or asks on a terminal
+    /// File that contains the join token; "-" reads standard input, or prompts on a terminal
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub struct JoinOptions {
     /// Become a voter after catching up, instead of a learner; the token must allow this
     #[arg(long)]
     voter: bool,
-    /// Time limit for retries while no member or no leader can be reached
+    /// How long to keep retrying while no member or no leader is reachable
     #[arg(long, value_name = "DURATION", default_value = "30s")]
     patience: DurationText,
 }
@@ -68,8 +68,8 @@ fn create_node(options: &JoinOptions) -> Result<(), Failure> {
         {
             let (name, directory) = (&config.name, options.place.config_dir.display());
             let error = anyhow!(
-                "{name} exists already, but has another CA than the token: it belongs to another \
-                 cluster, or the token is from before a rotation. To join anew, remove \
+                "{name} already exists, but has another CA than the token: it belongs to another \
+                 cluster, or the token is from before a rotation. To join again, remove \
                  quorumd.yaml, tls and ca in {directory}, and {}",
                 config.data_dir.display()
             );
@@ -212,8 +212,8 @@ impl JoinAttempt<'_> {
                 let advice = match Vec::from_iter(signers).join(" and ") {
                     signers if signers.is_empty() => "run the same command again".to_owned(),
                     signers => format!(
-                        "repeat the command when {signers} answers: no other voter has the key of \
-                         the CA. If that host is lost, give a voter your copy of the key, or run \
+                        "repeat the command when {signers} is reachable: no other voter has the CA \
+                         key. If that host is lost, give a voter your copy of the key, or run \
                          `quorumd new-authority` there (docs/recovery.md)"
                     ),
                 };
@@ -256,7 +256,7 @@ impl JoinAttempt<'_> {
         match call.ask(&JoinRequest::Join(order)).await {
             Ok(JoinAnswer::Issued(admission)) => Ok(MemberReply::Admitted(admission)),
             Ok(JoinAnswer::Ask { addresses }) => Ok(MemberReply::Others(addresses)),
-            Ok(JoinAnswer::Status { .. }) => bail!("{by} sent the answer to another request"),
+            Ok(JoinAnswer::Status { .. }) => bail!("{by} sent a response to a different request"),
             Ok(JoinAnswer::Refused(refusal)) => match refusal {
                 refusal if refusal.is_transient() => Ok(MemberReply::Later(refusal.to_string())),
                 refusal @ JoinRefusal::NoAuthority => Ok(MemberReply::Later(refusal.to_string())),
@@ -284,7 +284,7 @@ fn check(
         bail!("the member sent a certificate for another node: {identity}");
     }
     if !Pin::of_pem(roots).contains(&token.pin) {
-        bail!("the member does not trust the certificate authority that the token names");
+        bail!("the member does not trust the CA that the token names");
     }
     Ok(())
 }

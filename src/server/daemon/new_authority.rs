@@ -26,15 +26,15 @@ pub fn new_authority(path: &Path) -> ExitCode {
 
 fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
     if !config.tls.renew {
-        bail!("the certificate of this node is issued by hand (`tls.renew`): nothing was changed");
+        bail!("the certificate of this node is issued manually (`tls.renew`): nothing was changed");
     }
     let configured = config.authority.as_ref().map(|it| it.directory.clone());
     let directory = configured.unwrap_or_else(|| path.with_file_name("ca"));
     let (key, certificate) = (directory.join("ca.key"), directory.join("ca.pem"));
     if key.exists() || directory.join("next").exists() {
         bail!(
-            "{} has a key, and nothing was changed: `quorumctl ca rotate` replaces an authority \
-             whose key works; otherwise move the directory away",
+            "{} has a key, and nothing was changed: `quorumctl ca rotate` replaces a CA whose key \
+             works; otherwise move the directory away",
             directory.display()
         );
     }
@@ -58,14 +58,15 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
         File::open(made).and_then(|made| made.sync_all()).with_context(failed)?;
     }
     print_line(&format!(
-        "Created a new authority in {directory}. So far only this host trusts it.\n\
+        "Created a new CA in {directory}. So far only this host trusts it.\n\
          \n\
          Next, for each other HOST:\n  \
          ssh HOST 'cat >> {roots}' < {certificate}\n\
          Then, on this host, which must be a voter:\n  \
          quorumctl reload\n  \
          quorumctl ca rotate\n\
-         When `quorumctl ca status` shows no rotation any more, copy {directory} to a safe place.",
+         When `quorumctl ca status` shows that the rotation has finished, copy {directory} to a \
+         safe place.",
         directory = directory.display(),
         roots = config.tls.ca.display(),
         certificate = certificate.display(),

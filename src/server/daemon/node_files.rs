@@ -53,7 +53,7 @@ pub struct NodeOptions {
     /// command and that user exists, otherwise the current user]
     #[arg(long, value_name = "USER")]
     pub(super) user: Option<String>,
-    /// Succeed without a change if this host already has a node of this name
+    /// Succeed without changing anything if this host already has a node with this name
     #[arg(long)]
     pub(super) if_missing: bool,
 }
@@ -69,7 +69,7 @@ impl NodeOptions {
     /// Says that `--if-missing` has found a node, and which.
     pub(super) fn report_existing(Config { name, cluster, listen, .. }: &Config) {
         print_line(&format!(
-            "{name} exists already, and nothing was changed: it is in the cluster {cluster}, and \
+            "{name} already exists, and nothing was changed: it is in the cluster {cluster}, and \
              listens on {listen}"
         ));
     }
@@ -160,7 +160,7 @@ impl NodeFiles {
              cluster: {}\n\
              name: {}\n\
              listen: {}\n\
-             # What this node starts from. Who is a member now, `quorumctl members` says.\n\
+             # The members at the first start. `quorumctl members` lists the current members.\n\
              members:\n\
              {members}\
              tls: {{cert: tls/node.pem, key: tls/node.pem, ca: tls/ca.pem, renew: auto}}\n\

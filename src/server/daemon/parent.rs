@@ -16,7 +16,7 @@ pub(super) fn exit_with_parent(parent: u32) -> anyhow::Result<()> {
         .context("cannot ask the system to end this process with its parent")?;
     let present = getppid().map(Pid::as_raw_nonzero);
     if present.map(|pid| pid.get().unsigned_abs()) != Some(parent) {
-        anyhow::bail!("the parent process {parent} has already ended");
+        anyhow::bail!("the parent process {parent} has already exited");
     }
     Ok(())
 }

@@ -212,7 +212,7 @@ fn confirm(cluster: &str) -> Result<(), Failure> {
     let asked = write!(output, "Type the name of the cluster to continue: ");
     asked.and_then(|()| output.flush()).context("cannot ask")?;
     let mut line = String::new();
-    input.read_line(&mut line).context("cannot read the answer")?;
+    input.read_line(&mut line).context("cannot read the confirmation")?;
     if line.trim() == cluster {
         return Ok(());
     }

@@ -266,7 +266,7 @@ impl Reloader {
         // Neither a comment before the last rule nor a half-written file must open the store.
         if self.config.access.is_some() && config.access.is_none() {
             let gone = "`access` is gone, which lets the group of the socket use all keys: run \
-                        `quorumctl reload` if you mean that";
+                        `quorumctl reload` if that is intended";
             let unconfirmed = (intent == Intent::Unknown).then(|| gone.to_owned());
             mistakes.extend(empty_access.clone().or(unconfirmed));
         }

@@ -236,7 +236,7 @@ async fn serve_until_stopped(
         never = reloader.run(&services.host, reloads) => match never {},
     };
     let config = reloader.config();
-    tracing::info!(signal, "stopping; a second signal stops at once");
+    tracing::info!(signal, "stopping; a second signal stops immediately");
     notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
     let grace = config.shutdown_grace.as_duration();
     let election = config.election_timeout.times(2);

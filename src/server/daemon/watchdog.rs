@@ -72,7 +72,7 @@ async fn notify_while_threads_respond(notify_interval: Duration, node: Node) {
                     "the replica thread or the writer thread does not respond to the watchdog"
                 );
                 let is_running = check_threads.await;
-                tracing::warn!(after = ?asked.elapsed(), "the threads respond again");
+                tracing::warn!(after = ?asked.elapsed(), "the threads are responding again");
                 is_running
             }
         };

@@ -133,7 +133,7 @@ impl Keyring {
 
     fn directories(&self) -> Result<(AuthorityOptions, PathBuf), String> {
         let options = self.options.borrow().authority.clone();
-        let options = options.ok_or("this node has no authority (`ca`)")?;
+        let options = options.ok_or("this node has no CA (`ca`)")?;
         let next = options.directory.join("next");
         Ok((options, next))
     }

@@ -38,7 +38,7 @@ pub(super) fn members_differ(
     differences.extend(missing.map(|name| format!("{name} is in the file but is not a member")));
     (!differences.is_empty()).then(|| {
         format!(
-            "the members of the cluster differ from those in the configuration file, which counts \
+            "the members of the cluster differ from those in the configuration file, which is used \
              only at the first boot: {}",
             differences.join("; ")
         )

@@ -27,7 +27,7 @@ pub(super) async fn ask(node: &Node, name: &str, address: &str) -> Result<Bytes,
         }
         Ok(JoinAnswer::Refused(refusal)) => Err(refusal.to_string()),
         Ok(JoinAnswer::Ask { .. } | JoinAnswer::Issued(_)) => {
-            Err("the node there sent the answer to another request".to_owned())
+            Err("the node there sent a response to a different request".to_owned())
         }
         Err(error) => Err(error.to_string()),
     }

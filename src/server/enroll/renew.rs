@@ -107,7 +107,8 @@ pub(super) async fn renew(
     let status = node.status();
     let certificate = match keyring.signer(node, &status) {
         Some(signer) => {
-            let request = CheckedRequest::read(key.der()).ok_or("the own request is invalid")?;
+            let request =
+                CheckedRequest::read(key.der()).ok_or("this node's own request is invalid")?;
             signer.sign(&request, &status.name).map_err(|error| error.to_string())?
         }
         None => ask(node, &status, &key).await?,
@@ -152,7 +153,7 @@ async fn ask(node: &Node, status: &NodeStatus, key: &KeyRequest) -> Result<Strin
         }
     }
     if reasons.is_empty() {
-        return Err("no known voter holds the key of the authority".to_owned());
+        return Err("no known voter has the CA key".to_owned());
     }
     Err(reasons.join("; "))
 }

@@ -70,10 +70,12 @@ pub async fn create_token(
 ) -> Result<(String, TokenInfo), EnrollError> {
     let lives = LIFE_MIN..=limits::JOIN_TOKEN_LIFE_MAX;
     if !lives.contains(&order.life) {
-        return Err(EnrollError::Invalid("a join token must live from 1s to 24h".to_owned()));
+        return Err(EnrollError::Invalid(
+            "the lifetime of a join token must be from 1s to 24h".to_owned(),
+        ));
     }
     if order.name.as_deref().is_some_and(|name| !crate::base::is_node_name(name)) {
-        return Err(EnrollError::Invalid("\"name\" is not a valid name of a node".to_owned()));
+        return Err(EnrollError::Invalid("\"name\" is not a valid node name".to_owned()));
     }
     if order.replace && order.name.is_none() {
         return Err(EnrollError::Invalid("\"replace\" requires a \"name\"".to_owned()));
@@ -142,8 +144,8 @@ fn signers(
         .filter_map(|(name, found)| Some((voter(name)?, Pin::parse(&found.record.pin)?)));
     let Some((first, pin)) = able.next() else {
         return Err(EnrollError::Unmet(
-            "no voter holds the key of the authority (`ca` in its configuration): issue \
-             certificates by hand, or copy the key to a voter (see docs/operations.md)"
+            "no voter has the CA key (`ca` in its configuration): issue certificates manually, or \
+             copy the key to a voter (see docs/operations.md)"
                 .to_owned(),
         ));
     };

@@ -42,8 +42,8 @@ impl fmt::Display for TargetError {
             Self::Namespace(pid) => write!(
                 f,
                 "\"pid\" {pid}: the caller is in another pid namespace than the daemon, which can \
-                 only find the caller itself and its ancestors there: leave \"pid\" out, or send \
-                 the request from that process"
+                 only find the caller itself and its ancestors there: omit \"pid\", or send the \
+                 request from that process"
             ),
             Self::NoProcess(pid) => write!(f, "\"pid\": the daemon cannot see a process {pid}"),
         }

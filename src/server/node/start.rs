@@ -140,7 +140,7 @@ fn forward_report(shared: &NodeInner, reports: PeerReport) {
 
 fn make_directory(path: &Path) -> Result<(), StartError> {
     create_directories(path, 0o700).map_err(|source| StartError::Io {
-        what: format!("the data directory {} cannot be made", path.display()),
+        what: format!("the data directory {} cannot be created", path.display()),
         source,
     })
 }

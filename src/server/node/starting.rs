@@ -92,7 +92,7 @@ impl StartPhase {
             Self::Loading => "loading".to_owned(),
             Self::WaitingToBeAdded { by, replaces: true, command } => format!(
                 "waiting to be added: {by} has a member of this name with another data directory; \
-                 {NO_MAJORITY}; otherwise, to let this node take its place, run on a voter: \
+                 {NO_MAJORITY}; otherwise, to let this node replace that member, run on a voter: \
                  {command}"
             ),
             Self::WaitingToBeAdded { by, replaces: false, command } => format!(

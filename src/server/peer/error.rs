@@ -18,7 +18,7 @@ pub enum PeerError {
     /// The peer ended the TLS handshake with an alert.
     #[error(
         "the peer ended the handshake with the alert {0:?}: it does not accept this node's \
-        certificate or settings; its log says why"
+         certificate or settings; see the peer's log for the reason"
     )]
     Alert(AlertDescription),
     /// The peer closed the connection.
@@ -31,10 +31,13 @@ pub enum PeerError {
     #[error("the peer refuses this node: {0}")]
     Refused(HelloRefusal),
     /// The peer did not answer before the timeout.
-    #[error("the peer did not answer in time; check the address, the network and the peer's load")]
+    #[error("the peer did not respond in time; check the address, the network and the peer's load")]
     TimedOut,
     /// The TCP connection could not be opened.
-    #[error("the peer cannot be reached ({0}); check that it runs and that its address is right")]
+    #[error(
+        "the peer cannot be reached ({0}); check that it is running and that its address is \
+         correct"
+    )]
     Unreachable(io::ErrorKind),
 }
 
@@ -60,8 +63,8 @@ pub enum PeerFault {
     /// The peer's certificate is signed by an authority that this node does not trust.
     #[error(
         "the peer's certificate is not signed by a trusted authority: issue one with this \
-        cluster's authority; if that host was reinstalled and ran `quorumd init`, it is a second \
-        cluster now, and must join with `quorumctl token create --replace`"
+         cluster's CA; if that host was reinstalled and ran `quorumd init`, it is a second cluster \
+         now, and must join with `quorumctl token create --replace`"
     )]
     CertificateIssuer,
     /// The peer presented no certificate.

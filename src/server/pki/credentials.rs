@@ -95,7 +95,7 @@ impl Credentials {
         let sources = Sources {
             certificate: PathBuf::from("(certificate in memory)"),
             key: PathBuf::from("(key in memory)"),
-            authority: PathBuf::from("(authority in memory)"),
+            authority: PathBuf::from("(CA in memory)"),
         };
         check_credentials(
             &sources,
@@ -212,10 +212,9 @@ fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>,
 fn roots(certificates: &[CertificateDer<'static>], path: &Path) -> Result<RootCertStore, PkiError> {
     let mut store = RootCertStore::empty();
     for certificate in certificates {
-        store.add(certificate.clone()).map_err(|_| PkiError::Pem {
-            path: path.to_owned(),
-            expected: "certificate of an authority",
-        })?;
+        store
+            .add(certificate.clone())
+            .map_err(|_| PkiError::Pem { path: path.to_owned(), expected: "CA certificate" })?;
     }
     Ok(store)
 }

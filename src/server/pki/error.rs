@@ -60,8 +60,8 @@ pub enum PkiError {
     },
     /// The certificate is not signed by a trusted root.
     #[error(
-        "the certificate in {} is not signed by the authority in {}; use the authority that \
-         signed the certificate, or issue a new certificate",
+        "the certificate in {} is not signed by the authority in {}; use the CA that signed the \
+         certificate, or issue a new certificate",
         path.display(),
         authority.display()
     )]

@@ -38,7 +38,7 @@ pub(super) fn strict(bytes: &[u8]) -> Result<String, String> {
         let letters = body.char_indices().filter(|(_, letter)| !letter.is_whitespace());
         for (count, (at, letter)) in letters.enumerate() {
             if !letter.is_ascii_alphanumeric() && !"+/=".contains(letter) {
-                return Err(fault(start + at, &format!("{letter:?} is not a letter of base64")));
+                return Err(fault(start + at, &format!("{letter:?} is not a base64 character")));
             }
             blocks.extend(count.is_multiple_of(COLUMNS).then_some('\n'));
             blocks.push(letter);

@@ -49,7 +49,7 @@ fn add_node(registry: &mut Registry, status: &NodeStatus) {
     duration(
         registry,
         "longest_pause",
-        "Longest time in the last minute in which the node took no requests and messages",
+        "Longest time in the last minute in which the node processed no requests or messages",
         status.longest_pause,
     );
     flag(registry, "ready", "1 if a leader is known and the state is current", replica.ready);
@@ -57,13 +57,13 @@ fn add_node(registry: &mut Registry, status: &NodeStatus) {
     number(
         registry,
         "pending_requests",
-        "Requests on this node that wait for their outcome",
+        "Requests on this node that are waiting for their outcome",
         replica.pending as u64,
     );
     number(
         registry,
         "pending_requests_max",
-        "Limit of these requests: further ones are refused",
+        "Maximum number of pending requests; further requests are refused",
         limits::PENDING_REQUESTS_MAX as u64,
     );
     let links = Family::<[(&str, String); 1], Gauge>::default();
@@ -95,7 +95,7 @@ fn add_timings(registry: &mut Registry, timings: &Timings) {
         ),
         (
             "storage_write_duration",
-            "Duration of writes to the log, including their sync",
+            "Duration of writes to the log, including fsync",
             &timings.log_write,
         ),
         (
@@ -108,7 +108,7 @@ fn add_timings(registry: &mut Registry, timings: &Timings) {
     }
     registry.register_with_unit(
         "peer_round_trip",
-        "On the leader: time from a heartbeat until the member has answered",
+        "On the leader: time from a heartbeat until the member has responded",
         Unit::Seconds,
         timings.peer_round_trip.clone(),
     );
@@ -133,7 +133,12 @@ fn add_raft(registry: &mut Registry, status: &NodeStatus) {
     );
     number(raft, "saved_index", "Applied index of the last saved state", replica.saved.get());
     bytes(raft, "log", "Log entries held in memory", replica.log_bytes);
-    bytes(raft, "log_max", "Limit of these entries: writes are refused", limits::LOG_BYTES_MAX);
+    bytes(
+        raft,
+        "log_max",
+        "Memory limit of the log, at which writes are refused",
+        limits::LOG_BYTES_MAX,
+    );
     let members = Family::<[(&str, &str); 1], Gauge>::default();
     for (role, votes) in [("voter", true), ("learner", false)] {
         let count = replica.members.iter().filter(|member| member.voter == votes).count();
@@ -168,12 +173,12 @@ fn add_store(registry: &mut Registry, status: &NodeStatus) {
     );
     number(store, "epoch", "Increased by `quorumd recover`", status.epoch.get());
     number(store, "leases", "Leases in the whole cluster", status.leases);
-    number(store, "leases_max", "Limit of leases", limits::LEASES_MAX as u64);
+    number(store, "leases_max", "Maximum number of leases", limits::LEASES_MAX as u64);
     bytes(store, "live", "Memory used by current versions of keys", status.live_bytes);
     let history = "Memory used by all retained versions of keys; limited by the quota";
     bytes(store, "history", history, status.history_bytes);
     bytes(store, "events", "Memory used by changes for watches", status.event_bytes);
-    bytes(store, "max", "Quota: above it writes are refused", status.store_bytes_max);
+    bytes(store, "max", "Quota of the store; writes are refused above it", status.store_bytes_max);
 }
 
 fn add_storage(registry: &mut Registry, status: &NodeStatus) {
@@ -187,7 +192,7 @@ fn add_storage(registry: &mut Registry, status: &NodeStatus) {
     duration(
         storage,
         "last_write",
-        "Duration of the last write to the log, including its sync",
+        "Duration of the last write to the log, including fsync",
         disk.last_write,
     );
 }

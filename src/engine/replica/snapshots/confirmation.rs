@@ -55,8 +55,9 @@ impl Replica {
         } else if self.is_state_disputed(now) {
             tracing::error!(
                 member = %to,
-                "this member gets no snapshot, because a voter has another state than this leader: \
-                 compare the keys with `quorumctl get --local`, and stop the node that is wrong"
+                "this member gets no snapshot, because a voter's state differs from the leader's: \
+                 compare the keys with `quorumctl get --local`, and stop the node whose data is \
+                 wrong"
             );
             None
         } else if self.raft.commit() > commit {

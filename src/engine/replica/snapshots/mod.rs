@@ -227,7 +227,7 @@ impl Replica {
             self.stopped = true;
             self.actions.push(Action::Fatal(format!(
                 "a state at entry {index} was installed, but the log already has newer entries: \
-                 start this daemon again, which repairs this"
+                 restart this daemon to repair it"
             )));
             return;
         }

@@ -111,14 +111,15 @@ pub(super) async fn update(
         && let Err(reason) = call.context.services.enrolment.member_status(&name, &address).await
     {
         return Err(Fault::invalid(format!(
-            "etcdserver: {name} does not answer at {address}: {reason}; nothing was changed"
+            "etcdserver: {name} does not respond at {address}: {reason}; nothing was changed"
         )));
     }
     let (there, moved) =
         identify_node(&call.context, &status, &MemberAddress { name, address }).await?;
     if there != node {
         return Err(Fault::invalid(format!(
-            "etcdserver: the daemon at {} has other data: run `quorumctl members replace {}`",
+            "etcdserver: the daemon at {} has a different data directory: run `quorumctl members \
+             replace {}`",
             moved.address, moved.name
         )));
     }

@@ -28,7 +28,7 @@ const fn fault(code: Code, text: &'static str) -> Fault {
 }
 
 pub(super) const RESPONSE_TOO_LARGE: Fault =
-    fault(Code::InvalidArgument, "etcdserver: the answer would have more than 64 MiB: use a limit");
+    fault(Code::InvalidArgument, "etcdserver: the response would exceed 64 MiB: use a limit");
 pub(super) const AUTH_OFF: Fault =
     fault(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
 pub(super) const COMPACTED: Fault =
@@ -96,7 +96,8 @@ impl Fault {
     /// Returns the error of a request that has written already, with a code after which no client
     /// repeats it.
     pub(super) fn after_write(self) -> Self {
-        let text = format!("the request has changed keys, but cannot be answered: {}", self.text);
+        let text =
+            format!("the request has changed keys, but its response cannot be sent: {}", self.text);
         Self { code: Code::FailedPrecondition, text: text.into() }
     }
 
@@ -196,6 +197,9 @@ pub(super) fn accepted(outcome: Outcome) -> Result<Outcome, Fault> {
 /// Returns the error for an outcome that does not fit the operation. There is none, because etcd's
 /// requests have no idempotency keys.
 pub(super) fn unexpected(outcome: &Outcome) -> Fault {
-    tracing::error!(?outcome, "a request of etcd's API has an outcome of another one");
+    tracing::error!(
+        ?outcome,
+        "a request to the etcd-compatible API got the outcome of a different request"
+    );
     TIMED_OUT
 }

@@ -83,7 +83,8 @@ impl Large {
         let found = lane.encode(deadline, encode).await;
         if !lane.is_jammed.swap(found.is_none(), Ordering::Relaxed) && found.is_none() {
             tracing::warn!(
-                "large answers for etcd's clients time out behind others that are unread"
+                "large responses to etcd clients are timing out, because earlier responses have \
+                 not been read"
             );
         }
         let (units, encoded) = found.ok_or(TIMED_OUT)?;

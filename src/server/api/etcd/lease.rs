@@ -62,7 +62,7 @@ pub(super) async fn grant_lease(
         (None, true) => Operation::GrantChosenLease { id: LeaseId(random_u64() >> 1 | 1), lease },
         (None, false) => Operation::GrantLease(lease),
         (Some(_), false) => {
-            return Err(Fault::unsupported("send no ID until all members are upgraded"));
+            return Err(Fault::unsupported("do not send an ID until all members are upgraded"));
         }
     };
     match call.outcome_of(operation).await? {

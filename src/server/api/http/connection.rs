@@ -180,7 +180,7 @@ impl Activity {
                 biased;
                 result = connection.as_mut() => {
                     if let Err(error) = result {
-                        tracing::debug!(%error, "a connection of a client failed");
+                        tracing::debug!(%error, "a client connection failed");
                     }
                     std::mem::forget(serving);
                     return;

@@ -51,7 +51,9 @@ pub(super) fn for_parameter(name: &str) -> Option<&'static str> {
         }
         "prevValue" => "compare the value in POST /v1/txn",
         "index" | "waitIndex" => "use GET /v1/kv/KEY?wait_after=REVISION&timeout=60s",
-        "wait" => "a key is awaited with wait_after=REVISION, a lock with \"wait\" in the body",
+        "wait" => {
+            "wait for a key with wait_after=REVISION, and for a lock with \"wait\" in the body"
+        }
         "acquire" => "use POST /v1/locks/NAME",
         "release" => "use DELETE /v1/locks/NAME?token=TOKEN",
         "ttl" => "send \"ttl\" in the body of POST /v1/leases, and attach keys with lease=ID",

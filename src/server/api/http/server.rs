@@ -78,7 +78,7 @@ impl Entrance {
             Self::Metrics if parts.method == Method::GET && parts.uri.path() == "/metrics" => {
                 Ok(())
             }
-            Self::Metrics => Err(ApiError::forbidden("this port answers only GET /metrics")),
+            Self::Metrics => Err(ApiError::forbidden("this port serves only GET /metrics")),
             Self::Unix => Ok(()),
         }
     }
@@ -250,7 +250,7 @@ fn admit<S>(
     }
     let group = entrance.group(&caller);
     let Some(connection_entry) = connections.enter(group, &contexts.borrow().options) else {
-        let detail = "the limit of connections of this node or user is reached";
+        let detail = "the connection limit of this node or user has been reached";
         return refuse(connections, socket, detail);
     };
     let contexts = contexts.subscribe();

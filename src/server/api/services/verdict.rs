@@ -113,7 +113,7 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     };
     let stuck = entry.reports.iter().find_map(|HostReport { host, report, .. }| {
         let text = match report.state {
-            CandidateState::Starting => format!("its start on {host} does not end"),
+            CandidateState::Starting => format!("its start on {host} has not completed"),
             CandidateState::Stopping => {
                 format!("it does not stop on {host}, so no other host can start it")
             }

@@ -56,7 +56,9 @@ impl Changes {
                 ending = must_end => ending,
                 exited = process.exited() => {
                     let failure = match exited {
-                        Ok(()) => ApiError::invalid("the process exited before its place was held"),
+                        Ok(()) => ApiError::invalid(
+                            "the process exited before its request was granted",
+                        ),
                         Err(error) => {
                             ApiError::too_many(format!("cannot watch this process: {error}"))
                         }

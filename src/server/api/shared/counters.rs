@@ -93,18 +93,18 @@ impl RequestMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "requests",
-            "Answered requests of the local API, by the status code of the answer",
+            "Completed requests to the local API, by response status code",
             self.requests.clone(),
         );
         registry.register_with_unit(
             "request_duration",
-            "Time until a request was answered, or until its stream began",
+            "Time until the response to a request was sent, or its stream began",
             Unit::Seconds,
             self.durations.clone(),
         );
         registry.register_with_unit(
             "queue_wait",
-            "Time in the queue of a lock, election or barrier before a place held",
+            "Time spent waiting in the queue of a lock, election or barrier",
             Unit::Seconds,
             self.queue_waits.clone(),
         );

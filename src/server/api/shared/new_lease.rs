@@ -45,7 +45,7 @@ pub fn follow_process(
     // already.
     if record {
         context.services.host.bindings().bind(lease, process).map_err(|error| {
-            ApiError::too_many(format!("this node can watch no more processes: {error}"))
+            ApiError::too_many(format!("this node cannot watch any more processes: {error}"))
         })?;
     }
     guard.end(RequestEnd::HandedOver);

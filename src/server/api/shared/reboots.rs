@@ -48,7 +48,7 @@ impl RebootReport {
     pub(crate) fn register(&self, registry: &mut Registry) {
         for (name, help, hosts) in [
             ("reboots_running", "Hosts that have a reboot slot", &self.reboots.rebooting),
-            ("reboots_waiting", "Hosts that wait for a reboot slot", &self.reboots.waiting),
+            ("reboots_waiting", "Hosts that are waiting for a reboot slot", &self.reboots.waiting),
             ("reboots_overdue", "Hosts that have kept their reboot slot too long", &self.overdue),
         ] {
             registry.register(name, help, ConstGauge::new(hosts.len() as u64));

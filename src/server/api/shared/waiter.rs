@@ -218,7 +218,7 @@ async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(),
     }
     Err(ApiError::unavailable(
         "this daemon does not keep this lease alive: if it was started a moment ago, try again; if \
-         the lease is bound to a process of another host, ask there",
+         the lease is bound to a process of another host, send the request on that host",
     ))
 }
 
@@ -226,8 +226,8 @@ async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(),
 /// 503 would say that nothing is held.
 fn unconfirmed(error: RequestError) -> ApiError {
     ApiError::outcome_unknown(format!(
-        "the place holds, and its lease could not be confirmed ({error}): ask again with the same \
-         lease"
+        "the request was granted, but its lease could not be confirmed ({error}): retry with the \
+         same lease"
     ))
 }
 
@@ -249,7 +249,7 @@ fn holder(head: &Head, request: &QueueRequest) -> Result<(Holder, Option<Arc<Pro
     let bind = bind(request.bind.unwrap_or(BindView::Connection), request.pid)?;
     if bind == Bind::None {
         return Err(ApiError::invalid(
-            "\"bind\": to hold under keepalives, make a lease first and name it in \"lease\"",
+            "\"bind\": to use keepalives, create a lease first and pass it in \"lease\"",
         ));
     }
     let process = target(&head.caller, bind, request.pid)?;
