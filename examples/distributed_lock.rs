@@ -36,7 +36,7 @@ async fn main() -> Result<(), Failure> {
     while left > 0 {
         let lock = match client.lock(format!("lock-of-{key}"), &options).await {
             Err(error) if error.is_transient() || error.code() == Some(Code::LeaseNotFound) => {
-                println!("cannot take the lock, tries again: {error}");
+                println!("cannot acquire the lock, retrying: {error}");
                 sleep(Duration::from_secs(1)).await;
                 continue;
             }
@@ -51,7 +51,7 @@ async fn main() -> Result<(), Failure> {
                 println!("{sum} with token {token}");
                 left -= 1;
             }
-            None => println!("token {token} was refused, tries again"),
+            None => println!("token {token} was refused, retrying"),
         }
     }
     Ok(())

@@ -75,7 +75,7 @@ async fn campaign(client: &Client, name: &str, options: &CampaignOptions) -> Res
     loop {
         match attempt().await {
             Err(error) if error.is_transient() || error.code() == Some(Code::LeaseNotFound) => {
-                println!("cannot campaign, tries again: {error}");
+                println!("cannot campaign, retrying: {error}");
                 sleep(Duration::from_secs(1)).await;
             }
             result => return result,

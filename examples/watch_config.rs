@@ -24,7 +24,7 @@ async fn main() -> Result<(), Error> {
     loop {
         let message = match watch.step().await? {
             WatchStep::Interrupted(error) => {
-                println!("interrupted, continues with the known settings: {error}");
+                println!("interrupted, continuing with the last known settings: {error}");
                 continue;
             }
             WatchStep::Message(message) => message,

@@ -180,7 +180,9 @@ impl Acquiring {
     /// daemon is away for 30 seconds, this fails with [`Error::TimedOut`], and may be called again.
     pub async fn next(&mut self) -> Result<Turn, Error> {
         if self.is_held {
-            return Err(Error::Invalid { detail: "this place already holds".to_owned() });
+            return Err(Error::Invalid {
+                detail: "this queue entry already holds the lock".to_owned(),
+            });
         }
         loop {
             let (Some(own), Some(_)) = (&self.lease, &self.place) else {
@@ -321,7 +323,7 @@ impl Acquiring {
                     },
                     PlaceMessage::Error(problem) => self.recover(Error::Problem(problem.into()))?,
                     PlaceMessage::Lost { reason } if reason == RELEASED => {
-                        let detail = format!("the place in the queue was lost: {reason}");
+                        let detail = format!("the queue entry was lost: {reason}");
                         return Err(Error::Broken { detail });
                     }
                     PlaceMessage::Lost { .. } => (self.lease, self.place) = (None, None),

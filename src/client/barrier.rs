@@ -127,7 +127,7 @@ impl BarrierWait {
                 BarrierMessage::Ready { token, .. } => return Ok(BarrierState::Ready { token }),
                 BarrierMessage::Error(problem) => return Err(Error::Problem(Box::new(problem))),
                 BarrierMessage::Lost { reason } => {
-                    let detail = format!("the place at the barrier was lost: {reason}");
+                    let detail = format!("the queue entry at the barrier was lost: {reason}");
                     return Err(Error::Broken { detail });
                 }
                 BarrierMessage::Unknown => {}

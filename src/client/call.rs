@@ -61,7 +61,8 @@ impl IdempotencyKey {
         if (1..=128).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
             Ok(Self(text))
         } else {
-            let detail = "an idempotency key has 1 to 128 visible ASCII characters".to_owned();
+            let detail =
+                "an idempotency key must have 1 to 128 visible ASCII characters".to_owned();
             Err(Error::Invalid { detail })
         }
     }

@@ -13,7 +13,7 @@ use super::messages::{Applied, Code, Problem};
 #[non_exhaustive]
 pub enum Error {
     /// The connection broke after the request was sent and before the answer was complete.
-    #[error("the connection to the daemon broke before its answer was complete: {detail}")]
+    #[error("the connection to the daemon broke before its response was complete: {detail}")]
     Broken {
         /// The error of the connection.
         detail: String,
@@ -40,13 +40,13 @@ pub enum Error {
     #[error("{}", problem_text(.0))]
     Problem(Box<Problem>),
     /// The daemon did not answer in time.
-    #[error("the daemon did not answer within {waited:?}")]
+    #[error("the daemon did not respond within {waited:?}")]
     TimedOut {
         /// The time that the client waited.
         waited: Duration,
     },
     /// The daemon's answer does not follow the API.
-    #[error("the daemon's answer cannot be understood (status {status}): {detail}")]
+    #[error("cannot parse the daemon's response (status {status}): {detail}")]
     Unexpected {
         /// The HTTP status of the answer.
         status: u16,

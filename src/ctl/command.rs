@@ -51,13 +51,13 @@ use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
 use crate::support::terminal::print_note;
 
 const EXIT_STATUS: &str = "\
-Exit status: 0 done; 1 error; 2 wrong usage; 3 not found; 4 condition not met, lock not free, \
+Exit status: 0 success; 1 error; 2 usage error; 3 not found; 4 condition not met, lock not free, \
 barrier not complete in time or problems found; 5 daemon unreachable, no leader or not ready \
 (nothing was changed); 6 outcome of a write unknown; 7 lock or leadership lost while it was held. \
-With -- CMD otherwise the status of CMD, 128 and the signal's number when a signal ended it, 126 \
-when it cannot be run, 127 when it is not found.";
+Otherwise, with -- CMD: the exit status of CMD, 128 plus the signal number if a signal killed \
+CMD, 126 if CMD cannot be run, or 127 if CMD is not found.";
 
-/// Keys, watches, leases, locks and elections of a quorumd cluster, through the daemon of this host
+/// Use a quorumd cluster's keys, watches, leases, locks and elections through the local daemon
 #[derive(Debug, Parser)]
 #[command(name = "quorumctl", version = VERSION, propagate_version = true)]
 #[command(after_help = EXIT_STATUS)]
@@ -71,7 +71,7 @@ pub(super) struct CommandLine {
         value_name = "PATH"
     )]
     socket: PathBuf,
-    /// Format of the output
+    /// Output format
     #[arg(long, short, global = true, value_enum, default_value_t)]
     output: Output,
     #[command(subcommand)]
@@ -94,13 +94,13 @@ pub(super) const SECTIONS: &[(&str, &[&str])] = &[
     ),
     ("See and undo changes", &["log", "undo", "forget"]),
     (
-        "Look after the cluster",
+        "Manage the cluster",
         &[
             "status", "top", "ui", "doctor", "debug", "members", "reload", "compact", "backup",
             "lease",
         ],
     ),
-    ("Control who may do what", &["access", "token", "ca"]),
+    ("Control access", &["access", "token", "ca"]),
     ("Other commands", &["completions", "help"]),
 ];
 
@@ -109,14 +109,14 @@ pub(super) enum Command {
     /// Show the access rules of this host, and check what they allow
     #[command(subcommand)]
     Access(AccessCommand),
-    /// Keep an IP address on one host, or show where the addresses are
+    /// Keep a virtual IP on one host, or show which host has each virtual IP
     Address(Address),
-    /// Save all keys in a file, and restore them
+    /// Back up all keys to a file, or restore them
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Wait until a number of participants has arrived, then run a command
+    /// Wait until a given number of participants have arrived, then run a command
     Barrier(Barrier),
-    /// Show and rotate the certificate authority of the cluster
+    /// Show or rotate the cluster's certificate authority (CA)
     #[command(subcommand)]
     Ca(CaCommand),
     /// Delete the history before a revision
@@ -129,15 +129,15 @@ pub(super) enum Command {
         /// Shell to print the script for
         shell: Shell,
     },
-    /// Write an archive for a bug report, without keys, values and secrets
+    /// Write an archive for a bug report, without keys, values or secrets
     Debug(DebugArchive),
     /// Delete a key, or all keys with a prefix
     Delete(Delete),
-    /// Look for problems on all members, and print the commands that help
+    /// Check all members for problems, and suggest commands that fix them
     Doctor(Doctor),
-    /// Move all services and jobs away from a host, until it is undrained
+    /// Move all services and jobs off a host until it is undrained
     Drain(Drain),
-    /// Run a command while leading an election, or show who leads
+    /// Run a command as the leader of an election, or show the current leader
     Elect(Elect),
     #[command(name = "__exec", hide = true)]
     Exec {
@@ -146,11 +146,11 @@ pub(super) enum Command {
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
-    /// Write the keys of a prefix to JSON, YAML or a directory
+    /// Export the keys under a prefix to JSON, YAML or a directory
     Export(Export),
-    /// Render files from keys, and copy the files of directories into keys
+    /// Render files from keys, and publish directories as keys
     Files(Files),
-    /// Remove the former values of a key, such as an old password
+    /// Erase the previous values of a key, such as an old password
     Forget(Forget),
     /// Print the value of a key
     Get(Get),
@@ -159,7 +159,7 @@ pub(super) enum Command {
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
-    /// Load keys from JSON, YAML, a directory, or a dump of Consul or etcd
+    /// Import keys from JSON, YAML, a directory, or a Consul or etcd dump
     Import(Import),
     /// Grant, renew, revoke and show leases
     #[command(subcommand)]
@@ -175,55 +175,55 @@ pub(super) enum Command {
     Members(Members),
     /// Move a service to another host
     Move(Move),
-    /// Run a job once for the whole cluster each time it is due
+    /// Run a scheduled job on only one host each time it is due
     Once(Once),
-    /// Stop a service or a job on all hosts, until it is resumed
+    /// Stop a service or job on all hosts until it is resumed
     Pause(Pause),
     /// Set a key
     Put(Put),
-    /// Let hosts reboot one by one
+    /// Coordinate rolling reboots
     #[command(subcommand)]
     Reboot(RebootCommand),
     /// Reload the daemon's configuration, certificates and token
     Reload,
-    /// Let a paused service or job run again
+    /// Resume a paused service or job
     Resume(Resume),
-    /// Run units, virtual IPs and a health check on one host, as a file describes them
+    /// Run a service (units, virtual IPs and a health check) on one host, with failover
     Service(Service),
     /// Show all services and jobs, where they run, and their problems
     Services(Services),
     /// Show the state of this node and its cluster
     #[command(after_help = "Examples:\n  quorumctl status\n  quorumctl status --cluster")]
     Status {
-        /// Ask all members, and show one line for each
+        /// Query all members, and show one line for each
         #[arg(long)]
         cluster: bool,
-        /// First wait until this node is ready, at most this long; exit with 5 if it is not
+        /// First wait up to this long for the node to become ready; exit with status 5 on timeout
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         #[arg(num_args = 0..=1, default_missing_value = "1m")]
         wait: Option<Duration>,
     },
-    /// Create, list and revoke the tokens with which hosts join
+    /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Show services, members and locks in the terminal, always up to date; q ends it
+    /// Show a live view of services, members and locks in the terminal; press q to quit
     #[command(after_help = "Examples:\n  quorumctl top\n  quorumctl top | head -n 20")]
     Top,
     /// Run several operations as one transaction
     Txn(Txn),
-    /// Show services, members, locks and keys on a web page, always up to date
+    /// Show a live view of services, members, locks and keys in a browser
     Ui(Ui),
-    /// Bring the former value of a key back
+    /// Restore the previous value of a key
     Undo(Undo),
     /// Let a drained host run services and jobs again
     Undrain(Undrain),
-    /// Stop the systemd unit that ran under a hold, then release the hold
+    /// Stop the systemd unit that ran under a lock or election, then release the lease
     #[command(hide = true)]
     UnitStop(UnitStop),
-    /// Write the manual pages into a directory
+    /// Write the man pages to a directory
     #[command(hide = true)]
     Manual { directory: PathBuf },
-    /// Print changes of keys as they happen, or run a command for each
+    /// Print changes to keys as they happen, or run a command for each change
     Watch(Watch),
 }
 

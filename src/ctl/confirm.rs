@@ -29,7 +29,7 @@ pub(super) fn confirm_takeover(action: &str) -> Result<(), Failure> {
     }
     print_note(&format!(
         "warning: {action} does not wait for the holder to stop, so there can be two holders at \
-         once until the old holder's validity ends; to avoid that, stop the holder instead"
+         once until the old holder's lease deadline; to avoid that, stop the holder instead"
     ));
     ask_to_continue()
 }

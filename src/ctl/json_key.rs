@@ -58,7 +58,7 @@ impl JsonKey<'_> {
         };
         let value = serde_json::from_slice(&record.value.unwrap_or_default()).map_err(|error| {
             let name = escaped(&self.name);
-            let advice = "look at it with `quorumctl get`, and delete it to start afresh";
+            let advice = "inspect it with `quorumctl get`, and delete it to start afresh";
             Failure::new(
                 FAILED,
                 format!("the key \"{name}\" has a foreign value ({error}): {advice}"),

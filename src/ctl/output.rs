@@ -18,11 +18,11 @@ use crate::support::terminal::{escaped, for_terminal, visible_json};
 pub(crate) enum Output {
     /// One JSON document per line
     Json,
-    /// Text for people
+    /// Human-readable text
     #[default]
     #[value(aliases = ["simple", "table", "wide"])]
     Text,
-    /// YAML documents with the fields of the JSON
+    /// YAML documents with the same fields as the JSON
     Yaml,
 }
 

@@ -21,7 +21,7 @@ pub(crate) struct Session {
 /// The options of all commands that write.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct WriteArgs {
-    /// Key that makes the write safe to repeat: it is applied only once
+    /// Idempotency key, which makes the write safe to retry: it is applied only once
     #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
     idempotency_key: Option<IdempotencyKey>,
     /// How long to retry the write until its outcome is known [default: do not retry]

@@ -205,7 +205,7 @@ fn change_line(state: &HoldState) -> String {
     match &state.condition {
         Condition::AtRisk { reason } => {
             let left = state.valid_until.remaining().as_millis();
-            format!("at risk, nobody else can hold for {left} ms: {reason}")
+            format!("at risk, no other caller can take over for {left} ms: {reason}")
         }
         Condition::Held => "no longer at risk".to_owned(),
         Condition::Lost(loss) => format!("lost: {}", loss.reason()),

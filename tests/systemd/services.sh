@@ -106,7 +106,7 @@ hung_server() {
     shown "no two machines have had the units or an address at once"
 }
 
-pauses() { journal "$1" -u "quorumd-service@$2" | grep -oP 'other hosts go first for \K\w+' | uniq | xargs; }
+pauses() { journal "$1" -u "quorumd-service@$2" | grep -oP 'yielding to other hosts for \K\w+' | uniq | xargs; }
 
 failing_check() {
     local name output

@@ -20,7 +20,7 @@ Examples:
   quorumctl access list
   quorumctl access check write app/limit --user web")]
 pub(crate) enum AccessCommand {
-    /// Check if a user may use a key, lock or election, and print the rule that allows it
+    /// Check whether a user may use a key, lock or election, and print the rule that allows it
     Check(Check),
     /// List the access rules of this host
     #[command(after_help = "Examples:\n  quorumctl access list")]
@@ -53,16 +53,16 @@ pub(crate) struct Check {
     /// Check all keys that begin with NAME; only for read and write
     #[arg(long)]
     prefix: bool,
-    /// Id of the user to check [default: the user who runs this command]
+    /// ID of the user to check [default: the user who runs this command]
     #[arg(long, value_name = "N", conflicts_with = "user")]
     uid: Option<u32>,
     /// Name of the user to check [default: the user who runs this command]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Id of an additional group of the user's process
+    /// ID of a supplementary group of the user's process
     #[arg(long = "gid", value_name = "N")]
     gids: Vec<u32>,
-    /// Name of an additional group of the user's process
+    /// Name of a supplementary group of the user's process
     #[arg(long = "group", value_name = "NAME")]
     groups: Vec<String>,
     /// systemd unit of the user's process
@@ -178,7 +178,7 @@ fn verdict(question: &str, request: &AccessCheckRequest, answer: &AccessCheckAns
 /// Returns why a request is refused although a rule allows it.
 fn obstacle(request: &AccessCheckRequest) -> &'static str {
     match request.name.as_deref() {
-        None => "only voters change the cluster, or the hosts that a reservation names",
+        None => "only voters, or the hosts that a reservation names, may change the cluster",
         Some(name)
             if request.right == AccessRight::Write && crate::base::is_reserved(name.as_bytes()) =>
         {

@@ -17,7 +17,7 @@ const DIRECTORY: &str = "/etc/quorumd/addresses";
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The file has at least the lines `address: 10.0.0.100` and `interface: eth0`. The unit
+The file needs at least the lines `address: 10.0.0.100` and `interface: eth0`. The unit
 quorumd-address@NAME runs this command.
 
 Examples:
@@ -25,17 +25,17 @@ Examples:
   quorumctl address web
   quorumctl address --list")]
 pub(crate) struct Address {
-    /// Name of the address, the same on all hosts
+    /// Name of the virtual IP; must be the same on all hosts
     #[arg(required_unless_present = "list")]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: Option<String>,
-    /// The file of the address [default: /etc/quorumd/addresses/NAME.yaml]
+    /// Configuration file of the virtual IP [default: /etc/quorumd/addresses/NAME.yaml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Check the file and print what it says, then exit
+    /// Validate the file, print a summary, and exit
     #[arg(long)]
     check: bool,
-    /// Show which host has each address
+    /// Show which host has each virtual IP
     #[arg(long, conflicts_with_all = ["name", "config", "check"])]
     list: bool,
 }

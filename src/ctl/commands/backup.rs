@@ -45,15 +45,15 @@ pub(crate) enum BackupCommand {
     /// Show the cluster, revision, time and size of a backup
     #[command(after_help = "Examples:\n  quorumctl backup inspect today.backup")]
     Inspect {
-        /// File with the backup; "-" for standard input
+        /// Backup file; "-" for standard input
         file: PathBuf,
     },
-    /// Report the end of quorumd-backup.service
+    /// Report the result of quorumd-backup.service
     #[command(hide = true)]
     Report,
     /// Replace all keys of the cluster with those of a backup
     Restore(Restore),
-    /// Save all keys in a file
+    /// Save all keys to a file
     Save(Save),
 }
 
@@ -63,7 +63,7 @@ Examples:
   quorumctl backup restore today.backup
   ssh web1 cat today.backup | quorumctl backup restore --yes -")]
 pub(crate) struct Restore {
-    /// File with the backup; "-" for standard input
+    /// Backup file; "-" for standard input
     file: PathBuf,
     /// Do not ask for confirmation
     #[arg(long)]
@@ -79,11 +79,11 @@ Examples:
 pub(crate) struct Save {
     /// File to write; "-" for standard output; with --keep, a directory
     file: PathBuf,
-    /// Write a new file with the present time in its name, and delete all but the newest N backups
-    /// in the directory
+    /// Write a new file with a timestamp in its name, and delete all but the newest N backups in
+    /// the directory
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
-    /// Save what this node has, which may be stale; this works without a leader
+    /// Save this node's local copy, which may be stale; works without a leader
     #[arg(long)]
     local: bool,
 }
@@ -109,7 +109,7 @@ impl BackupCommand {
 impl Save {
     async fn run(self, session: &Session) -> Result<u8, Failure> {
         let options = if self.local { ReadOptions::local() } else { ReadOptions::default() };
-        let progress = Progress::start("the daemon collects the keys");
+        let progress = Progress::start("the daemon is collecting the keys");
         let mut backup = session.client.backup(&options).await?;
         let path = match self.keep {
             Some(_) => self.file.join(format!("quorumd-{}{ENDING}", now().replace(':', "-"))),
@@ -137,7 +137,7 @@ impl Save {
             io::stdout().lock().flush()?;
             return Ok(SUCCESS);
         };
-        progress.set("writing the file to the disk");
+        progress.set("writing the file to disk");
         file.commit().map_err(|error| failed(&path, &error))?;
         drop(progress);
         session.output.print(&summary, format!("{}: {saved}", path.display()))?;
@@ -203,7 +203,7 @@ async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure
                 return std::future::pending().await;
             }
         }
-        progress.set("all keys are sent, and the cluster changes to them");
+        progress.set("all keys are uploaded, and the cluster is switching to them");
         scan.finish()
     };
     let restored = session.client.restore(chunks);

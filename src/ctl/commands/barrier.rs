@@ -27,19 +27,19 @@ pub(crate) struct Barrier {
     /// Number of participants to wait for; all participants must pass the same number
     #[arg(long, value_name = "N", required_unless_present_any = ["list", "leave"])]
     count: Option<u32>,
-    /// How long to wait for the other participants [default: without limit]
+    /// How long to wait for the other participants [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
     /// How long this participant still counts after its host fails [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     ttl: Option<Duration>,
-    /// Description for people, which others can read
+    /// Free-form description, visible to other users
     #[arg(long)]
     info: Option<String>,
     /// List the participants of this barrier, or of all barriers, instead of waiting
     #[arg(long, conflicts_with_all = ["count", "wait", "ttl", "info", "command", "leave"])]
     list: bool,
-    /// Remove the participant with this place, even another user's, instead of waiting
+    /// Remove the participant with this place number, even another user's, instead of waiting
     #[arg(long, value_name = "PLACE", requires = "name")]
     #[arg(conflicts_with_all = ["count", "wait", "ttl", "info", "command"])]
     leave: Option<u64>,

@@ -15,17 +15,17 @@ Examples:
   quorumctl ca status
   quorumctl ca rotate")]
 pub(crate) enum CaCommand {
-    /// End the current phase of a rotation without the members that have not completed it
+    /// End the current phase of a CA rotation without waiting for the remaining members
     #[command(after_help = "Examples:\n  quorumctl ca finish --force")]
     Finish {
         /// Confirm that these members must join the cluster again
         #[arg(long)]
         force: bool,
     },
-    /// Replace the authority with a new one while the cluster runs
+    /// Replace the CA with a new one, without downtime
     #[command(after_help = "Examples:\n  quorumctl ca rotate")]
     Rotate,
-    /// Show the authority, the progress of its rotation and the members' certificates
+    /// Show the CA, the progress of its rotation, and the members' certificates
     #[command(after_help = "Examples:\n  quorumctl ca status")]
     Status,
 }
@@ -37,7 +37,7 @@ impl CaCommand {
             Self::Finish { force: false } => {
                 return Err(Failure::new(
                     USAGE,
-                    "a rotation ends by itself when every member has completed it: see \
+                    "a rotation finishes automatically when every member has completed it: see \
                      `quorumctl ca status`; --force ends its current phase without the other \
                      members, which must then join again",
                 ));
@@ -62,9 +62,9 @@ fn page(answer: &CaAnswer) -> String {
     let next = answer.next_pin.as_deref().map(text).unwrap_or_default();
     lines.extend(answer.phase.map(|phase| match phase {
         CaPhase::Issue => format!("rotation: every member gets a certificate from {next}"),
-        CaPhase::Retire => "rotation: every member stops trusting the old authority".to_owned(),
+        CaPhase::Retire => "rotation: every member stops trusting the old CA".to_owned(),
         CaPhase::Trust => format!("rotation: every member starts trusting {next} too"),
-        CaPhase::Unknown => "rotation: in a phase that this program does not know".to_owned(),
+        CaPhase::Unknown => "rotation: in a phase unknown to this version of quorumctl".to_owned(),
     }));
     let heads = ["MEMBER", "SIGNED BY", "EXPIRES IN", "ROTATION"];
     let mut rows = vec![heads.map(str::to_owned).to_vec()];

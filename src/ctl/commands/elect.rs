@@ -37,17 +37,17 @@ pub(crate) struct Elect {
     /// Value to publish while leading, such as an address
     #[arg(long)]
     value: Option<OsString>,
-    /// How long to wait for the leadership; 0s: do not wait [default: without limit]
+    /// How long to wait to become the leader; 0s: do not wait [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
     /// How long the leadership lasts after this host fails [default: auto, which is 6s for a
     /// command, 8s to 15s for a unit, otherwise 10s]
     #[arg(long, value_name = "DURATION", value_parser = Ttl::parse)]
     ttl: Option<Ttl>,
-    /// Description for people, which others can read
+    /// Free-form description, visible to other users
     #[arg(long)]
     info: Option<String>,
-    /// Print the leader, and each new leader, instead of taking part
+    /// Print the current leader and each new leader, without becoming a candidate
     #[arg(long, requires = "name")]
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
     #[arg(conflicts_with_all = ["list", "resign"])]
@@ -56,7 +56,7 @@ pub(crate) struct Elect {
     #[arg(long, conflicts_with = "resign")]
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
     list: bool,
-    /// Show who leads this election, who led it before, and why not any more
+    /// Show the current and previous leaders of this election, and why each leadership ended
     #[arg(long, requires = "name", conflicts_with_all = ["list", "observe", "resign", "command"])]
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "unit", "as_unit"])]
     history: bool,
@@ -64,7 +64,7 @@ pub(crate) struct Elect {
     #[arg(long, value_name = "TOKEN", requires = "name")]
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
     resign: Option<u64>,
-    /// Do not ask on a terminal before --resign
+    /// Do not ask for confirmation of --resign
     #[arg(long, requires = "resign")]
     yes: bool,
     #[command(flatten)]

@@ -12,13 +12,13 @@ use crate::support::terminal::print_note;
 
 #[derive(Args, Debug)]
 pub(crate) struct Files {
-    /// The configuration file
+    /// Configuration file
     #[arg(long, value_name = "FILE", default_value = "/etc/quorumd/files.yaml")]
     config: PathBuf,
-    /// Check the configuration file, then exit
+    /// Validate the configuration file and exit
     #[arg(long, conflicts_with = "once")]
     check: bool,
-    /// Bring every file and directory up to date once, then exit with 1 if one of them failed
+    /// Update every file and directory once and exit; the exit status is 1 if any of them failed
     #[arg(long)]
     once: bool,
 }

@@ -14,7 +14,7 @@ const REMOVED: &str = "a removed node";
 /// Returns a table of the present and the past holders, the newest first.
 pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
     if holders.is_empty() && past.is_empty() {
-        return "nobody has held it, or that is forgotten".to_owned();
+        return "no holders are on record".to_owned();
     }
     let mut rows = vec![["HELD BY", "SINCE", "UNTIL", "END", "INFO"].map(str::to_owned).to_vec()];
     rows.extend(holders.iter().rev().map(|place| {

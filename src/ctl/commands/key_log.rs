@@ -25,13 +25,13 @@ Examples:
 pub(crate) struct Log {
     /// Key whose changes to show
     key: OsString,
-    /// Show at most this number of changes
+    /// Show at most this many changes
     #[arg(long, default_value_t = 20)]
     limit: u64,
-    /// Leave out the changes after this revision
+    /// Omit changes after this revision
     #[arg(long)]
     revision: Option<u64>,
-    /// Show what this node has, which may be stale; this works without a leader
+    /// Read this node's local copy, which may be stale; works without a leader
     #[arg(long)]
     local: bool,
 }
@@ -43,7 +43,7 @@ impl Log {
         let options = LogOptions { limit: Some(self.limit), revision: self.revision, read };
         let response = session.client.log(&key, &options).await?;
         let Some(oldest) = response.changes.last() else {
-            let message = format!("no change of \"{}\" is remembered", escaped(&key));
+            let message = format!("the history has no changes of \"{}\"", escaped(&key));
             return Err(Failure::new(NOT_FOUND, message));
         };
         let own_node = session.client.status().await?.node;
@@ -98,15 +98,15 @@ Examples:
   quorumctl undo app/limit
   quorumctl undo app/limit --to 42
 
-An undo is a change like any other, so a second one takes the first one back. With the
-same --idempotency-key the second one fails instead; with --to it is safe to repeat.")]
+An undo is a change like any other, so a second undo reverts the first. With the same
+--idempotency-key, the second undo fails instead. An undo with --to is safe to repeat.")]
 pub(crate) struct Undo {
-    /// Key to change back; it is deleted if it did not exist before
+    /// Key to revert; it is deleted if it did not exist before
     key: OsString,
-    /// Make the key what it was at this revision [default: before its last change]
+    /// Revert the key to its state at this revision [default: before its last change]
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
-    /// Do not attach the key to the lease that it had then
+    /// Do not attach the key to the lease that it had at that revision
     #[arg(long)]
     no_lease: bool,
     #[command(flatten)]
@@ -124,15 +124,16 @@ impl Undo {
         let options = UndoOptions { to: self.to, no_lease: self.no_lease, write };
         let undone = match session.client.undo(&key, &options).await {
             Err(error) if error.code() == Some(Code::LeaseNotFound) => {
-                let message = "the lease of the former value has ended: \
-                               add --no-lease to bring the value back for good";
+                let message = "the lease of the previous value has ended: add --no-lease to \
+                    restore the value without a lease";
                 return Err(Failure::new(NOT_FOUND, message));
             }
             undone => undone?,
         };
         let Some(undone) = undone else {
             let key = escaped(&key);
-            let message = format!("what \"{key}\" was then is not remembered: see `quorumctl log`");
+            let message =
+                format!("the earlier state of \"{key}\" is not remembered: see `quorumctl log`");
             return Err(Failure::new(NOT_FOUND, message));
         };
         let done = match undone.value_of {
@@ -150,12 +151,12 @@ Examples:
   quorumctl forget db/password
   quorumctl forget --prefix secrets/
 
-Present values stay, so replace or delete them first. This compacts the history of all keys.")]
+Current values are kept, so replace or delete them first. This compacts the history of all keys.")]
 pub(crate) struct Forget {
-    /// Key whose former values to remove
+    /// Key whose previous values to erase
     #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
     key: Option<OsString>,
-    /// Remove the former values of all keys that begin with this prefix
+    /// Erase the previous values of all keys that begin with this prefix
     #[arg(long)]
     prefix: Option<OsString>,
     /// Confirm that an empty prefix means every key

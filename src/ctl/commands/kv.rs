@@ -41,13 +41,13 @@ Examples:
 pub(crate) struct Put {
     /// Key to set
     key: OsString,
-    /// Value to store; read from standard input if it is missing or "-"
+    /// Value to store; read from standard input if omitted or "-"
     #[arg(allow_hyphen_values = true)]
     value: Option<OsString>,
-    /// Attach the key to this lease, and delete it when the lease ends
+    /// Attach the key to this lease, so that the key is deleted when the lease ends
     #[arg(long, value_name = "ID")]
     lease: Option<HexId>,
-    /// Set the key only if this revision changed it last
+    /// Set the key only if it was last modified at this revision (compare-and-swap)
     #[arg(long, value_name = "REVISION", conflicts_with = "if_absent")]
     if_revision: Option<u64>,
     /// Set the key only if it does not exist
@@ -135,13 +135,13 @@ Examples:
 pub(crate) struct Get {
     /// Key to read
     key: OsString,
-    /// Read what this node has, which may be stale; this works without a leader
+    /// Read this node's local copy, which may be stale; works without a leader
     #[arg(long)]
     local: bool,
     /// Read the key as it was at this revision
     #[arg(long)]
     revision: Option<u64>,
-    /// Print the key's revisions, version and lease too
+    /// Also print the key's revisions, version and lease
     #[arg(long)]
     meta: bool,
 }
@@ -176,7 +176,7 @@ pub(crate) struct Delete {
     /// Confirm that an empty prefix deletes every key
     #[arg(long, conflicts_with = "key")]
     all: bool,
-    /// Delete the key only if this revision changed it last
+    /// Delete the key only if it was last modified at this revision
     #[arg(long, value_name = "REVISION", conflicts_with = "prefix")]
     if_revision: Option<u64>,
     #[command(flatten)]
@@ -229,13 +229,13 @@ pub(crate) struct List {
     /// Print only the keys, not their values
     #[arg(long)]
     keys_only: bool,
-    /// Print at most this number of keys
+    /// Print at most this many keys
     #[arg(long)]
     limit: Option<u64>,
     /// List the keys as they were at this revision
     #[arg(long)]
     revision: Option<u64>,
-    /// List what this node has, which may be stale; this works without a leader
+    /// List this node's local copy, which may be stale; works without a leader
     #[arg(long)]
     local: bool,
 }
@@ -284,7 +284,7 @@ fn list_line(record: &Record) -> String {
 
 Exit status: 0 the conditions held; 4 a condition did not hold"#)]
 pub(crate) struct Txn {
-    /// File with the transaction as JSON; standard input is read if it is missing or "-"
+    /// JSON file with the transaction; read from standard input if omitted or "-"
     file: Option<PathBuf>,
     #[command(flatten)]
     write_args: WriteArgs,

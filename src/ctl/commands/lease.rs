@@ -19,48 +19,48 @@ Examples:
   quorumctl lease grant --ttl 30s
   quorumctl lease list")]
 pub(crate) enum LeaseCommand {
-    /// Print the state of a lease, and each change of it
+    /// Print the state of a lease, and then every change of state
     #[command(after_help = "Examples:\n  quorumctl lease events 1f")]
     Events {
-        /// Id of the lease
+        /// Lease ID
         id: HexId,
     },
     /// Show a lease and the keys that are attached to it
     #[command(after_help = "Examples:\n  quorumctl lease get 1f")]
     Get {
-        /// Id of the lease
+        /// Lease ID
         id: HexId,
     },
-    /// Grant a lease and print its id
+    /// Grant a lease and print its ID
     #[command(after_help = "\
 Examples:
   quorumctl lease grant --ttl 30s
   quorumctl lease grant --bind process --pid 4711")]
     Grant {
-        /// How long the lease lives without a renewal [default: 10s]
+        /// How long the lease lasts without a renewal [default: 10s]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
         /// Who renews the lease: the caller (none), or the daemon while a process runs (process)
         /// [default: none]
         #[arg(long, value_parser = ["none", "process"])]
         bind: Option<String>,
-        /// Id of the process for --bind process, which it implies [default: the process that
-        /// started quorumctl]
+        /// Process to bind the lease to; implies --bind process [default: the process that started
+        /// quorumctl]
         #[arg(long)]
         pid: Option<u32>,
-        /// Description for people, which others can read
+        /// Free-form description, visible to other users
         #[arg(long)]
         info: Option<String>,
         #[command(flatten)]
         write_args: WriteArgs,
     },
-    /// Renew a lease again and again until interrupted
+    /// Keep renewing a lease until interrupted
     #[command(after_help = "\
 Examples:
   quorumctl lease keepalive 1f
   quorumctl lease keepalive 1f --once")]
     Keepalive {
-        /// Id of the lease
+        /// Lease ID
         id: HexId,
         /// Renew the lease only once
         #[arg(long)]
@@ -72,9 +72,9 @@ Examples:
     /// Revoke a lease and delete the keys that are attached to it
     #[command(after_help = "Examples:\n  quorumctl lease revoke 1f")]
     Revoke {
-        /// Id of the lease
+        /// Lease ID
         id: HexId,
-        /// Do not ask on a terminal
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
         #[command(flatten)]

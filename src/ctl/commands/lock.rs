@@ -27,7 +27,7 @@ pub(crate) struct Lock {
     /// Name of the lock
     #[arg(required_unless_present = "list")]
     name: Option<OsString>,
-    /// How long to wait for the lock; 0s: do not wait [default: without limit]
+    /// How long to wait for the lock; 0s: do not wait [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
     /// How many callers can hold the lock at once; all must pass the same number [default: 1]
@@ -36,18 +36,18 @@ pub(crate) struct Lock {
     /// Share the lock with all other callers that use --shared
     #[arg(long, conflicts_with = "slots")]
     shared: bool,
-    /// How long the lock stays taken after this host fails [default: auto, which is 6s with
+    /// How long the lock stays held after this host fails [default: auto, which is 6s with
     /// --restart, --priority or --interface, 8s to 15s for a unit, otherwise 10s]
     #[arg(long, value_name = "DURATION", value_parser = Ttl::parse)]
     ttl: Option<Ttl>,
-    /// Description for people, which others can read
+    /// Free-form description, visible to other users
     #[arg(long)]
     info: Option<String>,
-    /// List the holders and the waiting callers of this lock, or of all locks
+    /// List the holders and waiters of this lock, or of all locks
     #[arg(long, conflicts_with_all = ["command", "unit", "as_unit", "release"])]
     #[arg(conflicts_with_all = ["wait", "slots", "shared", "ttl", "info"])]
     list: bool,
-    /// Show who holds this lock, who held it before, and why not any more
+    /// Show the current and previous holders of this lock, and why each one stopped holding it
     #[arg(long, requires = "name", conflicts_with_all = ["list", "command", "unit", "as_unit"])]
     #[arg(conflicts_with_all = ["release", "wait", "slots", "shared", "ttl", "info"])]
     history: bool,
@@ -56,7 +56,7 @@ pub(crate) struct Lock {
     #[arg(conflicts_with_all = ["command", "unit", "as_unit"])]
     #[arg(conflicts_with_all = ["wait", "slots", "shared", "ttl", "info"])]
     release: Option<u64>,
-    /// Do not ask on a terminal before --release
+    /// Do not ask for confirmation of --release
     #[arg(long, requires = "release")]
     yes: bool,
     #[command(flatten)]

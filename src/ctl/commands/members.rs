@@ -36,16 +36,16 @@ Examples:
   quorumctl members add web4=10.0.0.4:7400
   quorumctl members add web4=10.0.0.4:7400 web5=10.0.0.5:7400 --voter")]
     Add {
-        /// Nodes to add; each must run and wait to be added
+        /// Nodes to add; each must be running and waiting to be added
         #[arg(required = true, value_name = "NAME=HOST:PORT", value_parser = node_at)]
         nodes: Vec<MemberAddress>,
-        /// Give the nodes a vote as soon as they have caught up
+        /// Promote the nodes to voters as soon as they have caught up
         #[arg(long)]
         voter: bool,
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Cancel a change whose new voters have not caught up
+    /// Cancel a membership change whose new voters have not caught up
     #[command(after_help = "Examples:\n  quorumctl members cancel")]
     Cancel,
     /// Turn voters into learners, which receive the log but do not vote
@@ -63,7 +63,7 @@ Examples:
     /// Remove members from the cluster
     #[command(after_help = "Examples:\n  quorumctl members remove web3")]
     Remove(NamedMembers),
-    /// Replace a member that lost its data directory by the new node with its name
+    /// Replace a member that lost its data directory with a new node of the same name
     #[command(after_help = "\
 Examples:
   quorumctl members replace web2
@@ -77,7 +77,7 @@ Examples:
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Set all members at once; members that are not named are removed
+    /// Set the whole membership at once; members that are not listed are removed
     #[command(after_help = "\
 Examples:
   quorumctl members set --voters web1,web2,web4=10.0.0.4:7400 --learners web3")]
@@ -91,13 +91,13 @@ Examples:
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Transfer the leadership to another voter
+    /// Transfer leadership to another voter
     #[command(
         visible_alias = "move-leader",
         after_help = "Examples:\n  quorumctl members transfer-leader web2"
     )]
     TransferLeader {
-        /// Name of the new leader [default: the voter that is best prepared]
+        /// Name of the new leader [default: the voter best placed to take over]
         name: Option<String>,
     },
 }
@@ -113,13 +113,13 @@ struct NamedMembers {
 
 #[derive(Args, Clone, Copy, Debug)]
 struct ChangeArgs {
-    /// Change the members even if too few new voters answer to commit anything afterwards
+    /// Change the membership even if too few of the new voters are reachable to form a quorum
     #[arg(long)]
     force: bool,
-    /// Replace a current change whose new voters have not caught up
+    /// Replace a pending membership change whose new voters have not caught up
     #[arg(long)]
     supersede: bool,
-    /// Do not ask on a terminal before a change that leaves fewer than three voters
+    /// Do not ask for confirmation of a change that leaves fewer than three voters
     #[arg(long)]
     yes: bool,
 }
@@ -154,7 +154,7 @@ async fn list(session: &Session) -> Result<u8, Failure> {
     let response = session.client.members().await?;
     let mut text = members_table(&response.members);
     if response.phase.is_some() || response.joint {
-        text.push_str("\nA change of members is in progress.");
+        text.push_str("\nA membership change is in progress.");
     }
     for newcomer in &response.newcomers {
         text.push('\n');

@@ -73,7 +73,7 @@ pub(crate) async fn reload(session: &Session) -> Result<u8, Failure> {
     let text = match response.changed.as_slice() {
         // The daemon usually notices a changed file before a person has typed this command.
         [] if std::io::stdout().is_terminal() => {
-            "the daemon already uses the present files".to_owned()
+            "the daemon already uses the current files".to_owned()
         }
         [] => "nothing has changed".to_owned(),
         changed => format!("changed: {}", changed.join(", ")),

@@ -23,9 +23,9 @@ Examples:
   quorumctl pause nginx --reason upgrade
   quorumctl pause address/web")]
 pub(crate) struct Pause {
-    /// Name of the service, job, election or lock; address/NAME for an address
+    /// Name of the service, job, election or lock; address/NAME for a virtual IP
     name: OsString,
-    /// Text for those who wonder why nothing runs
+    /// Reason for the pause, shown to other operators
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// How long to wait until the service has stopped; 0s: do not wait
@@ -36,7 +36,7 @@ pub(crate) struct Pause {
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  quorumctl resume nginx")]
 pub(crate) struct Resume {
-    /// Name that was paused
+    /// Name of the paused service, job, election or lock
     name: OsString,
 }
 
@@ -55,7 +55,7 @@ impl Pause {
         let address = Bytes::from([ADDRESS_PREFIX.as_bytes(), &name].concat());
         if !was_held && let Ok(Some(_)) = holder(client, &[Queue::Election(address.clone())]).await
         {
-            print_note(&format!("the address \"{}\" needs a pause of its own", escaped(&address)));
+            print_note(&format!("the address \"{}\" must be paused separately", escaped(&address)));
         }
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let reason = self.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
@@ -78,8 +78,8 @@ impl Pause {
             && let Some(place) = holder(client, &queues).await?
         {
             let message = format!(
-                "\"{name}\" is paused, but {} still holds: it is slow to stop, is a job that \
-                 runs to its end, or is a program on the API or an older quorumctl",
+                "\"{name}\" is paused, but {} still holds it: the holder is slow to stop, a job \
+                 that runs to completion, an API client, or an older quorumctl",
                 entry_line(&place)
             );
             return Err(Failure::new(CONDITION_FAILED, message));
@@ -121,7 +121,8 @@ impl Resume {
         };
         let name = escaped(&name);
         let Some(response) = response else {
-            let message = format!("\"{name}\" is not paused: `quorumctl status` shows what is");
+            let message =
+                format!("\"{name}\" is not paused: `quorumctl status` shows what is paused");
             return Err(Failure::new(NOT_FOUND, message));
         };
         session.output.print(&response, format!("\"{name}\" may run again"))?;

@@ -16,7 +16,7 @@ Examples:
   quorumctl token create --role voter
   quorumctl token list")]
 pub(crate) enum TokenCommand {
-    /// Create a join token, with which a host can join the cluster
+    /// Create a token that lets a host join the cluster
     #[command(after_help = "\
 Examples:
   quorumctl token create --role voter
@@ -30,7 +30,7 @@ Run `quorumd join` with the token on the new host")]
         /// How long the token is valid
         #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1h")]
         ttl: Duration,
-        /// Only name under which the host may join [default: any name]
+        /// Allow joining only under this name [default: any name]
         #[arg(long, value_name = "NODE")]
         name: Option<String>,
         /// Let the host replace this member, under the same name
@@ -46,7 +46,7 @@ Run `quorumd join` with the token on the new host")]
     /// Revoke a join token
     #[command(after_help = "Examples:\n  quorumctl token revoke 5f0c2a9be41d7736")]
     Revoke {
-        /// Id of the token, as in `quorumctl token list`
+        /// Token ID, as shown by `quorumctl token list`
         id: String,
     },
 }

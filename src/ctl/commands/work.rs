@@ -31,10 +31,10 @@ impl Ttl {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct WorkOptions {
-    /// Wait and run CMD again when it fails or when the hold is lost
+    /// Wait and run CMD again when it fails, or when the lock or leadership is lost
     #[arg(long, requires = "command")]
     restart: bool,
-    /// Command to run while holding; it is stopped before anybody else can hold
+    /// Command to run as the holder or leader; it is stopped before another caller can take over
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
     #[command(flatten)]
@@ -68,14 +68,15 @@ impl WorkOptions {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Running a systemd unit")]
 struct UnitOptions {
-    /// Start this systemd unit while holding, and stop it before anybody else can hold
+    /// Systemd unit to run as the holder or leader; it is stopped before another caller can take
+    /// over
     #[arg(long, value_name = "UNIT", conflicts_with_all = ["command", "wait"])]
     unit: Option<String>,
-    /// Run as this systemd unit: report ready while holding, and stop the units that are bound to
-    /// it before anybody else can hold
+    /// Run as this systemd unit: report readiness once the lock or leadership is acquired, and stop
+    /// the units bound to this unit before another caller can take over
     #[arg(long, value_name = "UNIT", conflicts_with_all = ["command", "wait", "unit"])]
     as_unit: Option<String>,
-    /// How long the other hosts go first after the unit has ended [default: 10s]
+    /// How long to yield to other hosts after the unit has stopped [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "unit")]
     pause: Option<Duration>,
     #[command(flatten)]
@@ -84,7 +85,7 @@ struct UnitOptions {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct NotesOption {
-    /// Directory for the note that `unit-stop` reads; it must be emptied when the host boots
+    /// Directory for the state file that `unit-stop` reads; it must be emptied at boot
     #[arg(long, value_name = "DIR", env = "RUNTIME_DIRECTORY", hide_env = true)]
     pub(super) notes: Option<PathBuf>,
 }
@@ -97,7 +98,7 @@ Examples (in a systemd unit that runs `quorumctl elect` or `quorumctl lock`):
   ExecStop=-/usr/bin/quorumctl unit-stop --main $MAINPID
   ExecStopPost=/usr/bin/quorumctl unit-stop")]
 pub(crate) struct UnitStop {
-    /// For ExecStop=: only ask this main process to end, and wait for that
+    /// For ExecStop=: only tell this main process to exit, and wait until it has
     #[arg(long, value_name = "PID", value_parser = clap::value_parser!(i32).range(1..))]
     main: Option<Option<i32>>,
     #[command(flatten)]
@@ -119,7 +120,7 @@ impl UnitStop {
 #[command(next_help_heading = "Choosing the host")]
 #[command(group(ArgGroup::new("work").args(["command", "unit", "as_unit"])))]
 struct CandidateOptions {
-    /// Go before waiting candidates with a lower number, up to 65535 [default: 0]
+    /// Priority, up to 65535; among waiting candidates, the highest goes first [default: 0]
     #[arg(long, value_name = "N", requires = "work")]
     priority: Option<u16>,
     /// Also take over from a running candidate with a lower priority

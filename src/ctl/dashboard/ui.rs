@@ -50,7 +50,7 @@ Examples:
   quorumctl ui
   ssh -t -L 7480:127.0.0.1:7480 web1 quorumctl ui --port 7480")]
 pub(crate) struct Ui {
-    /// Port on 127.0.0.1 [default: a free one]
+    /// Port to listen on at 127.0.0.1 [default: any free port]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     port: u16,
 }
@@ -118,7 +118,7 @@ impl Server {
     async fn answer(&self, request: Request<Incoming>) -> Response<Channel<Bytes>> {
         let (headers, query) = (request.headers(), request.uri().query().unwrap_or_default());
         if request.method() != Method::GET {
-            return refusal(StatusCode::METHOD_NOT_ALLOWED, "this page can only read");
+            return refusal(StatusCode::METHOD_NOT_ALLOWED, "this page is read-only");
         }
         let mut hosts = headers.get_all(HOST).iter();
         if hosts.next().is_none_or(|host| host != &*self.host) || hosts.next().is_some() {
@@ -150,7 +150,10 @@ impl Server {
     fn exchange_code(&self, headers: &HeaderMap) -> Response<Channel<Bytes>> {
         let mut code = self.code.lock().unwrap_or_else(PoisonError::into_inner);
         if code.is_none() || bearer(headers) != *code {
-            return refusal(StatusCode::FORBIDDEN, "this link was used: run `quorumctl ui` again");
+            return refusal(
+                StatusCode::FORBIDDEN,
+                "this link was already used: run `quorumctl ui` again",
+            );
         }
         *code = None;
         response(StatusCode::OK, "text/plain", format!("{:032x}", self.key))

@@ -178,7 +178,7 @@ fn read_file(
         one_of(text, &[("keep", keep), ("remove", remove), ("empty", empty)])
     });
     if let (Some((at, _)), Some(ContentOptions::Template { .. })) = (on_missing.given(), &content) {
-        let text = "is for `key` and `prefix`: a template decides itself about missing keys";
+        let text = "is for `key` and `prefix`: a template handles missing keys itself";
         report.errors.push((at, format!("`{place}.on_missing` {text}")));
     }
     let required = texts(&format!("{place}.required"), section.take("required"), report, key);
@@ -267,8 +267,8 @@ fn read_format(place: &str, section: &mut Section<'_>, report: &mut Report) -> S
     let format = section.text("format", report, |text| one_of(text, &choices));
     match (&format, listed) {
         (Setting::Given(at, Format::Env(_)), None) => {
-            let text = "is missing, so whoever may write the prefix chooses the variables: list \
-                        their names or beginnings, such as [DB_HOST, APP_*]";
+            let text = "is missing, so anyone who can write to the prefix can set any variable: \
+                list the allowed names or patterns, such as [DB_HOST, APP_*]";
             report.warnings.push((*at, format!("`{name}` {text}")));
         }
         (Setting::Given(_, Format::Env(_)) | Setting::Bad, _) | (_, None) => {}
@@ -345,7 +345,7 @@ fn check_apart(
         (EntryOptions::Publish(one), EntryOptions::Publish(other)) => {
             let (one, other) = (one.prefix.as_str(), other.prefix.as_str());
             let same = one.starts_with(other) || other.starts_with(one);
-            same.then(|| format!("`{place}.prefix` and `{name}.prefix` begin the same keys"))
+            same.then(|| format!("`{place}.prefix` and `{name}.prefix` overlap"))
         }
         _ => None,
     });

@@ -170,7 +170,7 @@ fn a_directory_is_published_under_a_prefix_of_its_own() {
     check(
         "publish:\n  a: {directory: /a, prefix: x/}\n  b: {directory: /b, prefix: x/y/}\n",
         "b: {dir",
-        "`publish.b.prefix` and `publish.a.prefix` begin the same keys",
+        "`publish.b.prefix` and `publish.a.prefix` overlap",
     );
     check("publish:\n  a: {directory: /a}\n", "{directory", "`publish.a.prefix` is missing");
     check(

@@ -95,7 +95,7 @@ impl Entry {
         status.set(
             &self.name,
             match turn {
-                Ok(Next::Settle) => Some("the files change all the time".to_owned()),
+                Ok(Next::Settle) => Some("the files keep changing".to_owned()),
                 turn => self.failure(turn),
             },
         );

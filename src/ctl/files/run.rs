@@ -128,7 +128,7 @@ impl Running {
             options.entries.values().filter_map(EntryOptions::source).cloned().collect();
         self.files = FileWatch::new(&paths)
             .inspect_err(|error| {
-                tracing::warn!("cannot watch files, and looks at them once a minute: {error}");
+                tracing::warn!("cannot watch files, polling them once a minute: {error}");
             })
             .ok();
         self.set_rendered(&options).await;

@@ -41,7 +41,7 @@ pub(super) fn pattern(text: &str) -> Result<String, String> {
     let stem = text.strip_suffix('*').unwrap_or(text);
     match variable(stem) {
         Some(name) if name == stem => Ok(text.to_owned()),
-        _ => Err("a name in capitals such as DB_HOST, or a beginning such as APP_*".to_owned()),
+        _ => Err("a name in upper case such as DB_HOST, or a pattern such as APP_*".to_owned()),
     }
 }
 

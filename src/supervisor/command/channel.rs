@@ -95,7 +95,7 @@ impl GuardSender {
         let data = [IoSlice::new(message.as_bytes())];
         let sent = sendmsg(&self.0, &data, &mut ancillary, SendFlags::NOSIGNAL)?;
         if sent < message.len() {
-            return Err(io::Error::other("the guard's socket is full: the order was cut"));
+            return Err(io::Error::other("the guard's socket is full: the request was truncated"));
         }
         Ok(())
     }
@@ -234,7 +234,7 @@ fn receive(
 
 fn append(buffer: &mut Vec<u8>, chunk: &[u8]) -> io::Result<()> {
     if buffer.len() + chunk.len() > MESSAGE_BYTES_MAX {
-        return Err(io::Error::other("an order is too long"));
+        return Err(io::Error::other("a request to the guard is too long"));
     }
     buffer.extend_from_slice(chunk);
     Ok(())

@@ -138,7 +138,9 @@ impl Work for CommandTask<'_> {
     fn terminate(&mut self, cause: Cause) -> io::Result<()> {
         self.reporter.print_note(&match cause {
             Cause::Yield(reason) => format!("stopping the command with SIGTERM: {reason}"),
-            _ => "stopping the command with SIGTERM, before anybody else can hold".to_owned(),
+            _ => {
+                "stopping the command with SIGTERM, before another caller can take over".to_owned()
+            }
         });
         self.guarded.terminate()
     }

@@ -304,7 +304,7 @@ impl Task for UnitTask<'_> {
                     self.pauses = self.first_pauses.clone();
                 }
                 let pause = self.pauses.pause();
-                self.set_status(format!("other hosts go first for {}", DurationText(pause)));
+                self.set_status(format!("yielding to other hosts for {}", DurationText(pause)));
                 Ok(Next::Again(pause))
             }
             Err(failure) if failure.is_transient() => {
@@ -331,7 +331,7 @@ fn stop_time_advice(unit: &str, kind: WorkKind, ttl: Duration, setting: &str) ->
         ),
         Some(_) if wanted <= given => return None,
         Some(enough) => format!(
-            "TimeoutStopSec= asks for {}, so lower it or set {setting}{}",
+            "TimeoutStopSec= requires {}, so lower it or set {setting}{}",
             DurationText(wanted),
             DurationText(enough)
         ),

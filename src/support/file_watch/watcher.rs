@@ -132,7 +132,7 @@ impl FileWatch {
             }
         }
         if let Err(error) = self.arm() {
-            tracing::warn!(%error, "files cannot be watched; they are looked at once a minute");
+            tracing::warn!(%error, "files cannot be watched; they are polled once a minute");
         }
         self.untold = None;
         self.silent_until = Instant::now() + self.silence_max;

@@ -99,7 +99,7 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
                 while await self.next():
                     pass
                 if self._is_closed or not (self._lease and self._token):
-                    raise Invalid("this place has left its queue, or holds already")
+                    raise Invalid("this waiter has left its queue, or is already the holder")
                 try:
                     return await self._begin(self._lease, self._token)
                 except Error as error:
@@ -159,7 +159,7 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
 
     async def _next(self, deadline: float) -> Waiting | None:
         if self._lease and self._lease.is_inherited:
-            raise Invalid("this place belongs to the process that forked this one")
+            raise Invalid("this waiter belongs to the process that forked this one")
         while self._token is None:
             if self._is_closed:
                 await self.close()  # A new lease may have arrived since the first call.
@@ -170,7 +170,7 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
                 message = await self._receive(min(deadline, give_up))
             except DeadlinePassed:
                 if now() >= give_up:
-                    raise TimedOut("the wait is over, and the daemon does not answer") from None
+                    raise TimedOut("the wait timed out, and the daemon is not responding") from None
                 if now() >= deadline:
                     raise
             except Error as error:
@@ -203,7 +203,7 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         if state in HOLDING:
             self._token = message["token"]
         elif state == "lost" and message.get("reason") == _SENT_AWAY:
-            raise Broken(f"the place in the queue was lost: {_SENT_AWAY}")
+            raise Broken(f"the queue entry was lost: {_SENT_AWAY}")
         elif state == "lost":
             self._disconnect()
             self._drop_lease()

@@ -130,7 +130,7 @@ class Call:
     ) -> Call:
         self.within(timeout, self._daemon.retry_for if retry_for is None else retry_for)
         if idempotency_key is not None and not re.fullmatch("[!-~]{1,128}", idempotency_key):
-            raise Invalid("an idempotency key has 1 to 128 visible ASCII characters")
+            raise Invalid("an idempotency key must have 1 to 128 visible ASCII characters")
         if idempotency_key or self._retry_for:
             self.headers["idempotency-key"] = idempotency_key or random_key()
         return self
@@ -242,7 +242,7 @@ def _closed_on_failure(connection: Connection) -> Iterator[None]:
     except BaseException as error:
         connection.close()
         if isinstance(error, DeadlinePassed):
-            raise TimedOut(f"the daemon did not answer within {now() - began:.1f} s") from None
+            raise TimedOut(f"the daemon did not respond within {now() - began:.1f} s") from None
         raise
 
 
@@ -261,7 +261,7 @@ class Lines:
         except DeadlinePassed:
             if deadline < self._head_due:
                 raise
-            raise TimedOut("the daemon did not answer in time") from None
+            raise TimedOut("the daemon did not respond in time") from None
 
     async def next(self, deadline: float) -> Json | None:
         """Returns the next message, or None at the end. Raises a message that is a problem."""

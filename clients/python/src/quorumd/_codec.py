@@ -77,7 +77,7 @@ def parse(raw: bytes) -> Json:
     except ValueError:
         document = None
     if not isinstance(document, dict):
-        raise Unexpected(f"the daemon's answer is no JSON object: {raw[:200]!r}")
+        raise Unexpected(f"the daemon's response is not a JSON object: {raw[:200]!r}")
     return document
 
 
@@ -91,7 +91,7 @@ def decode(kind: type[T], document: Json) -> T:
     try:
         return cast(T, _reader(cast(Any, kind))(document))
     except (TypeError, ValueError, LookupError) as error:
-        raise Unexpected(f"the daemon's answer is no {kind.__name__}: {error}") from error
+        raise Unexpected(f"the daemon's response is not a valid {kind.__name__}: {error}") from error
 
 
 @functools.cache

@@ -141,7 +141,7 @@ class AsyncHold(BaseHold, AsyncOwner):
         """
         if self._standing.lease.is_bound:
             raise Invalid(
-                "run needs a hold with outlives_process=True: "
+                "run needs a Hold with outlives_process=True: "
                 "otherwise the next holder starts as soon as this process is killed"
             )
         self.check()
@@ -187,7 +187,7 @@ class AsyncHold(BaseHold, AsyncOwner):
 
     async def __aenter__(self) -> Self:
         if self._block:
-            raise RuntimeError("a hold can be entered only once")
+            raise RuntimeError("a Hold can be entered only once")
         await self._enter()
         self._block = _Block(self._standing)
         return self

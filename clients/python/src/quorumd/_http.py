@@ -94,7 +94,7 @@ class Connection:
     async def receive(self, deadline: float) -> bytes:
         data = await self._when(POLLIN, lambda: self._socket.recv(_RECEIVE_BYTES), deadline)
         if not data:
-            raise Broken("the daemon closed the connection before its answer was complete")
+            raise Broken("the daemon closed the connection before its response was complete")
         return data
 
     async def _when(self, direction: int, action: Callable[[], T], deadline: float) -> T:
@@ -258,7 +258,7 @@ class Response:
     async def _find(self, mark: bytes, start: int, deadline: float) -> int:
         while (at := self._received.find(mark, start)) < 0:
             if len(self._received) > _HEAD_BYTES_MAX:
-                raise Unexpected(f"the answer has a head of more than {_HEAD_BYTES_MAX} bytes")
+                raise Unexpected(f"the response headers exceed {_HEAD_BYTES_MAX} bytes")
             self._received += await self.connection.receive(deadline)
         return at
 
@@ -267,4 +267,4 @@ def _number(text: str, base: int) -> int:
     with contextlib.suppress(ValueError):
         if text.isalnum():
             return int(text, base)
-    raise Unexpected(f"the answer is not HTTP/1.1: {text[:80]!r} is no number")
+    raise Unexpected(f"the response is not HTTP/1.1: {text[:80]!r} is not a number")

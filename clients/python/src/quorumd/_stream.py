@@ -110,7 +110,7 @@ class BarrierWait(AsyncStream[BarrierState]):
             except DeadlinePassed:
                 if now() < self._give_up:
                     raise
-                raise TimedOut("the wait is over, and the daemon does not answer") from None
+                raise TimedOut("the wait timed out, and the daemon is not responding") from None
             match message.get("state"):
                 case "ready":
                     self._disconnect()
@@ -119,7 +119,7 @@ class BarrierWait(AsyncStream[BarrierState]):
                     self._last = waiting
                     return waiting
                 case "lost":
-                    raise Broken(f"the place at the barrier was lost: {message.get('reason')}")
+                    raise Broken(f"the queue entry at the barrier was lost: {message.get('reason')}")
         return None
 
 

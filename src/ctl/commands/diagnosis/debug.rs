@@ -66,7 +66,7 @@ Examples:
   quorumctl debug
   quorumctl debug /tmp/web1.tar")]
 pub struct DebugArchive {
-    /// The archive to write
+    /// Archive to write
     #[arg(default_value = "quorumd-debug.tar", value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]

@@ -104,11 +104,11 @@ enum RunOn {
 /// the command that helps.
 #[rustfmt::skip]
 const HEALTH: &[(&str, &str, RunOn, &str)] = &[
-    ("access_empty", "more users than you meant may read and write all keys",
+    ("access_empty", "more users than intended may read and write all keys",
         RunOn::There, "quorumd check"),
     ("access_unknown", "the programs that the rule was meant for have no access",
         RunOn::There, "quorumd check"),
-    ("ca_expires", "without a valid authority, no member can connect to another",
+    ("ca_expires", "without a valid CA, no member can connect to another",
         RunOn::Any, "quorumctl ca rotate"),
     ("ca_missing", "no host can join, and the cluster stops when its certificates expire",
         RunOn::Any, "quorumctl ca status"),
@@ -120,7 +120,7 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
     ("ca_unusable", "the host cannot sign certificates", RunOn::There, "quorumd check"),
     ("certificate_expires", "with an expired certificate, the node cannot connect to any member",
         RunOn::Any, "quorumctl ca status"),
-    ("change_waits", "no other change of the members can begin", RunOn::Any, "quorumctl members"),
+    ("change_waits", "no other membership change can start", RunOn::Any, "quorumctl members"),
     ("clock_behind", "the node refuses the certificates of other members",
         RunOn::There, "timedatectl set-ntp true"),
     ("disk_full", "the host cannot lead, and may fall behind",
@@ -129,17 +129,18 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
         RunOn::There, "journalctl --vacuum-size=500M"),
     ("draining", "programs on that host lose their access to the cluster",
         RunOn::There, "systemctl start quorumd"),
-    ("etcd_alarm", "programs for etcd cannot write", RunOn::Any, "etcdctl alarm disarm"),
+    ("etcd_alarm", "etcd clients cannot write", RunOn::Any, "etcdctl alarm disarm"),
     ("key_exposed", "other users of that host could take control of the node or the cluster",
         RunOn::There, "quorumd check"),
-    ("leases_nearly_full", "at the limit, nobody can get a lock or a lease",
+    ("leases_nearly_full", "at the limit, no client can acquire a lock or a lease",
         RunOn::Any, "quorumctl lease list"),
-    ("member_file", "after the loss of its data, the host could found a second cluster",
+    ("member_file", "if it loses its data, the host could bootstrap a second cluster",
         RunOn::Any, "quorumctl members"),
-    ("no_leader", "nobody can write or get a lock", RunOn::Any, "quorumctl status --cluster"),
-    ("not_ready", "programs on that host may read old data",
+    ("no_leader", "no client can write or acquire a lock",
+        RunOn::Any, "quorumctl status --cluster"),
+    ("not_ready", "programs on that host may read stale data",
         RunOn::There, "journalctl -u quorumd -n 50"),
-    ("reboot_overdue", "the host keeps its slot, so that others cannot reboot",
+    ("reboot_overdue", "the host keeps its slot, so other hosts cannot reboot",
         RunOn::Any, "quorumctl reboot list"),
     ("reload_failed", "the daemon could not start again with these files",
         RunOn::There, "quorumd check"),
@@ -153,15 +154,19 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
         RunOn::There, "journalctl -u quorumd -n 50"),
     ("store_nearly_full", "at the limit, only reads and deletions work",
         RunOn::Any, "quorumctl list --keys-only"),
-    ("voter_cannot_write", "nobody can write if the majority needs that voter",
+    ("voter_cannot_write", "writes fail if that voter is needed for a quorum",
         RunOn::Any, "quorumctl status --cluster"),
     ("waiting_to_be_added", "programs on that host cannot use the cluster yet",
         RunOn::There, "quorumctl status"),
 ];
 
 /// A code of a later version.
-const UNKNOWN: (&str, &str, RunOn, &str) =
-    ("", "a newer version of quorumd knows this problem", RunOn::There, "quorumctl status");
+const UNKNOWN: (&str, &str, RunOn, &str) = (
+    "",
+    "this problem was reported by a newer version of quorumd",
+    RunOn::There,
+    "quorumctl status",
+);
 
 /// Reports problems that the members know themselves. Members with the same problem share a
 /// finding.
@@ -255,7 +260,10 @@ fn services(facts: &Facts) -> Vec<Finding> {
             what: format!("{id}: {}", escaped(problem.detail.as_bytes())),
             why: match problem.code {
                 ServiceProblemCode::AddressConflict => why.to_owned(),
-                _ => format!("{why}; `quorumctl services remove` forgets what is gone for good"),
+                _ => format!(
+                    "{why}; `quorumctl services remove` removes retired services and hosts from \
+                     the list"
+                ),
             },
             command: format!("quorumctl services {word}"),
             hosts: Vec::new(),
@@ -274,7 +282,7 @@ fn restarts(facts: &Facts) -> Vec<Finding> {
     let started = answers(facts).filter(|(_, status)| status.uptime_ms < JUST_STARTED_MS);
     let finding = |(member, _): (&ClusterMemberView, _)| Finding {
         what: format!("the daemon of {} has just started, and is not connected yet", member.name),
-        why: "if this message stays, the daemon restarts again and again".to_owned(),
+        why: "if this message persists, the daemon is in a restart loop".to_owned(),
         command: "journalctl -u quorumd -n 50".to_owned(),
         hosts: vec![member.name.clone()],
     };
@@ -359,7 +367,7 @@ fn versions(facts: &Facts) -> Vec<Finding> {
             names(&hosts),
             escaped(newest.as_bytes())
         ),
-        why: "different versions are tested only for the time of an upgrade".to_owned(),
+        why: "mixed versions are tested only for the duration of a rolling upgrade".to_owned(),
         command: "apt install ./quorumd.deb".to_owned(),
         hosts,
     };
@@ -469,7 +477,7 @@ mod tests {
         only(
             &found,
             "the daemon of n3 has just started, and is not connected yet\n  why:  if this message \
-             stays, the daemon restarts again and again\n  run (on n3): \
+             persists, the daemon is in a restart loop\n  run (on n3): \
              journalctl -u quorumd -n 50",
         );
         // A member that does not answer is another finding, which explains its broken connections.

@@ -176,7 +176,7 @@ fn weekdays(list: &str) -> Result<Values, String> {
     let number = |name: &str| {
         let is = |day: &str| [day, &day[..3]].iter().any(|it| it.eq_ignore_ascii_case(name));
         let found = (0..).zip(WEEKDAYS).find_map(|(number, day)| is(day).then_some(number));
-        found.ok_or_else(|| format!("{name:?} is no weekday: {FORM}"))
+        found.ok_or_else(|| format!("{name:?} is not a weekday: {FORM}"))
     };
     let mut values = Values::new();
     for item in list.split_terminator(',') {

@@ -27,8 +27,8 @@ const AVERAGE_MONTH: Duration = Duration::from_secs(2_629_800);
 #[command(group = one_of("when", ["every", "calendar", "timer", "history"]))]
 #[command(group = one_of("what", ["command", "unit", "skip", "history"]))]
 #[command(after_help = "\
-Let cron or a timer start the same line on every host, at the due times or more often. The job runs
-unless it has run for its last due time. CMD finds this time in QUORUMD_DUE.
+Have cron or a timer run the same command line on every host, at the due times or more often. The
+job runs unless it has already run for its last due time, which CMD receives in QUORUMD_DUE.
 
 Exit status: that of CMD on the host that runs it, and 0 on the others.
 
@@ -39,45 +39,46 @@ Examples:
 pub(crate) struct Once {
     /// Name of the job
     name: OsString,
-    /// The job is due at this interval; 1d: at midnight, 7d: on Mondays
+    /// Run the job at this interval; 1d: at midnight, 7d: on Mondays
     #[arg(long, value_name = "DURATION", value_parser = interval)]
     every: Option<Duration>,
-    /// The job is due at these times, written as for cron or for OnCalendar=; can be repeated
+    /// Run the job at these times, in cron or OnCalendar= syntax; can be repeated
     #[arg(long, alias = "on-calendar", value_name = "EXPRESSION")]
     calendar: Vec<Calendar>,
-    /// The job is due at the times in OnCalendar= of this systemd timer
+    /// Run the job on the OnCalendar= schedule of this systemd timer
     #[arg(long, value_name = "UNIT")]
     timer: Option<String>,
-    /// Time zone of the schedule [default: that of the last run, at first that of this host]
+    /// Time zone of the schedule [default: the zone of the last run, or this host's for the first
+    /// run]
     #[arg(long, value_name = "ZONE", value_parser = time_zone)]
     time_zone: Option<TimeZone>,
-    /// If a host dies during a run, another one runs the job again: work may be done twice
-    /// (the default)
+    /// If a host dies during a run, run the job again on another host; work may be done twice (the
+    /// default)
     #[arg(long)]
     at_least_once: bool,
-    /// If a host dies during a run, nobody runs the job again: work may be left undone
+    /// If a host dies during a run, do not run the job again; work may be left undone
     #[arg(long, conflicts_with_all = ["at_least_once", "retries"])]
     at_most_once: bool,
-    /// How often a run that exits with an error is repeated, by the next host or start
+    /// How many times a failed run is retried, by the next host or the next invocation
     #[arg(long, value_name = "N", default_value_t = 0)]
     #[arg(value_parser = value_parser!(u8).range(..i64::from(RUNS_MAX)))]
     retries: u8,
-    /// How long the others wait after this host fails [default: 10s]
+    /// How long the other hosts wait after this host fails [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     ttl: Option<Duration>,
-    /// How long to keep trying while the cluster does not answer
+    /// How long to keep retrying while the cluster is unavailable
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1m")]
     retry_for: Duration,
     /// Show when the job ran, where, for how long, and how it ended
     #[arg(long)]
     history: bool,
-    /// Count the last due time as done, without running anything
+    /// Mark the last due time as done, without running anything
     #[arg(long)]
     skip: bool,
     /// Run this systemd service instead of a command, as quorumd-once@.service does
     #[arg(long, value_name = "UNIT", requires = "notes")]
     unit: Option<String>,
-    /// Directory for the note that `unit-stop` reads; it must be emptied when the host boots
+    /// Directory for the state file that `unit-stop` reads; it must be emptied at boot
     #[arg(long, value_name = "DIR", env = "RUNTIME_DIRECTORY", hide_env = true)]
     notes: Option<PathBuf>,
     /// Command to run; it is stopped before another host can run the job
@@ -132,7 +133,8 @@ fn interval(text: &str) -> Result<Duration, String> {
 }
 
 pub(crate) async fn calendars_of(timer: &str) -> Result<Vec<Calendar>, Failure> {
-    let failed = |why: &str| Failure::new(FAILED, format!("cannot ask systemd for {timer}: {why}"));
+    let failed =
+        |why: &str| Failure::new(FAILED, format!("cannot query systemd for {timer}: {why}"));
     let question = ["systemctl", "show", "--value", "--property=TimersCalendar", "--", timer];
     let response = output_of(&question).await.map_err(|error| failed(&error.to_string()))?;
     if !response.status.success() {

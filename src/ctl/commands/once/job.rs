@@ -74,7 +74,7 @@ impl Job<'_> {
                 Err(Failure::new(
                     FAILED,
                     format!(
-                        "skipped {due}: after a restored backup or a wrong clock, nobody knows \
+                        "skipped {due}: after a restored backup or a wrong clock, it is unknown \
                          whether the job has run for this time; if not, run its command by hand"
                     ),
                 ))
@@ -82,7 +82,7 @@ impl Job<'_> {
             (Ok(run), _) => {
                 let skipped = run.map(|run| format!("skipped {}", run.due));
                 note_on_terminal(
-                    skipped.as_deref().unwrap_or("the job has run or was paused meanwhile"),
+                    skipped.as_deref().unwrap_or("the job has run or was paused in the meantime"),
                 );
                 Ok(SUCCESS)
             }
@@ -112,7 +112,9 @@ impl Job<'_> {
         let lock = self.session.client.lock_view(&self.key.name).await?;
         let waiters = lock.waiters.iter().filter(|place| place.node == node).count();
         if waiters >= WAITERS_OF_HOST_MAX && self.program.is_some() {
-            return Ok(Some("the job still runs, and this host already waits for it".to_owned()));
+            return Ok(Some(
+                "the job is still running, and this host is already waiting for it".to_owned(),
+            ));
         }
         if let Some(holder) = lock.holders.first().and_then(|place| place.node.as_ref()) {
             note_on_terminal(&format!("waiting for the run on {holder}"));

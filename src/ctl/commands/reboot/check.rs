@@ -14,7 +14,7 @@ use crate::ctl::session::duration;
 
 #[derive(Args, Debug)]
 pub(super) struct HealthCheck {
-    /// CHECK is killed and counts as failed after this time
+    /// Kill CHECK and count it as failed after this time
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1m")]
     check_timeout: Duration,
     /// Command that succeeds if this host is healthy

@@ -33,31 +33,31 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RebootCommand {
-    /// Take a slot until `finish`, move services away, wait for jobs, and run the reboot command
+    /// Acquire a reboot slot, move services away, wait for jobs, and run the reboot command
     #[command(after_help = "Examples:\n  quorumctl reboot begin -- systemctl reboot")]
     Begin(Begin),
-    /// After the reboot: wait until this host is healthy, and give its slot back
+    /// After the reboot, wait until this host is healthy and release its slot
     #[command(after_help = "Examples:\n  quorumctl reboot finish -- systemctl is-active nginx")]
     Finish(Finish),
-    /// Show who reboots and who waits
+    /// Show which hosts are rebooting and which are waiting
     #[command(after_help = "Examples:\n  quorumctl reboot list")]
     List,
-    /// Take the slot from a host that will not return
+    /// Release the slot of a host that will not come back
     #[command(after_help = "Examples:\n  quorumctl reboot release web2")]
     Release {
-        /// Name of the node, or id of a FleetLock client
+        /// Name of the node, or ID of a FleetLock client
         host: String,
     },
     /// Set how many hosts of a group may reboot at once
     #[command(after_help = "Examples:\n  quorumctl reboot slots 3 --group workers")]
     Slots {
-        /// Number of slots, at first 1; 0 holds all further reboots back
+        /// Number of slots, initially 1; 0 blocks all further reboots
         count: usize,
         /// Group of hosts
         #[arg(long, value_parser = group_name, default_value = "default")]
         group: String,
     },
-    /// Serve the FleetLock protocol on 127.0.0.1, for the updater of this host
+    /// Serve the FleetLock protocol on 127.0.0.1, for this host's update agent
     #[command(after_help = "Examples:\n  quorumctl reboot fleetlock -- systemctl is-active nginx")]
     Fleetlock(FleetLock),
     /// Restart the daemon when it is this host's turn, as the package does after an upgrade
@@ -67,26 +67,26 @@ pub(crate) enum RebootCommand {
 
 #[derive(Args, Debug)]
 pub(crate) struct Begin {
-    /// Group of hosts whose slots this one shares
+    /// Group of hosts with which this host shares reboot slots
     #[arg(long, value_parser = group_name, default_value = "default")]
     group: String,
-    /// The cluster reports a problem if this host keeps its slot for longer
+    /// Report a problem if this host keeps its slot for longer than this
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "30m")]
     alert_after: Duration,
-    /// How long to wait for the slot and the rest; 0s: do not wait [default: without limit]
+    /// How long to wait until this host may reboot; 0s: do not wait [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
-    /// Command that reboots this host; the slot stays taken if it fails [default: none]
+    /// Command that reboots this host; if it fails, the host keeps its slot [default: none]
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Finish {
-    /// Give the slot back although this host has not rebooted, as after other maintenance
+    /// Release the slot even though this host has not rebooted, for example after other maintenance
     #[arg(long)]
     same_boot: bool,
-    /// How long to repeat CHECK; 0s: run it once [default: without limit]
+    /// How long to keep retrying CHECK; 0s: run it once [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -174,7 +174,7 @@ impl Finish {
         };
         if slot.boot == boot_id()? && !self.same_boot {
             let message = "this host has not rebooted since it got its slot: add --same-boot to \
-                           give it back all the same";
+                release the slot anyway";
             return Err(Failure::new(CONDITION_FAILED, message));
         }
         wait.until(async || Ok(self.check.run().await)).await?;
@@ -182,8 +182,8 @@ impl Finish {
         let release = async || slots::release(client, |host| *host == slot).await;
         let released = retry_unavailable(wait.left(), release).await?;
         let text = match released {
-            true => "this host is healthy, and has given its slot back",
-            false => "the slot was released or taken again meanwhile",
+            true => "this host is healthy, and has released its slot",
+            false => "the slot was released or acquired again in the meantime",
         };
         Ok(session.output.print(&json!({ "released": released }), text)?)
     }

@@ -39,10 +39,10 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Args, Debug)]
 pub(crate) struct FleetLock {
-    /// Port on 127.0.0.1; 0: a free one
+    /// Port to listen on at 127.0.0.1; 0: any free port
     #[arg(long, default_value_t = 7433)]
     port: u16,
-    /// The cluster reports a problem if this host keeps its slot for longer
+    /// Report a problem if this host keeps its slot for longer than this
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "30m")]
     alert_after: Duration,
     #[command(flatten)]
@@ -109,7 +109,7 @@ impl Server {
             (&Method::POST, "v1/pre-reboot") => self.pre_reboot(updater(request).await?).await,
             (&Method::POST, "v1/steady-state") => self.steady_state(updater(request).await?).await,
             _ => {
-                let text = "there are only POST /v1/pre-reboot and POST /v1/steady-state";
+                let text = "the only endpoints are POST /v1/pre-reboot and POST /v1/steady-state";
                 Err(Refusal(StatusCode::NOT_FOUND, "not_found", text.to_owned()))
             }
         }
@@ -184,7 +184,7 @@ async fn updater(request: Request<Incoming>) -> Result<Updater, Refusal> {
         serde_json::from_slice(&body.to_bytes()).map_err(|error| invalid(error.to_string()))?;
     group_name(&updater.group).map_err(invalid)?;
     if !(1..=LABEL_BYTES_MAX).contains(&updater.id.len()) {
-        return Err(invalid(format!("an id has 1 to {LABEL_BYTES_MAX} bytes")));
+        return Err(invalid(format!("an id must have 1 to {LABEL_BYTES_MAX} bytes")));
     }
     Ok(updater)
 }

@@ -107,7 +107,9 @@ pub(super) async fn release(
 pub(super) fn group_name(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
     if !(1..=LABEL_BYTES_MAX).contains(&text.len()) || !text.bytes().all(is_allowed) {
-        return Err(format!("a group has 1 to {LABEL_BYTES_MAX} letters, digits, dots and dashes"));
+        return Err(format!(
+            "a group name must have 1 to {LABEL_BYTES_MAX} letters, digits, dots and dashes"
+        ));
     }
     Ok(text.to_owned())
 }

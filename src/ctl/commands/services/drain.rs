@@ -22,14 +22,14 @@ const NAMES_MAX: usize = 10;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The host runs no services and jobs until `quorumctl undrain`, even after a reboot.
+The host runs no services or jobs until `quorumctl undrain`, even after a reboot.
 
 Examples:
   quorumctl drain web1")]
 pub(crate) struct Drain {
     /// Name of the member
     host: String,
-    /// How long to wait until its services run elsewhere and its jobs have ended
+    /// How long to wait until the host's services run elsewhere and its jobs have ended
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "15m")]
     wait: Duration,
 }
@@ -170,8 +170,8 @@ async fn warn_of_other_holders(client: &Client, host: &str) -> Result<(), Failur
     let names: Vec<String> = led.chain(held).map(|name| format!("\"{}\"", escaped(name))).collect();
     if !names.is_empty() {
         print_note(&format!(
-            "{host} still holds {}: a program on the API, a command under `lock`, or a supervisor \
-             from before the upgrade does not obey a drain, so stop or restart it",
+            "{host} still holds {}: an API client, a command under `lock`, or a supervisor from \
+             before the upgrade ignores a drain, so stop or restart it",
             names[..names.len().min(NAMES_MAX)].join(", ")
         ));
     }
@@ -188,7 +188,8 @@ impl Undrain {
         let change =
             |drained: &mut Drained| drained.hosts.remove(host).inspect(|_| drained.split = None);
         if key(client).update(change).await?.is_none() {
-            let message = format!("{host:?} is not drained: `quorumctl services` shows what is");
+            let message =
+                format!("{host:?} is not drained: `quorumctl services` shows the drained hosts");
             return Err(Failure::new(NOT_FOUND, message));
         }
         until_standbys_return(client, |_, absent| absent == host).await;

@@ -30,7 +30,7 @@ Examples:
   quorumctl services db
   quorumctl services remove job/report")]
 pub(crate) struct Services {
-    /// Show the hosts and the failovers of this entry: NAME, or KIND/NAME
+    /// Show the hosts and failovers of this service or job: NAME or KIND/NAME
     name: Option<String>,
     #[command(subcommand)]
     command: Option<Remove>,
@@ -38,10 +38,10 @@ pub(crate) struct Services {
 
 #[derive(Debug, Subcommand)]
 enum Remove {
-    /// Forget a service or a job that is gone for good, or those of its hosts that are
+    /// Remove a retired service or job from the list, or those of its hosts that are gone
     #[command(after_help = "Examples:\n  quorumctl services remove db")]
     Remove {
-        /// The entry: NAME, or KIND/NAME
+        /// Service or job: NAME or KIND/NAME
         name: String,
     },
 }
@@ -124,7 +124,9 @@ async fn remove(session: &Session, name: &str) -> Result<u8, Failure> {
     let id = find(&all.services, name)?.id();
     let (response, shown) = (session.client.remove_service(&id).await?, text(&id.to_string()));
     if response.hosts.is_empty() {
-        let message = format!("all hosts of {shown} run it or wait for it: stop it there instead");
+        let message = format!(
+            "all hosts of {shown} are running it or waiting for it: stop it on those hosts instead"
+        );
         return Err(Failure::new(CONDITION_FAILED, message));
     }
     let line = format!("forgot {shown} on {}", response.hosts.join(", "));

@@ -29,18 +29,18 @@ const ABSENCE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The service stays on its new host until it stops there: `preempt` does not bring it back.
+The service stays on its new host until it stops there; `preempt` does not move it back.
 
 Examples:
   quorumctl move db
   quorumctl move db --to web2")]
 pub(crate) struct Move {
-    /// The service: NAME, or KIND/NAME
+    /// Service to move: NAME or KIND/NAME
     name: String,
-    /// The host to move it to [default: its first standby]
+    /// Host to move the service to [default: its first standby]
     #[arg(long, value_name = "HOST")]
     to: Option<String>,
-    /// How long to wait until it runs there
+    /// How long to wait until the service runs on the new host
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "5m")]
     wait: Duration,
 }
@@ -85,7 +85,7 @@ pub(crate) async fn move_to(
     let moved = tokio::select! {
         moved = moved => moved,
         interrupted = interrupted => interrupted,
-        () = keep_alive(client, lease) => Err(cannot_move(view, "this host was away for too long")),
+        () = keep_alive(client, lease) => Err(cannot_move(view, "this host was offline too long")),
     };
     // If this fails, the lease expires.
     let _ = client.revoke_lease(lease, &WriteOptions::default()).await;
@@ -114,7 +114,7 @@ fn target(view: &ServiceView, wanted: Option<&str>) -> Result<String, String> {
     match (found, wanted) {
         (Some(it), _) if matches!(it.state, Standby | Starting | Running) => Ok(it.host.clone()),
         (Some(it), _) if it.state == Following => Err(format!(
-            "it goes where what it `follows` is, so move that ({}: {})",
+            "its host is set by `follows`, so move what it follows instead ({}: {})",
             it.host, it.detail
         )),
         (Some(it), _) => Err(state_line(it)),
@@ -135,7 +135,7 @@ async fn order(client: &Client, id: &ServiceId, to: &str, lease: HexId) -> Resul
     match client.put_with(move_key(id), value, &options).await {
         Err(error) if error.code() == Some(Code::PreconditionFailed) => Err(Failure::new(
             CONDITION_FAILED,
-            "another `quorumctl move` of this service still runs",
+            "another `quorumctl move` of this service is still running",
         )),
         response => Ok(response.map(drop)?),
     }
@@ -146,7 +146,7 @@ async fn why_late(client: &Client, before: &ServiceView, to: &str) -> String {
     let mut holders = all.iter().filter(|it| it.id() == before.id()).flat_map(|it| &it.hosts);
     match holders.find(|host| *host != to) {
         Some(host) => format!("it has not stopped on {host} in time"),
-        None => format!("it does not run on {to} in time"),
+        None => format!("it did not start on {to} in time"),
     }
 }
 

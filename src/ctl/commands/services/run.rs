@@ -22,7 +22,7 @@ use crate::support::terminal::print_note;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The unit quorumd-service@NAME runs this command. Each line of the file is optional:
+The unit quorumd-service@NAME runs this command. Every setting in the file is optional:
 
   units: [srv-data.mount, postgresql@15-main]
   addresses: [10.0.0.100]
@@ -34,16 +34,16 @@ Examples:
   quorumctl service db --check
   quorumctl service web --config web.yaml")]
 pub(crate) struct Service {
-    /// Name of the service, the same on all hosts
+    /// Name of the service; must be the same on all hosts
     #[arg(value_parser = service_name)]
     name: String,
-    /// The file of the service [default: /etc/quorumd/services/NAME.yaml]
+    /// Configuration file of the service [default: /etc/quorumd/services/NAME.yaml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Check the file and print what it says, then exit
+    /// Validate the file, print a summary, and exit
     #[arg(long)]
     check: bool,
-    /// Print the units of the file, for quorumd-generator
+    /// Print the units that the file lists, for quorumd-generator
     #[arg(long, hide = true, conflicts_with = "check")]
     units: bool,
     #[command(flatten)]

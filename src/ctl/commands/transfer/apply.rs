@@ -33,7 +33,7 @@ pub(super) async fn apply(client: &Client, changes: &[Change]) -> Result<Vec<u64
                 done += batch.len();
                 continue;
             }
-            Ok(None) => Failure::new(CONDITION_FAILED, "somebody else changed one of the keys"),
+            Ok(None) => Failure::new(CONDITION_FAILED, "another client changed one of the keys"),
             Err(error) => Failure::from(error),
         };
         if done > 0 {
@@ -42,7 +42,7 @@ pub(super) async fn apply(client: &Client, changes: &[Change]) -> Result<Vec<u64
             failure = Failure::new(status, failure.message);
         }
         failure.message += &format!(
-            "; {done} of {} changes are known to be made: repeat the command for the rest",
+            "; {done} of {} changes are known to be applied: repeat the command for the rest",
             changes.len()
         );
         return Err(failure);

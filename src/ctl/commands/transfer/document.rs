@@ -78,7 +78,9 @@ fn read_map(folder: &[u8], map: BTreeMap<String, Tree>, source: &mut Source) -> 
             }
             Tree::Map(inner) => match inner.get(BASE64) {
                 Some(Tree::Literal(text) | Tree::Text(text)) if inner.len() == 1 => decode(text)?,
-                Some(_) => return Err(format!("{}: {BASE64} must be a single text", shown(&key))),
+                Some(_) => {
+                    return Err(format!("{}: {BASE64} must be a single string", shown(&key)));
+                }
                 None => {
                     key.extend((!name.ends_with('/')).then_some(b'/'));
                     read_map(&key, inner, source)?;

@@ -77,7 +77,10 @@ fn destination(path: &Path, output: Output) -> Result<Destination, Failure> {
         name if name.ends_with(b"/") || path.is_dir() => Ok(Destination::Directory),
         name => Syntax::of_path(path).map(Destination::File).ok_or_else(|| {
             let advice = "end it with .json or .yaml, or with / for a directory";
-            Failure::new(USAGE, format!("the name {} shows no format: {advice}", shown(name)))
+            Failure::new(
+                USAGE,
+                format!("cannot tell the format from the name {}: {advice}", shown(name)),
+            )
         }),
     }
 }

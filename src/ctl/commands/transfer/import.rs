@@ -36,7 +36,8 @@ pub(crate) struct Import {
     /// Show the differences, with their values, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Delete the keys of the prefix that the source lacks, except leased keys and quorumd's own
+    /// Delete keys under the prefix that are not in the source, except leased keys and quorumd's
+    /// own
     #[arg(long)]
     prune: bool,
 }

@@ -33,13 +33,13 @@ pub(crate) struct Watch {
     /// First revision to show, which may be in the past [default: the next one]
     #[arg(long, value_name = "REVISION", conflicts_with = "initial")]
     from: Option<u64>,
-    /// Show the present keys first, then all changes since then [default: skip]
+    /// Show the current keys first, then all later changes [default: skip]
     #[arg(
         long, value_enum, value_name = "WHAT", num_args = 0..=1, require_equals = true,
         default_missing_value = "run"
     )]
     initial: Option<Initial>,
-    /// Show the previous values too
+    /// Also show the previous values
     #[arg(long)]
     prev: bool,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(crate) struct Watch {
 /// States if a watch begins with the present keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Initial {
-    /// Show the present keys first
+    /// Show the current keys first
     Run,
     /// Show only changes
     Skip,
@@ -104,7 +104,7 @@ fn note(message: &WatchMessage) -> Option<&'static str> {
             Some("this node has no leader: changes may arrive late")
         }
         WatchMessage::Leader { present: true } => Some("this node has a leader again"),
-        WatchMessage::Resync { .. } => Some("some changes were missed: all present keys follow"),
+        WatchMessage::Resync { .. } => Some("some changes were missed: all current keys follow"),
         _ => None,
     }
 }

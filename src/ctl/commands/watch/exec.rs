@@ -53,17 +53,17 @@ enum OnError {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Running a command for each change")]
 pub struct ExecOptions {
-    /// Merge changes that arrive while the command runs, and keep only the newest of each key
+    /// Merge changes that arrive while the command runs, keeping only the newest for each key
     #[arg(long, requires = "command")]
     coalesce: bool,
-    /// File to store the last handled revision in; the next start continues after it
+    /// File that records the last handled revision; the next start resumes after that revision
     #[arg(long, value_name = "FILE", requires = "command", conflicts_with = "from")]
     state: Option<PathBuf>,
     /// What to do when the command fails
     #[arg(long, value_enum, value_name = "WHAT", default_value_t)]
     on_error: OnError,
-    /// Command to run for each change, which it reads from standard input as JSON; must be the
-    /// last option
+    /// Command to run for each change, with the change as JSON on standard input; must be the last
+    /// option
     #[arg(
         long = "exec", id = "command", value_name = "CMD", num_args = 1..,
         allow_hyphen_values = true
