@@ -79,7 +79,12 @@ impl From<Error> for Failure {
             _ => FAILED,
         };
         let (code, applied) = (error.code(), Some(error.applied()));
-        Self { status, code, applied, message: error.to_string() }
+        let message = match error.problem() {
+            // The title of this error only repeats its detail.
+            Some(problem) if problem.code == Code::LockHeld => problem.detail.clone(),
+            _ => error.to_string(),
+        };
+        Self { status, code, applied, message }
     }
 }
 

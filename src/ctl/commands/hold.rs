@@ -124,4 +124,14 @@ mod tests {
         let json = r#"{"state":"held","token":7,"lease":"a","valid_for_ms":9}"#;
         assert_eq!(serde_json::to_string(&held).unwrap(), json);
     }
+
+    #[test]
+    fn a_waiter_omits_the_empty_value_of_the_leader() {
+        let place = r#"{"value":"","token":3,"lease":"2","node":"n1","pid":4,"uid":0}"#;
+        let holders: [Place; 1] = [serde_json::from_str(place).unwrap()];
+        assert_eq!(
+            waiting_line(1, &holders),
+            "waiting, position 1, behind token 3 on n1 pid 4 uid 0 lease 2"
+        );
+    }
 }

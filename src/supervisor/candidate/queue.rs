@@ -134,9 +134,13 @@ pub(crate) async fn watch_until<T>(
     }
 }
 
-/// Formats the position of a waiter on one line.
+/// Formats the position of a waiter on one line. Omits the value of a leader if it is empty.
 pub(crate) fn waiting_line(position: u64, holders: &[Place]) -> String {
-    let holders: Vec<String> = holders.iter().map(entry_line).collect();
+    let line = |place: &Place| {
+        let value = place.value.clone().filter(|value| !value.is_empty());
+        entry_line(&Place { value, ..place.clone() })
+    };
+    let holders: Vec<String> = holders.iter().map(line).collect();
     let behind = if holders.is_empty() { "" } else { ", behind " };
     format!("waiting, position {position}{behind}{}", holders.join("; "))
 }
