@@ -8,7 +8,7 @@ groups:
         for: 2m
         labels: {severity: ticket}
         annotations:
-          summary: "The daemon at {{ $labels.instance }} does not answer"
+          summary: "The daemon at {{ $labels.instance }} is not responding"
           runbook: docs/troubleshooting.md#quorumddown
 
       - alert: QuorumdNoLeader
@@ -16,7 +16,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} knows no leader: its programs cannot write"
+          summary: "{{ $labels.instance }} has no leader, so its clients cannot write"
           runbook: docs/troubleshooting.md#quorumdnoleader
 
       - alert: QuorumdNotReady
@@ -39,7 +39,7 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.peer }} lacks {{ $value }} entries of the log"
+          summary: "{{ $labels.peer }} lags by {{ $value }} log entries"
           runbook: docs/troubleshooting.md#quorumdmemberlags
 
       - alert: QuorumdDiskFull
@@ -56,7 +56,7 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "One of 100 writes to the disk of {{ $labels.instance }} takes {{ $value }} s"
+          summary: "The p99 disk write latency of {{ $labels.instance }} is {{ $value }} s"
           runbook: docs/troubleshooting.md#quorumddiskslow
 
       - alert: QuorumdRequestsFail
@@ -78,18 +78,25 @@ groups:
 
       - alert: QuorumdLimitNearlyReached
         expr: >-
-          quorumd_connections / quorumd_connections_max > 0.8
-          or quorumd_streams / quorumd_streams_max > 0.8
-          or quorumd_pending_requests / quorumd_pending_requests_max > 0.8
-          or quorumd_raft_log_bytes / quorumd_raft_log_max_bytes > 0.8
-          or quorumd_store_leases / quorumd_store_leases_max > 0.8
+          label_replace(quorumd_connections / quorumd_connections_max > 0.8,
+          "limit", "connections", "", "")
+          or label_replace(quorumd_streams / quorumd_streams_max > 0.8,
+          "limit", "streams", "", "")
+          or label_replace(quorumd_pending_requests / quorumd_pending_requests_max > 0.8,
+          "limit", "pending requests", "", "")
+          or label_replace(quorumd_raft_log_bytes / quorumd_raft_log_max_bytes > 0.8,
+          "limit", "log bytes", "", "")
+          or label_replace(quorumd_store_leases / quorumd_store_leases_max > 0.8,
+          "limit", "leases", "", "")
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of a limit"
+          summary: >-
+            {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit on
+            {{ $labels.limit }}
           runbook: docs/troubleshooting.md#quorumdlimitnearlyreached
 
-      # Every node exports the problems of all services. One that is not ready may be out of date.
+      # Every node exports the problems of all services. A node that is not ready may be stale.
       - alert: QuorumdServiceDown
         expr: >-
           max by (job, kind, service) (quorumd_service_problem{problem="down"}
@@ -97,7 +104,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.kind }}/{{ $labels.service }} works on no host"
+          summary: "{{ $labels.kind }}/{{ $labels.service }} is not running on any host"
           runbook: docs/troubleshooting.md#quorumdservicedown
 
       - alert: QuorumdServiceNoStandby
@@ -156,7 +163,7 @@ groups:
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "A host is not back and healthy after its reboot, and keeps others from theirs"
+          summary: "A host is not healthy again after its reboot, and blocks further reboots"
           runbook: docs/troubleshooting.md#quorumdrebootoverdue
 
       - alert: QuorumdCertificateExpires
