@@ -5,7 +5,9 @@
 #     quorumctl files --check --config /etc/quorumd/files.yaml
 #     systemctl reload quorumd-files
 #
-# Relative paths start at the directory of this file. Settings after ## are examples or defaults.
+# `path`, `files_directories` and the programs of `check` and `reload` must be absolute paths.
+# `template`, `directory` and `state_directory` may be relative to the directory of this file.
+# Settings after ## are examples or defaults.
 
 # Notes that survive a restart. A change takes a restart.
 ##state_directory: /var/lib/quorumd-files
