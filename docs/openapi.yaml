@@ -1827,16 +1827,16 @@ components:
       examples: [42]
     # tests/openapi.rs writes the rest from src/client/messages/, and keeps the examples.
     AccessAnswer:
-      description: "The answer to `GET /v1/access`."
+      description: "The response to `GET /v1/access`."
       examples:
       - {"rules":[{"admin":false,"campaign":["app"],"cgroup":"/system.slice","gids":[1000],"lock":["app/*"],"name":"app","read":["app/**"],"uids":[[1000,1999]],"unit":"app.service","write":["app/**"]}],"sees_all_users":true}
       properties:
-        rules: {"description":"The present access rules: first the built-in ones, then the rules of the configuration file in its order.","items":{"$ref":"#/components/schemas/AccessRuleView"},"type":"array"}
+        rules: {"description":"The current access rules: first the built-in ones, then the rules of the configuration file in its order.","items":{"$ref":"#/components/schemas/AccessRuleView"},"type":"array"}
         sees_all_users: {"description":"True if the daemon can distinguish all users of the host. False if it runs in its own user namespace: rules never apply to users who are unknown there.","type":"boolean"}
       required: ["rules","sees_all_users"]
       type: "object"
     AccessCheckAnswer:
-      description: "The answer to `POST /v1/access/check`."
+      description: "The response to `POST /v1/access/check`."
       examples:
       - {"allowed":true,"applies":["app"],"rule":"app","subject":{"cgroup":"/system.slice/app.service","gids":[1000],"uid":1000,"unit":"app.service"}}
       properties:
@@ -1923,11 +1923,11 @@ components:
       enum: ["maybe","no","yes"]
       type: "string"
     BarrierLeaveAnswer:
-      description: "The answer to `DELETE /v1/barriers/{name}`."
+      description: "The response to `DELETE /v1/barriers/{name}`."
       examples:
       - {"place":57,"revision":61}
       properties:
-        place: {"description":"The place that was removed.","format":"int64","type":"integer"}
+        place: {"description":"The number of the queue entry that was removed.","format":"int64","type":"integer"}
         revision: {"description":"The store's revision after the removal.","format":"int64","type":"integer"}
       required: ["place","revision"]
       type: "object"
@@ -1946,7 +1946,7 @@ components:
         required: ["state"]
         title: "BarrierMessage error"
         type: "object"
-      - description: "The participant has lost its place. This is the last message. The barrier may have released the other participants before."
+      - description: "The participant has lost its queue entry. This is the last message. The barrier may have released the other participants before."
         properties:
           reason: {"description":"The reason for the loss.","type":"string"}
           state: {"const":"lost","type":"string"}
@@ -1956,7 +1956,7 @@ components:
       - description: "All participants have arrived, and the barrier has opened for all of them. This is the last message."
         properties:
           count: {"description":"Number of participants that the barrier released.","format":"int64","type":"integer"}
-          place: {"description":"The place that this participant had in the queue.","format":"int64","type":"integer"}
+          place: {"description":"The number of the queue entry that this participant had.","format":"int64","type":"integer"}
           state: {"const":"ready","type":"string"}
           token: {"description":"The number of this opening. It is the same for all participants that the barrier released together, and greater for each later opening.","format":"int64","type":"integer"}
         required: ["state","token","count","place"]
@@ -1965,25 +1965,25 @@ components:
       - description: "The barrier waits for more participants."
         properties:
           count: {"description":"Number of participants that the barrier waits for.","format":"int64","type":"integer"}
-          lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
-          place: {"description":"The place of this participant in the queue. A request can remove the participant by this number.","format":"int64","type":"integer"}
+          lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the queue entry belongs to."}
+          place: {"description":"The number of this participant's queue entry. A request can remove the participant by this number.","format":"int64","type":"integer"}
           present: {"description":"Number of participants that have arrived, including this one.","format":"int64","type":"integer"}
           state: {"const":"waiting","type":"string"}
         required: ["state","present","count","place","lease"]
         title: "BarrierMessage waiting"
         type: "object"
     BarrierReadyAnswer:
-      description: "The only answer to a participant that waits under an existing lease, or binds its place to a process. It is sent when the barrier opens."
+      description: "The only response to a participant that waits under an existing lease, or binds its queue entry to a process. It is sent when the barrier opens."
       examples:
       - {"count":3,"lease":"1f","name":"start","place":57,"revision":60,"token":60}
       - {"count":3,"lease":"20","name_base64":"/w==","place":58,"revision":61,"token":61}
       properties:
         count: {"description":"Number of participants that the barrier released.","format":"int64","type":"integer"}
-        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the queue entry belongs to."}
         name: {"description":"The name of the barrier.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        place: {"description":"The place of this participant. It stays in the queue until it is removed or its lease ends.","format":"int64","type":"integer"}
-        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
+        place: {"description":"The number of this participant's queue entry. The entry remains until it is removed or its lease ends.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
         token: {"description":"The number of this opening. It is the same for all participants that the barrier released together, and greater for each later opening.","format":"int64","type":"integer"}
       required: ["token","count","place","lease","revision"]
       type: "object"
@@ -2013,18 +2013,18 @@ components:
         name: {"description":"The name of the barrier.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
         ready: {"description":"The participants that the barrier has released and that have not left yet.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
-        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
-        waiting: {"description":"The participants that wait, in order of arrival. The `token` of each is its place.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
+        waiting: {"description":"The waiting participants, in order of arrival. The `token` of each is its `place`.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
       required: ["count","waiting","ready","revision"]
       type: "object"
     BarriersAnswer:
-      description: "The answer to `GET /v1/barriers`."
+      description: "The response to `GET /v1/barriers`."
       examples:
       - {"barriers":[{"count":3,"name":"start","ready":[],"revision":57,"waiting":[{"info":"","lease":"1f","node":"n1","pid":4711,"token":57,"uid":1000}]}],"more":false,"revision":60}
       properties:
         barriers: {"description":"The barriers of this page that have participants, in order of their names.","items":{"$ref":"#/components/schemas/BarrierView"},"type":"array"}
         more: {"description":"True if more barriers follow after the last one of this page.","type":"boolean"}
-        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
       required: ["barriers","more","revision"]
       type: "object"
     Bind:
@@ -2032,21 +2032,21 @@ components:
         Determines what keeps a lease alive.
 
         - `connection`: The daemon keeps the lease alive until the connection that requested it closes.
-        - `node`: The lease of a whole host, which its daemon keeps alive. Only answers contain this value.
+        - `node`: The lease of a whole host, which its daemon keeps alive. Only responses contain this value.
         - `none`: The caller keeps the lease alive by sending keepalives.
         - `process`: The daemon keeps the lease alive until a process exits.
       enum: ["connection","node","none","process"]
       type: "string"
     CaAnswer:
-      description: "The answer to `GET /v1/ca`, `POST /v1/ca/rotate` and `POST /v1/ca/finish`."
+      description: "The response to `GET /v1/ca`, `POST /v1/ca/rotate` and `POST /v1/ca/finish`."
       examples:
       - {"members":[{"issuer":"sha256:a90c...","name":"n1","not_after_ms":1767225600000,"waits":false}],"next_pin":"sha256:a90c...","phase":"issue","pin":"sha256:3f1d...","signers":["n1","n2"]}
       properties:
         members: {"description":"The certificates of all members, in order of the members' names.","items":{"$ref":"#/components/schemas/CaMemberView"},"type":"array"}
-        next_pin: {"description":"The pin (hash of the public key) of the new authority. Absent if there is no rotation.","type":"string"}
-        phase: {"$ref":"#/components/schemas/CaPhase","description":"The phase of the current rotation, which replaces the authority by a new one. Absent if there is none."}
-        pin: {"description":"The pin (hash of the public key) of the authority that signs certificates. Absent if unknown.","type":"string"}
-        signers: {"description":"The names of the voters that have the key of this authority.","items":{"type":"string"},"type":"array"}
+        next_pin: {"description":"The pin (hash of the public key) of the new CA. Absent if there is no rotation.","type":"string"}
+        phase: {"$ref":"#/components/schemas/CaPhase","description":"The phase of the current rotation, which replaces the CA with a new one. Absent if there is none."}
+        pin: {"description":"The pin (hash of the public key) of the CA that signs certificates. Absent if unknown.","type":"string"}
+        signers: {"description":"The names of the voters that have the key of this CA.","items":{"type":"string"},"type":"array"}
       required: ["signers","members"]
       type: "object"
     CaFinishRequest:
@@ -2060,7 +2060,7 @@ components:
     CaMemberView:
       description: "The certificate of a member."
       properties:
-        issuer: {"description":"The pin (hash of the public key) of the authority that signed the certificate. Absent if the member has not reported it.","type":"string"}
+        issuer: {"description":"The pin (hash of the public key) of the CA that signed the certificate. Absent if the member has not reported it.","type":"string"}
         name: {"description":"The name of the member.","type":"string"}
         not_after_ms: {"description":"The time at which the certificate expires, in milliseconds since 1970. Absent if the member has not reported it.","format":"int64","type":"integer"}
         waits: {"description":"True if the current phase of the rotation waits for this member.","type":"boolean"}
@@ -2068,11 +2068,11 @@ components:
       type: "object"
     CaPhase:
       description: |-
-        The phase of a rotation, which replaces the authority by a new one.
+        The phase of a rotation, which replaces the CA with a new one.
 
-        - `issue`: Every member gets a certificate from the new authority.
-        - `retire`: Every member stops trusting the old authority.
-        - `trust`: Every member starts trusting the new authority too.
+        - `issue`: Every member gets a certificate from the new CA.
+        - `retire`: Every member stops trusting the old CA.
+        - `trust`: Every member starts trusting the new CA too.
       enum: ["issue","retire","trust"]
       type: "string"
     CampaignRequest:
@@ -2121,7 +2121,7 @@ components:
       description: "A certificate that a node uses."
       properties:
         not_after_ms: {"description":"When the certificate expires, in milliseconds since 1970.","format":"int64","type":"integer"}
-        own: {"description":"True for the certificate of the node, false for the certificate of a trusted authority.","type":"boolean"}
+        own: {"description":"True for the certificate of the node, false for the certificate of a trusted CA.","type":"boolean"}
         subject: {"description":"The subject of the certificate.","type":"string"}
       required: ["own","subject","not_after_ms"]
       type: "object"
@@ -2145,23 +2145,23 @@ components:
       enum: ["catching_up","joint"]
       type: "string"
     ClusterAnswer:
-      description: "The answer to `GET /v1/cluster`."
+      description: "The response to `GET /v1/cluster`."
       examples:
       - {"members":[{"address":"10.0.0.2:7400","clock_difference_ms":0,"error":"it did not answer in time","name":"n2","role":"learner","status":null}],"node":"n1"}
       properties:
         members: {"description":"All members, in order of their names.","items":{"$ref":"#/components/schemas/ClusterMemberView"},"type":"array"}
-        node: {"description":"The name of the node that asked all members.","type":"string"}
+        node: {"description":"The name of the node that queried all members.","type":"string"}
       required: ["node","members"]
       type: "object"
     ClusterMemberView:
-      description: "One member in the answer to `GET /v1/cluster`."
+      description: "One member in the response to `GET /v1/cluster`."
       properties:
         address: {"description":"The address at which other members connect to this one: `host:port`.","type":"string"}
-        clock_difference_ms: {"description":"How far the clock of the member is ahead of the clock of the node that asked, in milliseconds. Negative if it is behind. 0 if the difference is not longer than the request.","format":"int64","type":"integer"}
-        error: {"description":"The reason why the member did not answer. Null if it answered.","type":["string","null"]}
+        clock_difference_ms: {"description":"How far the clock of the member is ahead of the clock of the querying node, in milliseconds. Negative if it is behind. 0 if the difference is not longer than the request.","format":"int64","type":"integer"}
+        error: {"description":"The reason why the member did not respond. Null if it responded.","type":["string","null"]}
         name: {"description":"The name of the member.","type":"string"}
         role: {"$ref":"#/components/schemas/MemberRole","description":"The role of the member."}
-        status: {"anyOf":[{"$ref":"#/components/schemas/StatusAnswer"},{"type":"null"}],"description":"The member's own status. Null if the member did not answer. `members` is empty, `links` contains only broken connections, and `health` does not repeat them."}
+        status: {"anyOf":[{"$ref":"#/components/schemas/StatusAnswer"},{"type":"null"}],"description":"The member's own status. Null if the member did not respond. `members` is empty, `links` contains only broken connections, and `health` does not repeat them."}
       required: ["name","role","address","status","error","clock_difference_ms"]
       type: "object"
     Code:
@@ -2170,14 +2170,14 @@ components:
 
         - `barrier_incomplete`: 409: too few participants arrived at the barrier in time.
         - `compacted`: 410: the history no longer contains the revision, or the revision belongs to another epoch.
-        - `conflict`: 409: the request contradicts the present state, or another change is in progress.
+        - `conflict`: 409: the request contradicts the current state, or another change is in progress.
         - `forbidden`: 403: the access rules or the cluster do not allow this request.
         - `invalid_request`: 400: the request is malformed. `detail` names the field or parameter.
         - `key_not_found`: 404: the key does not exist.
         - `lagged`: The last message of a stream: the reader was too slow.
         - `lease_not_found`: 404: the lease has ended or never existed.
         - `lock_held`: 409: others hold the lock.
-        - `lock_not_held`: 404: no place in the queue has this token.
+        - `lock_not_held`: 404: no queue entry has this token.
         - `method_not_allowed`: 405: the path exists, but not with this method.
         - `no_leader`: 503: there is no leader. The request was not applied.
         - `no_such_route`: 404: the path does not exist.
@@ -2193,7 +2193,7 @@ components:
       enum: ["barrier_incomplete","compacted","conflict","forbidden","invalid_request","key_not_found","lagged","lease_not_found","lock_held","lock_not_held","method_not_allowed","no_leader","no_such_route","not_ready","outcome_unknown","precondition_failed","quota_exceeded","shutting_down","timeout","too_large","too_many_requests","unavailable"]
       type: "string"
     CompactAnswer:
-      description: "The answer to `POST /v1/compact`."
+      description: "The response to `POST /v1/compact`."
       examples:
       - {"compact_revision":40,"revision":43}
       properties:
@@ -2237,7 +2237,7 @@ components:
       enum: ["==",">","<","!="]
       type: "string"
     DeleteAnswer:
-      description: "The answer to a deletion of a key or a prefix."
+      description: "The response to a deletion of a key or a prefix."
       examples:
       - {"deleted":1,"revision":43}
       properties:
@@ -2266,9 +2266,9 @@ components:
         required: ["type"]
         title: "ElectionMessage error"
         type: "object"
-      - description: "The leader, or the value that it publishes, has changed. The first message is the present leader."
+      - description: "The leader, or the value that it publishes, has changed. The first message is the current leader."
         properties:
-          leader: {"anyOf":[{"$ref":"#/components/schemas/Place"},{"type":"null"}],"description":"The place of the leader, with the value that it publishes. Null if there is no leader."}
+          leader: {"anyOf":[{"$ref":"#/components/schemas/Place"},{"type":"null"}],"description":"The queue entry of the leader, with the value that it publishes. Null if there is no leader."}
           revision: {"description":"The store's revision that this message reflects.","format":"int64","type":"integer"}
           type: {"const":"leader","type":"string"}
         required: ["type","leader","revision"]
@@ -2287,22 +2287,22 @@ components:
       - {"candidates":[],"history":[{"end":"node_lost","info":"","node":"n2","pid":4123,"since_ms":1766350000000,"token":55,"uid":1000,"until_ms":1766361600000}],"leader":{"info":"","lease":"1f","node":"n1","pid":4711,"token":57,"uid":1000,"value":"10.0.0.1:8080"},"name":"web","revision":60}
       - {"candidates":[],"leader":null,"name_base64":"/w==","revision":60}
       properties:
-        candidates: {"description":"The places of the other candidates, in the order in which they will lead.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
-        history: {"description":"The last leaders before the present one, newest first. Absent in `GET /v1/elections`.","items":{"$ref":"#/components/schemas/PastHolder"},"type":"array"}
-        leader: {"anyOf":[{"$ref":"#/components/schemas/Place"},{"type":"null"}],"description":"The place of the leader, with the value that it publishes. Null if there is no leader."}
+        candidates: {"description":"The other candidates, in the order in which they will lead.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        history: {"description":"The last leaders before the current one, newest first. Absent in `GET /v1/elections`.","items":{"$ref":"#/components/schemas/PastHolder"},"type":"array"}
+        leader: {"anyOf":[{"$ref":"#/components/schemas/Place"},{"type":"null"}],"description":"The queue entry of the leader, with the value that it publishes. Null if there is no leader."}
         name: {"description":"The name of the election.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
       required: ["leader","candidates","revision"]
       type: "object"
     ElectionsAnswer:
-      description: "The answer to `GET /v1/elections`."
+      description: "The response to `GET /v1/elections`."
       examples:
       - {"elections":[{"candidates":[],"leader":{"info":"","lease":"1f","node":"n1","pid":4711,"token":57,"uid":1000,"value":"10.0.0.1:8080"},"name":"web","revision":60}],"more":false,"revision":60}
       properties:
         elections: {"description":"The elections of this page that have a leader, in order of their names.","items":{"$ref":"#/components/schemas/ElectionView"},"type":"array"}
         more: {"description":"True if more elections follow after the last one of this page.","type":"boolean"}
-        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
       required: ["elections","more","revision"]
       type: "object"
     EndReason:
@@ -2311,10 +2311,10 @@ components:
 
         - `exited`: The process of the holder has exited, or its connection was closed.
         - `expired`: The holder has not renewed its lease.
-        - `failed`: The holder has released the place because its work has failed.
+        - `failed`: The holder released the lock because its work failed.
         - `node_lost`: The node of the holder has not renewed the lease: it was down or disconnected.
-        - `node_restarted`: The daemon was restarted while a connection held the place.
-        - `released`: The holder has released the place.
+        - `node_restarted`: The daemon was restarted while the queue entry was bound to a connection.
+        - `released`: The holder released the lock.
         - `revoked`: Another user, or a user on another node, has ended it.
       enum: ["exited","expired","failed","node_lost","node_restarted","released","revoked"]
       type: "string"
@@ -2330,7 +2330,7 @@ components:
       enum: ["create_revision","lease","mod_revision","value","version"]
       type: "string"
     ForgetAnswer:
-      description: "The answer to `DELETE /v1/log`."
+      description: "The response to `DELETE /v1/log`."
       properties:
         compact_revision: {"description":"The oldest revision that can still be read.","format":"int64","type":"integer"}
         matched: {"description":"False if no such key was remembered, so that nothing was forgotten. Older daemons leave it out.","type":"boolean"}
@@ -2356,17 +2356,17 @@ components:
       required: ["code","detail"]
       type: "object"
     HeldAnswer:
-      description: "The only answer to a caller that acquires a lock or an election under an existing lease, or binds it to a process. It is sent when the place holds."
+      description: "The only response to a caller that acquires a lock or an election under an existing lease, or binds it to a process. It is sent when the caller becomes the holder."
       examples:
       - {"lease":"20","name":"backup","revision":60,"token":58,"valid_for_ms":9375}
       - {"lease":"21","name_base64":"/w==","revision":61,"token":59,"valid_for_ms":9375}
       properties:
-        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the queue entry belongs to."}
         name: {"description":"The name of the lock or election.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
-        token: {"description":"The fencing token of the place. Every later holder has a greater one.","format":"int64","type":"integer"}
-        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which the caller may rely on its place.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
+        token: {"description":"The fencing token of the queue entry. Every later holder has a greater one.","format":"int64","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this response on, during which the caller may rely on being the holder.","format":"int64","type":"integer"}
       required: ["token","lease","valid_for_ms","revision"]
       type: "object"
     HexId:
@@ -2377,13 +2377,13 @@ components:
       type: "string"
     Incarnation: {"description":"The identity of a node's data directory: 16 lower-case hexadecimal digits with leading zeros, so that two of them can be compared as text.","pattern":"^[0-9a-f]{16}$","type":"string"}
     KeepaliveAnswer:
-      description: "The answer to `POST /v1/leases/{id}/keepalive`."
+      description: "The response to `POST /v1/leases/{id}/keepalive`."
       examples:
       - {"lease":"1f","ttl_ms":10000,"valid_for_ms":9375}
       properties:
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that was renewed."}
         ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
-        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which nobody else can acquire what the lease protects.","format":"int64","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this response on, during which nobody else can acquire what the lease protects.","format":"int64","type":"integer"}
       required: ["lease","ttl_ms","valid_for_ms"]
       type: "object"
     KeyChange:
@@ -2394,7 +2394,7 @@ components:
         revision: {"description":"The revision of the change.","format":"int64","type":"integer"}
         time_ms: {"description":"The time on the leader's clock, in milliseconds since 1970. Null if the change was made in format 1, which stores neither time, node nor user.","format":"int64","type":["integer","null"]}
         type: {"$ref":"#/components/schemas/KeyChangeKind","description":"What happened to the key."}
-        uid: {"description":"The id of the user on that node. Null if no user asked for the change.","format":"int64","type":["integer","null"]}
+        uid: {"description":"The id of the user on that node. Null if no user requested the change.","format":"int64","type":["integer","null"]}
         value: {"description":"The new value. Absent if the key was deleted.","type":"string"}
         value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
       required: ["revision","type","lease","time_ms","node","uid"]
@@ -2419,7 +2419,7 @@ components:
       required: []
       type: "object"
     LeaderAnswer:
-      description: "The answer to `POST /v1/leader`."
+      description: "The response to `POST /v1/leader`."
       examples:
       - {"leader":"n2","term":8}
       properties:
@@ -2436,7 +2436,7 @@ components:
         to: {"description":"The name of the voter that will lead. Default: the voter that is best prepared.","type":["string","null"]}
       type: "object"
     LeaseAnswer:
-      description: "The answer to `POST /v1/leases` with `bind` `none` or `process`."
+      description: "The response to `POST /v1/leases` with `bind` `none` or `process`."
       examples:
       - {"bind":"none","lease":"1f","revision":42,"ttl_ms":10000,"valid_for_ms":9375}
       properties:
@@ -2444,7 +2444,7 @@ components:
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the new lease."}
         revision: {"description":"The store's revision after the lease was granted.","format":"int64","type":"integer"}
         ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
-        valid_for_ms: {"description":"Time in milliseconds, from this answer on, during which nobody else can acquire what the lease protects.","format":"int64","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this response on, during which nobody else can acquire what the lease protects.","format":"int64","type":"integer"}
       required: ["lease","ttl_ms","valid_for_ms","bind","revision"]
       type: "object"
     LeaseMessage:
@@ -2460,7 +2460,7 @@ components:
         revision: {"description":"The store's revision after the grant. Only in the first message after a grant.","format":"int64","type":"integer"}
         state: {"$ref":"#/components/schemas/LeaseState","description":"The state of the lease."}
         ttl_ms: {"description":"Time to live in milliseconds. Only in the first message after a grant.","format":"int64","type":"integer"}
-        valid_for_ms: {"description":"Time in milliseconds, from this message on, during which nobody else can acquire what the lease protects. 0 if the state is `lost` or `error`, or if this node has promised nothing.","format":"int64","type":"integer"}
+        valid_for_ms: {"description":"Time in milliseconds, from this message on, during which nobody else can acquire what the lease protects. 0 if the state is `lost` or `error`, or if this node has given no lease deadline.","format":"int64","type":"integer"}
       required: ["state","lease","valid_for_ms"]
       type: "object"
     LeaseState:
@@ -2469,7 +2469,7 @@ components:
 
         - `active`: The lease is valid.
         - `at_risk`: The lease is valid, but its renewal is overdue.
-        - `error`: The stream ends for another reason, such as a stop of the daemon. The lease goes on, unless it is bound to this connection.
+        - `error`: The stream ends for another reason, such as a stop of the daemon. The lease continues, unless it is bound to this connection.
         - `lost`: The holder must not rely on the lease any more. This is the last message.
       enum: ["active","at_risk","error","lost"]
       type: "string"
@@ -2484,20 +2484,20 @@ components:
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
-        remaining_ms: {"description":"Time in milliseconds until the lease expires if it is not renewed. Null if this node has promised nothing about the lease, or if the promise has ended.","format":"int64","type":["integer","null"]}
+        remaining_ms: {"description":"Time in milliseconds until the lease expires if it is not renewed. Null if this node has given no lease deadline, or if the deadline has passed.","format":"int64","type":["integer","null"]}
         ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
         uid: {"description":"The id of the user who requested the lease.","format":"int64","type":"integer"}
-        valid_for_ms: {"description":"Time in milliseconds during which this node promises that nobody else can acquire what the lease protects. 0 if the promise has ended, null if this node has promised nothing.","format":"int64","type":["integer","null"]}
+        valid_for_ms: {"description":"Time in milliseconds until the lease deadline, before which no other caller can acquire what the lease protects. 0 if the deadline has passed, null if this node has given none.","format":"int64","type":["integer","null"]}
       required: ["lease","ttl_ms","remaining_ms","valid_for_ms","bind","node","pid","uid","info","keys"]
       type: "object"
     LeasesAnswer:
-      description: "The answer to `GET /v1/leases`."
+      description: "The response to `GET /v1/leases`."
       examples:
       - {"leases":[{"bind":"process","info":"backup of db1","keys":[],"lease":"1f","node":"n1","pid":4711,"remaining_ms":8000,"ttl_ms":10000,"uid":1000,"valid_for_ms":7375}],"more":false,"revision":60}
       properties:
         leases: {"description":"The leases of this page, in order of their ids, without their keys.","items":{"$ref":"#/components/schemas/LeaseView"},"type":"array"}
         more: {"description":"True if more leases follow after the last one of this page.","type":"boolean"}
-        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
       required: ["leases","more","revision"]
       type: "object"
     LinkView:
@@ -2509,7 +2509,7 @@ components:
       required: ["name","connected","last_error"]
       type: "object"
     ListAnswer:
-      description: "The answer to `GET /v1/kv?prefix=`."
+      description: "The response to `GET /v1/kv?prefix=`."
       examples:
       - {"count":1,"keys":[{"create_revision":12,"key":"config/port","lease":null,"mod_revision":42,"value":"8080","version":3}],"more":false,"revision":42}
       properties:
@@ -2525,27 +2525,27 @@ components:
       - {"history":[{"end":"node_lost","info":"","node":"n2","pid":4123,"since_ms":1766350000000,"token":55,"uid":1000,"until_ms":1766361600000}],"holders":[{"info":"backup of db1","lease":"1f","mode":"exclusive","node":"n1","pid":4711,"token":57,"uid":1000}],"name":"backup","revision":60,"slots":1,"waiters":[]}
       - {"holders":[],"name_base64":"/w==","revision":60,"slots":1,"waiters":[]}
       properties:
-        history: {"description":"The last holders before the present ones, newest first. Absent in `GET /v1/locks`.","items":{"$ref":"#/components/schemas/PastHolder"},"type":"array"}
-        holders: {"description":"The places that hold the lock, oldest first.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        history: {"description":"The last holders before the current ones, newest first. Absent in `GET /v1/locks`.","items":{"$ref":"#/components/schemas/PastHolder"},"type":"array"}
+        holders: {"description":"The holders of the lock, oldest first.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
         name: {"description":"The name of the lock.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
-        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
         slots: {"description":"Number of holders that the lock can have at once. 1 if nobody holds or waits.","format":"int64","type":"integer"}
-        waiters: {"description":"The places that wait for the lock, in the order in which they will hold it.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        waiters: {"description":"The waiters, in the order in which they will acquire the lock.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
       required: ["slots","holders","waiters","revision"]
       type: "object"
     LocksAnswer:
-      description: "The answer to `GET /v1/locks`."
+      description: "The response to `GET /v1/locks`."
       examples:
       - {"locks":[{"holders":[{"info":"backup of db1","lease":"1f","mode":"exclusive","node":"n1","pid":4711,"token":57,"uid":1000}],"name":"backup","revision":60,"slots":1,"waiters":[]}],"more":false,"revision":60}
       properties:
         locks: {"description":"The locks of this page that somebody holds or waits for, in order of their names.","items":{"$ref":"#/components/schemas/LockView"},"type":"array"}
         more: {"description":"True if more locks follow after the last one of this page.","type":"boolean"}
-        revision: {"description":"The store's revision that this answer reflects.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
       required: ["locks","more","revision"]
       type: "object"
     LogAnswer:
-      description: "The answer to `GET /v1/log/{key}`."
+      description: "The response to `GET /v1/log/{key}`."
       properties:
         changes: {"description":"The changes, the newest first, without a gap. Empty if none is remembered.","items":{"$ref":"#/components/schemas/KeyChange"},"type":"array"}
         more: {"description":"True if older changes are remembered too.","type":"boolean"}
@@ -2571,25 +2571,25 @@ components:
     MemberView:
       description: "A member of the cluster."
       properties:
-        active: {"description":"True if the member answered the leader recently. Only in the answer of the leader.","type":"boolean"}
+        active: {"description":"True if the member responded to the leader recently. Only in the leader's response.","type":"boolean"}
         address: {"description":"The address at which other members connect to this one: `host:port`.","type":"string"}
         becomes: {"$ref":"#/components/schemas/RoleAfterChange","description":"The role that the member will have after the current change. Absent if its role does not change."}
         incarnation: {"$ref":"#/components/schemas/Incarnation","description":"The incarnation of the member: the identity of its data directory."}
         leader: {"description":"True if this member is the leader.","type":"boolean"}
-        matched_index: {"description":"The last log index that is known to be durable on this member. Only in the answer of the leader.","format":"int64","type":"integer"}
+        matched_index: {"description":"The last log index that is known to be durable on this member. Only in the leader's response.","format":"int64","type":"integer"}
         name: {"description":"The name of the member. While a member is being replaced, the old and the new one have the same name.","type":"string"}
         role: {"$ref":"#/components/schemas/MemberRole","description":"The role of the member."}
       required: ["name","incarnation","role","address","leader"]
       type: "object"
     MembersAnswer:
-      description: "The answer to `GET /v1/members`."
+      description: "The response to `GET /v1/members`."
       examples:
       - {"index":12,"joint":false,"members":[{"active":true,"address":"10.0.0.1:7400","incarnation":"4be1f0c27d3a9e55","leader":true,"matched_index":90,"name":"n1","role":"voter"}],"newcomers":[{"caught_up":false,"connected":true,"incarnation":"07c1d2aa90b3e4f8","last_index":90,"matched_index":40,"name":"n4","snapshot":false}],"phase":"catching_up","revision":42}
       properties:
         index: {"description":"The log index of the entry that set these members.","format":"int64","type":"integer"}
         joint: {"description":"True while decisions need a majority of both the previous and the new voters.","type":"boolean"}
         members: {"description":"The members, in order of their names.","items":{"$ref":"#/components/schemas/MemberView"},"type":"array"}
-        newcomers: {"description":"The members that will vote but do not yet. Only in the answer of the leader.","items":{"$ref":"#/components/schemas/NewcomerView"},"type":"array"}
+        newcomers: {"description":"The members that will vote but do not yet. Only in the leader's response.","items":{"$ref":"#/components/schemas/NewcomerView"},"type":"array"}
         phase: {"$ref":"#/components/schemas/ChangePhase","description":"The phase of the current change. Absent if there is none."}
         revision: {"description":"The store's revision.","format":"int64","type":"integer"}
       required: ["members","joint","index","revision"]
@@ -2604,7 +2604,7 @@ components:
       oneOf:
       - description: "The new voters receive the log. They get their votes when they have caught up."
         properties:
-          index: {"description":"The log index of the entry that set the present members.","format":"int64","type":"integer"}
+          index: {"description":"The log index of the entry that set the current members.","format":"int64","type":"integer"}
           members: {"description":"The progress of each new voter.","items":{"$ref":"#/components/schemas/NewcomerView"},"type":"array"}
           state: {"const":"catching_up","type":"string"}
           waits: {"description":"The condition that the change waits for, with advice. Absent if no operator has to act.","type":"string"}
@@ -2627,7 +2627,7 @@ components:
         type: "object"
       - description: "The new members are in force, but the change is not committed, or still needs a majority of the previous voters too."
         properties:
-          index: {"description":"The log index of the entry that set the present members.","format":"int64","type":"integer"}
+          index: {"description":"The log index of the entry that set the current members.","format":"int64","type":"integer"}
           state: {"const":"joint","type":"string"}
           waits: {"description":"The condition that the change waits for, with advice. Absent if no operator has to act.","type":"string"}
         required: ["state","index"]
@@ -2639,8 +2639,8 @@ components:
       examples:
       - {"force":false,"index":12,"learners":["n3"],"supersede":false,"voters":["n1","n2",{"address":"10.0.0.4:7400","name":"n4"}]}
       properties:
-        force: {"description":"Change the members even if too few of the new voters answer to commit anything afterwards.","type":"boolean"}
-        index: {"description":"The `index` of the members that the request is based on. The request fails if they have changed since then. Default: the present members.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
+        force: {"description":"Change the membership even if too few of the new voters are reachable to form a quorum.","type":"boolean"}
+        index: {"description":"The `index` of the members that the request is based on. The request fails if they have changed since then. Default: the current members.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
         learners: {"description":"All members that will receive the log but not vote.","items":{"$ref":"#/components/schemas/WantedMember"},"type":"array"}
         supersede: {"description":"Replace a current change whose new voters have not caught up yet.","type":"boolean"}
         voters: {"description":"All members that will vote.","items":{"$ref":"#/components/schemas/WantedMember"},"type":"array"}
@@ -2657,7 +2657,7 @@ components:
       description: "The progress of a member that will vote but does not yet."
       properties:
         caught_up: {"description":"True if the member has caught up with the log, so that it may vote.","type":"boolean"}
-        connected: {"description":"True if the member answers the leader.","type":"boolean"}
+        connected: {"description":"True if the member responds to the leader.","type":"boolean"}
         incarnation: {"$ref":"#/components/schemas/Incarnation","description":"The incarnation of the member: the identity of its data directory."}
         last_index: {"description":"The last log index of the leader.","format":"int64","type":"integer"}
         matched_index: {"description":"The last log index that is known to be durable on this member.","format":"int64","type":"integer"}
@@ -2703,15 +2703,15 @@ components:
       required: ["token","node","pid","uid","info","since_ms","until_ms","end"]
       type: "object"
     Place:
-      description: "A place in the queue of a lock, an election or a barrier."
+      description: "An entry in the queue of a lock, an election or a barrier: one holder or waiter."
       properties:
         info: {"description":"A description for people.","type":"string"}
-        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to. The place ends with it."}
+        lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the queue entry belongs to. The entry ends with the lease."}
         mode: {"$ref":"#/components/schemas/Mode","description":"The mode in which a lock is held. Absent in other queues."}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
-        since_ms: {"description":"When the place began to hold, in milliseconds since 1970. Absent while it waits, for shared places, and in barriers.","format":"int64","type":"integer"}
-        token: {"description":"The fencing token of the place. Every later place in the queue has a greater one.","format":"int64","type":"integer"}
+        since_ms: {"description":"When the caller became the holder, in milliseconds since 1970. Absent for waiters, for shared locks, and in barriers.","format":"int64","type":"integer"}
+        token: {"description":"The fencing token of the queue entry. Every later entry has a greater one.","format":"int64","type":"integer"}
         uid: {"description":"The id of the user who requested the lease. Null if the lease has ended.","format":"int64","type":["integer","null"]}
         value: {"description":"The value that a candidate of an election publishes. Absent in other queues.","type":"string"}
         value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
@@ -2727,18 +2727,18 @@ components:
       - {"reason":"the lease could not be confirmed in time","state":"lost"}
       - {"applied":"no","code":"lock_held","detail":"another caller is the holder","holders":[{"info":"backup of db1","lease":"1f","mode":"exclusive","node":"n1","pid":4711,"token":57,"uid":1000}],"state":"error","status":409,"title":"Held by others"}
       oneOf:
-      - description: "The place still holds, but the renewal of its lease is overdue."
+      - description: "The caller is still the holder, but the renewal of its lease is overdue."
         properties:
           lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
           reason: {"description":"The reason why the lease is at risk.","type":"string"}
           state: {"const":"at_risk","type":"string"}
-          token: {"description":"The fencing token of the place.","format":"int64","type":"integer"}
-          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","format":"int64","type":"integer"}
+          token: {"description":"The fencing token of the queue entry.","format":"int64","type":"integer"}
+          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on being the holder.","format":"int64","type":"integer"}
         required: ["state","token","lease","valid_for_ms"]
         title: "PlaceMessage at_risk"
         type: "object"
       - $ref: "#/components/schemas/Problem"
-        description: "The stream ends for this reason. This is the last message. A place under an existing lease may still hold, for example if the daemon stops."
+        description: "The stream ends for this reason. This is the last message. A caller under an existing lease may still be the holder, for example if the daemon stops."
         properties:
           state: {"const":"error","type":"string"}
         required: ["state"]
@@ -2749,8 +2749,8 @@ components:
           lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
           revision: {"description":"The store's revision that this message reflects.","format":"int64","type":"integer"}
           state: {"const":"held","type":"string"}
-          token: {"description":"The fencing token of the place. Every later holder has a greater one.","format":"int64","type":"integer"}
-          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","format":"int64","type":"integer"}
+          token: {"description":"The fencing token of the queue entry. Every later holder has a greater one.","format":"int64","type":"integer"}
+          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on being the holder.","format":"int64","type":"integer"}
         required: ["state","token","lease","valid_for_ms","revision"]
         title: "PlaceMessage held"
         type: "object"
@@ -2759,8 +2759,8 @@ components:
           lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
           revision: {"description":"The store's revision that this message reflects.","format":"int64","type":"integer"}
           state: {"const":"leader","type":"string"}
-          token: {"description":"The fencing token of the place. Every later leader has a greater one.","format":"int64","type":"integer"}
-          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on its place.","format":"int64","type":"integer"}
+          token: {"description":"The fencing token of the queue entry. Every later leader has a greater one.","format":"int64","type":"integer"}
+          valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on being the holder.","format":"int64","type":"integer"}
         required: ["state","token","lease","valid_for_ms","revision"]
         title: "PlaceMessage leader"
         type: "object"
@@ -2771,13 +2771,13 @@ components:
         required: ["state","reason"]
         title: "PlaceMessage lost"
         type: "object"
-      - description: "The place waits in the queue."
+      - description: "The caller is waiting in the queue."
         properties:
-          holders: {"description":"The places that hold now.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
-          lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the place belongs to."}
-          position: {"description":"Number of places that must leave the queue before this one holds; at least 1.","format":"int64","type":"integer"}
+          holders: {"description":"The current holders.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+          lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the queue entry belongs to."}
+          position: {"description":"Number of entries that must leave the queue before this one becomes the holder; at least 1.","format":"int64","type":"integer"}
           state: {"const":"waiting","type":"string"}
-          token: {"description":"The token of the place. It is the fencing token once the place holds.","format":"int64","type":"integer"}
+          token: {"description":"The token of the queue entry. It is the fencing token once the caller is the holder.","format":"int64","type":"integer"}
         required: ["state","position","token","lease","holders"]
         title: "PlaceMessage waiting"
         type: "object"
@@ -2793,7 +2793,7 @@ components:
         code: {"$ref":"#/components/schemas/Code","description":"The kind of the error, for programs."}
         compact_revision: {"description":"With code `compacted`: the oldest revision that can still be read.","format":"int64","type":"integer"}
         detail: {"description":"A description for people: what happened, why, and often what to do next.","type":"string"}
-        holders: {"description":"With code `lock_held`: the places that hold the lock.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        holders: {"description":"With code `lock_held`: the current holders of the lock.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
         mod_revision: {"description":"With code `precondition_failed`: the revision that last changed the key, or 0 if the key does not exist. Absent if the request was not about a key.","format":"int64","type":"integer"}
         revision: {"description":"With code `lagged`: the last revision that was sent. With `key_not_found`: the revision that was read. With `compacted`: the store's newest revision, if known.","format":"int64","type":"integer"}
         rule: {"description":"With code `forbidden`: an access rule that applies to the caller but does not allow the request. Absent if no rule applies.","type":"string"}
@@ -2803,7 +2803,7 @@ components:
       required: ["title","status","detail","code"]
       type: "object"
     PutAnswer:
-      description: "The answer to `PUT /v1/kv/{key}`."
+      description: "The response to `PUT /v1/kv/{key}`."
       examples:
       - {"create_revision":12,"key":"config/port","mod_revision":42,"revision":42,"version":3}
       - {"create_revision":43,"key_base64":"/w==","mod_revision":43,"revision":43,"version":1}
@@ -2833,7 +2833,7 @@ components:
       required: ["create_revision","mod_revision","version","lease"]
       type: "object"
     ReleaseAnswer:
-      description: "The answer to `DELETE /v1/locks/{name}`, and to `PUT` and `DELETE` of `/v1/elections/{name}`."
+      description: "The response to `DELETE /v1/locks/{name}`, and to `PUT` and `DELETE` of `/v1/elections/{name}`."
       examples:
       - {"revision":61,"token":58}
       properties:
@@ -2842,7 +2842,7 @@ components:
       required: ["token","revision"]
       type: "object"
     ReloadAnswer:
-      description: "The answer to `POST /v1/reload`."
+      description: "The response to `POST /v1/reload`."
       examples:
       - {"changed":["access"]}
       properties:
@@ -2869,7 +2869,7 @@ components:
       required: ["nodes"]
       type: "object"
     RestoreAnswer:
-      description: "The answer to `PUT /v1/backup`."
+      description: "The response to `PUT /v1/backup`."
       examples:
       - {"epoch":2,"keys":1234,"revision":1000000300}
       properties:
@@ -2879,7 +2879,7 @@ components:
       required: ["keys","revision","epoch"]
       type: "object"
     RevokeAnswer:
-      description: "The answer to `DELETE /v1/leases/{id}`."
+      description: "The response to `DELETE /v1/leases/{id}`."
       examples:
       - {"lease":"1f","revision":43}
       properties:
@@ -2888,7 +2888,7 @@ components:
       required: ["lease","revision"]
       type: "object"
     Revoker:
-      description: "The user who ended the hold of another one."
+      description: "The user who forcibly released another caller's lock."
       properties:
         node: {"description":"The name of the node that received the request. Null if that node is no longer a member.","type":["string","null"]}
         uid: {"description":"The id of the user.","format":"int64","type":"integer"}
@@ -3006,7 +3006,7 @@ components:
       required: ["member","outgoing","phase","index","rows","rows_done","refusal"]
       type: "object"
     StatusAnswer:
-      description: "The answer to `GET /v1/status`."
+      description: "The response to `GET /v1/status`."
       examples:
       - {"applied_index":90,"bound_processes":1,"certificates":[{"not_after_ms":1767225600000,"own":true,"subject":"spiffe://blue/node/n1"}],"cluster":"blue","cluster_id":"5d2c91","commit_index":90,"compact_revision":1,"digest":"8f03b1c2","epoch":1,"format":1,"health":[],"incarnation":"4be1f0c27d3a9e55","leader":"n1","leases":3,"links":[{"connected":false,"last_error":"connection refused","name":"n2"}],"members":[{"active":true,"address":"10.0.0.1:7400","incarnation":"4be1f0c27d3a9e55","leader":true,"matched_index":90,"name":"n1","role":"voter"}],"node":"n1","notes":[],"pending":0,"ready":true,"revision":42,"role":"leader","snapshots":[],"state":"member","storage":{"data_dir":"/var/lib/quorumd","free_bytes":21474836480,"history_bytes":81920,"last_write_ms":2,"live_bytes":40960,"log_bytes":65536,"raft_bytes":1048576,"reserve_bytes":268435456,"state_bytes":2097152},"term":7,"time_ms":1767139200000,"uptime_ms":60000,"version":"0.1.0"}
       properties:
@@ -3036,7 +3036,7 @@ components:
         state: {"$ref":"#/components/schemas/NodeState","description":"The relation of this node to its cluster."}
         storage: {"$ref":"#/components/schemas/StorageView","description":"The disk space and the memory that this node uses."}
         term: {"description":"The current Raft term.","format":"int64","type":"integer"}
-        time_ms: {"description":"The time of day on this node when it answered, in milliseconds since 1970.","format":"int64","type":"integer"}
+        time_ms: {"description":"The time of day on this node when it responded, in milliseconds since 1970.","format":"int64","type":"integer"}
         uptime_ms: {"description":"Time since the process started, in milliseconds.","format":"int64","type":"integer"}
         version: {"description":"The version of the daemon.","type":"string"}
       required: ["node","incarnation","cluster","cluster_id","version","state","role","leader","term","commit_index","applied_index","revision","compact_revision","epoch","format","ready","uptime_ms","leases","bound_processes","digest","pending","members","links","snapshots","health","notes","storage","certificates","time_ms"]
@@ -3048,7 +3048,7 @@ components:
         free_bytes: {"description":"Free space on the disk of the data directory, in bytes.","format":"int64","type":"integer"}
         history_bytes: {"description":"Memory for the history of changes, in bytes.","format":"int64","type":"integer"}
         last_write_ms: {"description":"Duration of the last write to the log file, in milliseconds, rounded down.","format":"int64","type":"integer"}
-        live_bytes: {"description":"Memory for the present keys and values, in bytes.","format":"int64","type":"integer"}
+        live_bytes: {"description":"Memory for the current keys and values, in bytes.","format":"int64","type":"integer"}
         log_bytes: {"description":"Memory for log entries, in bytes.","format":"int64","type":"integer"}
         raft_bytes: {"description":"Size of the log file in bytes.","format":"int64","type":"integer"}
         reserve_bytes: {"description":"Writes are refused if less than this number of bytes is free on the disk.","format":"int64","type":"integer"}
@@ -3056,7 +3056,7 @@ components:
       required: ["data_dir","raft_bytes","state_bytes","free_bytes","reserve_bytes","live_bytes","history_bytes","log_bytes","last_write_ms"]
       type: "object"
     TokenAnswer:
-      description: "The answer to `POST /v1/tokens`."
+      description: "The response to `POST /v1/tokens`."
       examples:
       - {"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open","token":"q1.k3v9.example-secret"}
       properties:
@@ -3065,7 +3065,7 @@ components:
         id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
         name: {"description":"The only name under which a host may join with this token. Absent if any name will do.","type":"string"}
         remaining_ms: {"description":"Time until the token expires, in milliseconds. 0 if it has expired.","format":"int64","type":"integer"}
-        replace: {"description":"True if the host will replace the present member that has this name.","type":"boolean"}
+        replace: {"description":"True if the host will replace the current member that has this name.","type":"boolean"}
         role: {"$ref":"#/components/schemas/MemberRole","description":"The highest role that the host may get: `learner` or `voter`."}
         state: {"$ref":"#/components/schemas/TokenPhase","description":"The state of the token."}
         token: {"description":"The token itself. It is a secret that no later request returns.","type":"string"}
@@ -3089,7 +3089,7 @@ components:
       - {"name":"web2","replace":true,"role":"voter","ttl":"3600s"}
       properties:
         name: {"description":"The only name under which a host may join with this token. Default: any name.","type":["string","null"]}
-        replace: {"description":"True if the host will replace the present member that has this name.","type":"boolean"}
+        replace: {"description":"True if the host will replace the current member that has this name.","type":"boolean"}
         role: {"anyOf":[{"$ref":"#/components/schemas/MemberRole"},{"type":"null"}],"description":"The highest role that the host may get: `learner` or `voter`. Default: `learner`."}
         ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time until the token expires, from `1s` to `24h`. Default: `1h`."}
       type: "object"
@@ -3104,14 +3104,14 @@ components:
         id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
         name: {"description":"The only name under which a host may join with this token. Absent if any name will do.","type":"string"}
         remaining_ms: {"description":"Time until the token expires, in milliseconds. 0 if it has expired.","format":"int64","type":"integer"}
-        replace: {"description":"True if the host will replace the present member that has this name.","type":"boolean"}
+        replace: {"description":"True if the host will replace the current member that has this name.","type":"boolean"}
         role: {"$ref":"#/components/schemas/MemberRole","description":"The highest role that the host may get: `learner` or `voter`."}
         state: {"$ref":"#/components/schemas/TokenPhase","description":"The state of the token."}
         used_by: {"description":"The name of the host that joined with this token. Absent if none has.","type":"string"}
       required: ["id","role","replace","state","expires_ms","remaining_ms","hosts_left"]
       type: "object"
     TokensAnswer:
-      description: "The answer to `GET /v1/tokens`."
+      description: "The response to `GET /v1/tokens`."
       examples:
       - {"tokens":[{"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open"}]}
       properties:
@@ -3119,7 +3119,7 @@ components:
       required: ["tokens"]
       type: "object"
     TxnAnswer:
-      description: "The answer to `POST /v1/txn`."
+      description: "The response to `POST /v1/txn`."
       examples:
       - {"results":[{"put":{"create_revision":12,"mod_revision":43,"version":4}},{"delete":{"deleted":2}}],"revision":43,"succeeded":true}
       properties:
@@ -3210,8 +3210,8 @@ components:
           type: "object"
       type: "object"
     WantedMember:
-      anyOf: [{"description":"The name of a present member.","type":"string"},{"$ref":"#/components/schemas/MemberAddress","description":"A node to connect to. A new node is added. A member that has a new data directory replaces its old incarnation. A member that is otherwise unchanged gets the new address."}]
-      description: "A member to have after the change: the name of a present member, or an object with a name and an address."
+      anyOf: [{"description":"The name of a current member.","type":"string"},{"$ref":"#/components/schemas/MemberAddress","description":"A node to connect to. A new node is added. A member that has a new data directory replaces its old incarnation. A member that is otherwise unchanged gets the new address."}]
+      description: "A member of the new membership: the name of a current member, or an object with a name and an address."
       examples:
       - "n1"
       - {"address":"10.0.0.4:7400","name":"n4"}
@@ -3290,7 +3290,7 @@ components:
         required: ["type","compact_revision","revision"]
         title: "WatchMessage resync"
         type: "object"
-      - description: "A part of the present keys."
+      - description: "A part of the current keys."
         properties:
           epoch: {"description":"The epoch that the revision belongs to. Pass it as `epoch` to resume the watch.","format":"int64","type":"integer"}
           keys: {"description":"The keys of this part, in byte order.","items":{"$ref":"#/components/schemas/Record"},"type":"array"}

@@ -1,4 +1,4 @@
-//! Asking for a lock or an election, and waiting for it.
+//! Requesting a lock or joining an election, and waiting in its queue.
 
 use std::time::Duration;
 
@@ -20,16 +20,17 @@ use super::own_lease::{Lease, OwnLease};
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
 /// Pause before the next attempt to confirm the lease.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
-/// When the daemon stops answering while a caller waits, the client reconnects for this long.
+/// When the daemon stops responding while a caller waits, the client reconnects for this long.
 const RESUME_WITHIN: Duration = Duration::from_secs(30);
 /// Pause before each attempt to reconnect.
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
 /// How long a caller that leaves the queue waits for the end of its lease.
 const LEAVE_WITHIN: Duration = Duration::from_secs(3);
-/// The daemon's reason for a lost place whose lease is well: somebody has sent this caller away.
+/// The reason that the daemon gives if another caller removed the queue entry while its lease was
+/// still valid.
 pub(super) const RELEASED: &str = "the place was released";
 
-/// How to ask for a lock.
+/// Options for acquiring a lock.
 #[derive(Clone, Debug, Default)]
 pub struct AcquireOptions {
     /// How long the lock stays taken after this host vanishes. `None`: 10 seconds.
@@ -62,32 +63,34 @@ pub struct CampaignOptions {
     pub outlives_process: bool,
 }
 
-/// A place in a queue.
+/// The state of a caller in a queue.
 #[derive(Debug)]
 pub enum Turn {
     /// The lock or the election is held.
     Held(Hold),
     /// Others are first.
     Waiting {
-        /// How many must leave before this place holds.
+        /// How many callers must leave before this one acquires the lock.
         position: u64,
-        /// The present holders.
+        /// The current holders.
         holders: Vec<Place>,
     },
 }
 
-/// A place in a queue that does not hold yet. Dropping it leaves the queue.
+/// A waiter that has not acquired the lock yet. Dropping it leaves the queue.
 pub struct Acquiring {
     client: Client,
     name: Bytes,
     wanted: Wanted,
     /// When the caller began to wait.
     since: Instant,
-    /// The lease of the place. `None` after it has ended, and once the place holds.
+    /// The lease of the queue entry. `None` after the lease has ended, and once the lock is
+    /// acquired.
     lease: Option<OwnLease>,
-    /// The request for the place, and the daemon's messages. `None` after the connection broke.
+    /// The request for the queue entry, and the daemon's messages. `None` after the connection
+    /// broke.
     place: Option<(Call, Lines)>,
-    /// The daemon's answer to the last attempt to get the place, if it was a refusal.
+    /// The error with which the daemon refused the last attempt to enter the queue, if any.
     refusal: Option<Error>,
     is_held: bool,
 }
@@ -117,7 +120,7 @@ impl Client {
         self.campaign(name, options).await?.held().await
     }
 
-    /// Asks for a lock. The result reports how the queue moves.
+    /// Requests a lock. The result reports the caller's progress in the queue.
     pub async fn acquire(
         &self,
         name: impl AsRef<[u8]>,
@@ -135,7 +138,7 @@ impl Client {
         Acquiring::for_election(self, name.as_ref(), options).entered().await
     }
 
-    /// Asks for a place again after its connection broke, until the daemon answers.
+    /// Requests the queue entry again after its connection broke, until the daemon responds.
     pub(super) async fn resume(&self, call: &Call) -> Result<Lines, Error> {
         loop {
             sleep(RESUME_PAUSE).await;
@@ -173,8 +176,8 @@ impl Acquiring {
         self.enter().await.map(|()| self)
     }
 
-    /// Returns the next position in the queue, or the hold. Call it again until it returns the
-    /// hold. This future may be dropped at any time; only dropping `self` leaves the queue.
+    /// Returns the next position in the queue, or the [`Hold`]. Call it repeatedly until it returns
+    /// the `Hold`. This future may be dropped at any time; only dropping `self` leaves the queue.
     ///
     /// If the lease ends meanwhile, the caller gets a new one, at the end of the queue. If the
     /// daemon is away for 30 seconds, this fails with [`Error::TimedOut`], and may be called again.
@@ -222,7 +225,7 @@ impl Acquiring {
     /// `cause` is for the history, in case this waiter has just become the holder.
     pub(crate) async fn leave_for(self, cause: Option<&StopCause>) {
         if let Some(lease) = self.lease {
-            // After a failure, the revocation goes on in the background.
+            // After a failure, the revocation continues in the background.
             let _ = timeout(LEAVE_WITHIN, lease.revoke(cause)).await;
         }
     }
@@ -234,7 +237,7 @@ impl Acquiring {
         wait.map(|wait| wait.saturating_sub(Duration::from_millis(waited)))
     }
 
-    /// Returns the lease for the place, after granting one if there is none.
+    /// Returns the lease for the queue entry, after granting one if there is none.
     pub(crate) async fn lease(&mut self) -> Result<HexId, Error> {
         if let Some(own) = &self.lease {
             return Ok(own.lease().id);
@@ -257,7 +260,7 @@ impl Acquiring {
         }
     }
 
-    /// Asks for the place, which is the same as before if the lease is.
+    /// Requests the queue entry. With the same lease, the caller gets the same entry as before.
     async fn send(&mut self) -> Result<(), Error> {
         let wait = self.wait_left().map(DurationText);
         let lease = Some(self.lease().await?);
@@ -294,7 +297,7 @@ impl Acquiring {
         }
     }
 
-    /// Forgets what an error has ended. Returns the error if asking again cannot help.
+    /// Discards the state that an error has invalidated. Returns the error if a retry cannot help.
     fn recover(&mut self, error: Error) -> Result<(), Error> {
         match error.code() {
             Some(Code::LeaseNotFound) => (self.lease, self.place) = (None, None),
@@ -306,7 +309,8 @@ impl Acquiring {
         Ok(())
     }
 
-    /// Reads messages until the next turn. Returns `None` if the place must be asked for again.
+    /// Reads messages until the next turn. Returns `None` if the queue entry must be requested
+    /// again.
     async fn read(&mut self) -> Result<Option<Turn>, Error> {
         while let Some((_, lines)) = &mut self.place {
             match lines.next_different().await {
@@ -345,10 +349,10 @@ impl Acquiring {
         }
     }
 
-    /// Begins the hold. The message with the token may have waited in a buffer for any time, so
-    /// this asks again until when the lease is valid.
+    /// Creates the `Hold`. The message with the token may have waited in a buffer for any length of
+    /// time, so this requests the lease deadline again.
     async fn begin(&mut self, token: u64) -> Result<Hold, Error> {
-        // If this future is dropped, the next call asks again and so gets the token again.
+        // If this future is dropped, the next call repeats the request and gets the token again.
         let place = self.place.take();
         let lease = self.lease.as_ref().expect("`next` has just checked this").lease();
         let confirmed = timeout(CONFIRM_WITHIN, first_confirmation(lease)).await;

@@ -99,7 +99,7 @@ impl Client {
         Ok(BarriersAnswer { barriers, more: false, revision })
     }
 
-    /// Removes the participant with this place from a barrier, even another user's.
+    /// Removes the participant with this place number from a barrier, even another user's.
     pub async fn leave_barrier(
         &self,
         name: impl AsRef<[u8]>,

@@ -1,4 +1,4 @@
-//! Requests about the certificate authority of the cluster, for administrators.
+//! Requests about the cluster's certificate authority (CA), for administrators.
 
 use hyper::Method;
 
@@ -7,13 +7,13 @@ use super::error::Error;
 use super::messages::{CaAnswer, CaFinishRequest};
 
 impl Client {
-    /// Returns what this node knows about the authority, its rotation and all certificates.
+    /// Returns what this node knows about the CA, its rotation and all certificates.
     pub async fn ca(&self) -> Result<CaAnswer, Error> {
         self.json(&Call::new(Method::GET, "/v1/ca")).await
     }
 
-    /// Starts a rotation, which replaces the authority with a new one. This node must have the key
-    /// of the authority. The rotation continues by itself.
+    /// Starts a rotation, which replaces the CA with a new one. This node must have the CA key. The
+    /// rotation then proceeds automatically.
     pub async fn rotate_ca(&self) -> Result<CaAnswer, Error> {
         self.json(&Call::new(Method::POST, "/v1/ca/rotate")).await
     }

@@ -28,7 +28,7 @@ const ESCAPED: &AsciiSet =
 const SOCKET_DEFAULT: &str = "/run/quorumd/quorumd.sock";
 /// Time limit of a request, unless the caller sets another one. It is also the daemon's default.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// Additional time for an answer that the daemon sends just before the time limit.
+/// Additional time for a response that the daemon sends just before the time limit.
 const ANSWER_GRACE: Duration = Duration::from_secs(2);
 
 /// A client of one daemon. It is cheap to clone, and all clones share their connections.
@@ -279,7 +279,8 @@ impl Client {
         self.connections.socket()
     }
 
-    /// Sends a request, and retries it if its options allow that. Returns only successful answers.
+    /// Sends a request, and retries it if its options allow that. Returns only successful
+    /// responses.
     pub(super) async fn answer(&self, call: &Call) -> Result<RawResponse, Error> {
         let Some(retry_for) = call.retry_for else { return self.once(call).await };
         assert!(call.has_idempotency_key, "a write without an idempotency key cannot be retried");
@@ -310,7 +311,7 @@ impl Client {
         }
     }
 
-    /// Sends a request like [`Client::answer`], and parses the JSON of the answer.
+    /// Sends a request like [`Client::answer`], and parses the JSON of the response.
     pub(super) async fn json<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
         let response = self.answer(call).await?;
         let status = response.head.status.as_u16();
@@ -327,8 +328,8 @@ impl Client {
         Err(problem(response.head.status.as_u16(), &response.body))
     }
 
-    /// Sends a request whose body arrives in chunks, and parses the JSON of the answer. There is no
-    /// time limit, because the daemon has its own one for each chunk.
+    /// Sends a request whose body arrives in chunks, and parses the JSON of the response. There is
+    /// no time limit, because the daemon has its own limit for each chunk.
     pub(super) async fn upload<T: DeserializeOwned>(
         &self,
         call: &Call,
@@ -344,8 +345,8 @@ impl Client {
         json.map_err(|error| Error::unexpected(status.as_u16(), error))
     }
 
-    /// Sends a request that is answered by a stream of messages. The time limit applies only to the
-    /// head of the answer.
+    /// Sends a request whose response is a stream of messages. The time limit applies only to the
+    /// response headers.
     pub(super) async fn stream(&self, call: &Call) -> Result<Lines, Error> {
         let waited = call.timeout + ANSWER_GRACE;
         let opening = async {

@@ -20,7 +20,7 @@ use tokio::io::unix::AsyncFd;
 pub struct BootInstant(Duration);
 
 impl BootInstant {
-    /// Returns the present time.
+    /// Returns the current time.
     pub fn now() -> Self {
         let time = clock_gettime(ClockId::Boottime);
         let secs = u64::try_from(time.tv_sec).unwrap_or(0);
@@ -58,7 +58,7 @@ impl BootInstant {
         self.since(Self::now())
     }
 
-    /// Waits until this instant has passed, also if it passes during suspend. Needs a tokio runtime
+    /// Waits until this instant has passed, even if it passes during suspend. Needs a tokio runtime
     /// with IO and time drivers. This future may be dropped at any time.
     pub async fn reached(self) {
         if self.remaining().is_zero() || self.timer_fires().await.is_ok() {

@@ -1,6 +1,6 @@
 //! Opens, reuses and closes the HTTP connections to the daemon.
 //!
-//! `call.rs` builds the requests and parses the answers.
+//! `call.rs` builds the requests and parses the responses.
 
 use std::convert::Infallible;
 use std::io;
@@ -27,7 +27,7 @@ const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Maximum idle time of a connection before its next request. The daemon closes connections after
 /// 300 s. A write that is sent at that moment would have an unknown outcome.
 const IDLE_FOR_MAX: Duration = Duration::from_secs(60);
-/// Maximum length in bytes of an answer that is not a stream. A page of a list has up to 4 MiB of
+/// Maximum length in bytes of a response that is not a stream. A page of a list has up to 4 MiB of
 /// keys and values, which become longer in JSON, but not this long.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum length in bytes of a line in a stream. The largest are changes with up to 16 MiB of
@@ -84,13 +84,13 @@ impl Drop for Connection {
 
 /// The connections of one client to one socket.
 ///
-/// - A connection is in `idle` only after its last answer was read to the end.
+/// - A connection is in `idle` only after its last response was read to the end.
 pub(super) struct Connections {
     socket: PathBuf,
     idle: Mutex<Vec<(Instant, Connection)>>,
 }
 
-/// The status, headers and whole body of an answer.
+/// The status, headers and whole body of a response.
 pub(super) struct RawResponse {
     pub(super) head: http::response::Parts,
     pub(super) body: Bytes,
@@ -105,7 +105,7 @@ impl Connections {
         &self.socket
     }
 
-    /// Sends a request and reads the whole answer. Later requests can reuse the connection.
+    /// Sends a request and reads the whole response. Later requests can reuse the connection.
     pub(super) async fn send_request(
         &self,
         request: Request<RequestBody>,
@@ -119,7 +119,7 @@ impl Connections {
         Ok(RawResponse { head, body })
     }
 
-    /// Sends a request that is answered by a stream. The returned stream owns its connection.
+    /// Sends a request whose response is a stream. The returned stream owns its connection.
     pub(super) async fn open_stream(
         &self,
         request: Request<RequestBody>,
@@ -212,7 +212,7 @@ async fn read_whole(mut body: Incoming, status: u16) -> Result<Bytes, Error> {
     Ok(whole.freeze())
 }
 
-/// An answer that is a stream, with one JSON message per line. Dropping it closes the connection.
+/// A response that is a stream, with one JSON message per line. Dropping it closes the connection.
 pub(super) struct Lines {
     body: Incoming,
     buffer: BytesMut,
@@ -254,7 +254,7 @@ impl Lines {
         }
     }
 
-    /// Returns the next bytes of the answer, regardless of lines, or `None` at its end.
+    /// Returns the next bytes of the response, regardless of lines, or `None` at its end.
     pub(super) async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
         while let Some(frame) = self.body.frame().await {
             let frame = frame.map_err(|error| Error::Broken { detail: error.to_string() })?;
@@ -280,7 +280,7 @@ impl Lines {
         Some(line.freeze())
     }
 
-    /// Returns the rest of the answer as a whole, if the answer is not a stream but an error.
+    /// Returns the rest of the response as a whole, if the response is not a stream but an error.
     pub(super) async fn rest(self) -> Result<Bytes, Error> {
         read_whole(self.body, 200).await
     }

@@ -12,7 +12,7 @@ use super::messages::{Applied, Code, Problem};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The connection broke after the request was sent and before the answer was complete.
+    /// The connection broke after the request was sent and before the response was complete.
     #[error("the connection to the daemon broke before its response was complete: {detail}")]
     Broken {
         /// The error of the connection.
@@ -36,21 +36,21 @@ pub enum Error {
         /// The reason for the rejection.
         detail: String,
     },
-    /// The daemon answered with an error.
+    /// The daemon responded with an error.
     #[error("{}", problem_text(.0))]
     Problem(Box<Problem>),
-    /// The daemon did not answer in time.
+    /// The daemon did not respond in time.
     #[error("the daemon did not respond within {waited:?}")]
     TimedOut {
         /// The time that the client waited.
         waited: Duration,
     },
-    /// The daemon's answer does not follow the API.
+    /// The daemon's response does not follow the API.
     #[error("cannot parse the daemon's response (status {status}): {detail}")]
     Unexpected {
-        /// The HTTP status of the answer.
+        /// The HTTP status of the response.
         status: u16,
-        /// The error in the answer.
+        /// What is wrong with the response.
         detail: String,
     },
 }
@@ -76,7 +76,7 @@ impl Error {
         }
     }
 
-    /// Returns the code of the daemon's error, if the daemon answered with one.
+    /// Returns the code of the daemon's error, if the daemon responded with one.
     pub fn code(&self) -> Option<Code> {
         match self {
             Self::Problem(problem) => Some(problem.code),
@@ -84,7 +84,7 @@ impl Error {
         }
     }
 
-    /// Returns the daemon's description of the error, if the daemon answered with one.
+    /// Returns the daemon's description of the error, if the daemon responded with one.
     pub fn problem(&self) -> Option<&Problem> {
         match self {
             Self::Problem(problem) => Some(problem),

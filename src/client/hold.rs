@@ -1,7 +1,7 @@
 //! A lock or an election that this process holds, and until when it may rely on that.
 //!
-//! A hold does not depend on its connection. When the connection breaks, the client asks for the
-//! same place again. Until the daemon answers, its last confirmation counts.
+//! A held lock does not depend on its connection. When the connection breaks, the client requests
+//! the same queue entry again. Until the daemon responds, the last confirmation remains valid.
 
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ use super::error::Error;
 use super::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, RevokeAnswer};
 use super::own_lease::{Lease, OwnLease};
 
-/// The reasons for a loss that the client notices when it has asked for its place again.
+/// The reasons for a loss that the client detects after requesting its queue entry again.
 const HOLDS_AGAIN: &str = "the place was released while the daemon did not answer";
 const WAITS_AGAIN: &str = "the place was released, and waits again";
 
-/// Why a hold ended.
+/// Why a lock or leadership ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// The daemon did not confirm the lease in time, and gave no reason: it hangs or is stopped.
@@ -45,7 +45,7 @@ impl Loss {
     }
 }
 
-/// The state of a hold.
+/// The state of a held lock or leadership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// Held, but a confirmation is overdue. Nobody else can hold before `valid_until`.
@@ -59,13 +59,14 @@ pub enum Condition {
     Lost(Loss),
 }
 
-/// The state of a hold, and until when it is valid.
+/// The state of a [`Hold`], and its lease deadline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HoldState {
     /// Held, at risk or lost.
     pub condition: Condition,
-    /// Nobody else can hold before this time, unless this hold is released or its lease revoked.
-    /// Counted from when the confirmation was requested, not from when the answer was read.
+    /// The lease deadline: no other caller can acquire the lock before this time, unless the lock
+    /// is released or its lease is revoked. Counted from when the confirmation was requested, not
+    /// from when the response was read.
     pub valid_until: BootInstant,
 }
 
@@ -78,7 +79,7 @@ pub struct StopCause {
     pub has_failed: bool,
 }
 
-/// What another process needs to end a hold that outlived its process: see
+/// What another process needs to release a lock that outlived its process: see
 /// [`Client::adopt_hold`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldNote {
@@ -93,12 +94,12 @@ pub struct HoldNote {
 /// A lock that is held, or an election that is won. It is released when this guard is dropped, and
 /// when this process ends or calls `exec`.
 ///
-/// A lost hold ends by itself, even if the guard is kept: at once if its place was released, and
-/// otherwise after [`valid_until`](Self::valid_until), and at least a tenth of the time to live
-/// after the loss was reported.
+/// A lost lock is released automatically, even if the guard is kept. That happens at once if its
+/// queue entry was released. Otherwise it happens after [`valid_until`](Self::valid_until), and at
+/// least a tenth of the TTL after the loss was reported.
 ///
-/// The daemon misses an `exec` while it restarts, and the hold then lasts as long as the process.
-/// A hold with `outlives_process` always expires after its time to live.
+/// The daemon misses an `exec` that happens during its restart, and the lock then lasts as long as
+/// the process. A lock with `outlives_process` always expires after its TTL.
 #[derive(Debug)]
 pub struct Hold {
     client: Client,
@@ -109,9 +110,9 @@ pub struct Hold {
 }
 
 impl Client {
-    /// Takes over a hold that outlived its process, to stop what ran under it and then release it.
+    /// Takes over a lock that outlived its process, in order to stop its work and then release it.
     ///
-    /// The new guard keeps the lease alive. It does not notice if only the place is released.
+    /// The new guard keeps the lease alive. It does not notice if only the queue entry is released.
     pub fn adopt_hold(&self, note: HoldNote) -> Hold {
         let ttl = Duration::from_millis(note.ttl_ms);
         let lease = OwnLease::adopt(self, note.lease, ttl);
@@ -122,7 +123,7 @@ impl Client {
 }
 
 impl Hold {
-    /// `place`: the request for the place, and the daemon's answer to it. Without it, only the
+    /// `place`: the request for the queue entry, and the daemon's response. Without it, only the
     /// lease is followed.
     pub(super) fn follow(
         client: Client,
@@ -147,7 +148,8 @@ impl Hold {
         self.token
     }
 
-    /// Returns the lease of the hold. Keys with this lease are deleted when the hold ends.
+    /// Returns the lease of the lock. Keys with this lease are deleted when the lock is released or
+    /// lost.
     pub fn lease(&self) -> HexId {
         self.lease.lease().id
     }
@@ -162,7 +164,7 @@ impl Hold {
         &self.name
     }
 
-    /// Returns the present state.
+    /// Returns the current state.
     pub fn state(&self) -> HoldState {
         self.state.borrow().clone()
     }
@@ -172,7 +174,7 @@ impl Hold {
         self.state.borrow().valid_until
     }
 
-    /// Returns what another process needs to take over this hold.
+    /// Returns what another process needs to take over this lock.
     pub fn note(&self) -> HoldNote {
         let micros = self.valid_until().since_boot().as_micros();
         HoldNote {
@@ -187,12 +189,12 @@ impl Hold {
     /// Waits for the next change of the state. Never returns again after it returned a loss. This
     /// future may be dropped at any time.
     pub async fn changed(&mut self) -> HoldState {
-        // The sender lives as long as this hold.
+        // The sender lives as long as this `Hold`.
         let _ = self.state.changed().await;
         self.state.borrow_and_update().clone()
     }
 
-    /// Waits until the hold is lost. Race it against the work that the lock protects.
+    /// Waits until the lock is lost. Race this future against the work that the lock protects.
     pub async fn lost(&self) -> Loss {
         let mut state = self.state.clone();
         loop {
@@ -216,8 +218,8 @@ impl Hold {
         self.client.json(&call.write(options)).await
     }
 
-    /// Releases the hold, and returns when that is done. If this fails, the release is retried in
-    /// the background.
+    /// Releases the lock, and waits for the release to complete. If it fails, the release is
+    /// retried in the background.
     pub async fn release(self) -> Result<RevokeAnswer, Error> {
         self.lease.revoke(None).await
     }
@@ -228,7 +230,7 @@ impl Hold {
     }
 }
 
-/// Updates the state of a hold until the hold is lost or dropped.
+/// Updates the state of a `Hold` until it is lost or dropped.
 struct Follower {
     client: Client,
     token: u64,
@@ -269,7 +271,8 @@ impl Follower {
         self.lease.revoke_lost().await;
     }
 
-    /// Reads the daemon's messages about the place, and connects again when a connection breaks.
+    /// Reads the daemon's messages about the queue entry, and connects again when a connection
+    /// breaks.
     async fn follow_place(&self, place: Option<(Call, Lines)>) -> Loss {
         let Some((call, mut lines)) = place else { return std::future::pending().await };
         loop {
@@ -291,15 +294,15 @@ impl Follower {
                 Ok(lines) => lines,
                 Err(error) => return Loss::Reported { reason: error.to_string() },
             };
-            // A restarted daemon confirms the lease from now on. Its messages must not wait for
-            // a slow response, and `follow_lease` asks too.
+            // A restarted daemon confirms the lease from now on. Its messages must not wait for a
+            // slow response, and `follow_lease` sends its own requests.
             if let Ok(result) = timeout(self.lease.confirm_every(), self.lease.confirm()).await {
                 self.record(result);
             }
         }
     }
 
-    /// Reads one connection to its end. Returns how the hold was lost, if it was.
+    /// Reads one connection to its end. If the lock was lost, returns how.
     async fn read(&self, lines: &mut Lines) -> Option<Loss> {
         while let Ok(Some(line)) = lines.next().await {
             let lost = |reason: &str| Some(Loss::Reported { reason: reason.to_owned() });
@@ -340,14 +343,14 @@ impl Follower {
         });
     }
 
-    /// Asks again and again until when the lease is valid. The messages about the place say that
-    /// too, but they may have waited in a buffer while this process was stopped.
+    /// Polls the lease deadline. The messages about the queue entry report the deadline too, but
+    /// they may have waited in a buffer while this process was stopped.
     async fn follow_lease(&self, first_pause: Duration) -> Loss {
         tokio::time::sleep(first_pause).await;
         self.lease.confirm_until(|result| self.record(result)).await
     }
 
-    /// Records the result of a confirmation. Returns how the hold was lost, if it was.
+    /// Records the result of a confirmation. If the lock was lost, returns how.
     fn record(&self, result: Result<BootInstant, Error>) -> Option<Loss> {
         match result {
             Ok(confirmed) => {
@@ -361,7 +364,7 @@ impl Follower {
             Err(error) if error.code() == Some(Code::LeaseNotFound) && !self.lease.is_bound => {
                 Some(Loss::Reported { reason: "its lease has ended".to_owned() })
             }
-            // Without an answer the lease becomes invalid at `valid_until`.
+            // Without a response the lease becomes invalid at `valid_until`.
             Err(_) => None,
         }
     }

@@ -109,7 +109,7 @@ impl Client {
         Ok(CompactAnswer { compact_revision, revision })
     }
 
-    /// Like [`forget`](Self::forget), and tells if any such key was remembered.
+    /// Like [`forget`](Self::forget), and also reports whether the history contained any such key.
     pub async fn forget_matching(
         &self,
         keys: &Target,

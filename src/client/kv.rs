@@ -133,7 +133,7 @@ impl Client {
         self.json(&call).await
     }
 
-    /// Deletes a key. If it does not exist, `deleted` is 0 in the answer.
+    /// Deletes a key. If it does not exist, `deleted` is 0 in the response.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<DeleteAnswer, Error> {
         self.delete_with(key, &DeleteOptions::default()).await
     }

@@ -16,21 +16,22 @@ use super::messages::{
 };
 use super::stream::Messages;
 
-/// An answer about a lease, and until when the lease is valid.
+/// A response about a lease, with the lease deadline.
 #[derive(Clone, Copy, Debug)]
 pub struct WithValidity<T> {
-    /// The daemon's answer.
+    /// The daemon's response.
     pub answer: T,
-    /// Nobody else can acquire what the lease protects before this time. It is counted from before
-    /// the request was sent, because the answer may have taken any time to arrive. It
-    /// includes fifteen sixteenths of `valid_for_ms`, because NTP may slow this host's clock down.
+    /// The lease deadline: no other caller can acquire what the lease protects before this time. It
+    /// is counted from before the request was sent, because the response may have been delayed. It
+    /// includes only fifteen sixteenths of `valid_for_ms`, because NTP may slow this host's clock
+    /// down.
     pub valid_until: BootInstant,
 }
 
 /// The stream of a lease's states. It ends after `lost`.
 pub type LeaseEvents = Messages<LeaseMessage>;
 
-/// The stream of an election's leaders. It begins with the present one.
+/// The stream of an election's leaders. It begins with the current one.
 pub type ElectionWatch = Messages<ElectionMessage>;
 
 fn lease_call(method: Method, lease: HexId, rest: &str) -> Call {

@@ -15,8 +15,8 @@
 //! All futures need a tokio runtime and may be dropped at any time. A write may then have been
 //! applied. Dropping a [`Hold`] releases it, and dropping an [`Acquiring`] leaves the queue.
 //!
-//! A hold also ends by itself when it is lost, and when this process exits or calls `exec`: see
-//! [`Hold`].
+//! A lock is also released automatically when it is lost, and when this process exits or calls
+//! `exec`: see [`Hold`].
 //!
 //! The client shares no code with the daemon, except the types of the JSON (`messages`).
 

@@ -18,7 +18,7 @@ impl Client {
         self.json(&Call::new(Method::GET, "/v1/status")).await
     }
 
-    /// Returns the status of all members. The node asks each of them. For administrators.
+    /// Returns the status of all members. The node queries each of them. For administrators.
     pub async fn cluster(&self) -> Result<ClusterAnswer, Error> {
         self.json(&Call::new(Method::GET, "/v1/cluster").within(CLUSTER_TIMEOUT)).await
     }
@@ -72,7 +72,7 @@ impl Client {
         self.json(&Call::new(Method::POST, "/v1/reload")).await
     }
 
-    /// Returns true if the daemon answers.
+    /// Returns true if the daemon responds.
     pub async fn is_alive(&self) -> bool {
         self.answer(&Call::new(Method::GET, "/healthz")).await.is_ok()
     }
@@ -83,7 +83,7 @@ impl Client {
     }
 }
 
-/// Time limit for asking all members. Members that do not answer take most of the time.
+/// Time limit for querying all members. Members that do not respond take most of the time.
 const CLUSTER_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 /// Time limit for the start of a change. The daemon first connects to the new nodes.
 const CHANGE_TIMEOUT: Option<Duration> = Some(Duration::from_secs(15));

@@ -7,7 +7,7 @@ use super::error::Error;
 use super::messages::{TokenAnswer, TokenRequest, TokenView, TokensAnswer};
 
 impl Client {
-    /// Creates a join token. If the answer is lost, an unknown token may exist until it expires.
+    /// Creates a join token. If the response is lost, an unknown token may exist until it expires.
     pub async fn create_token(&self, request: &TokenRequest) -> Result<TokenAnswer, Error> {
         self.create_token_for(1, request).await
     }

@@ -21,9 +21,9 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_s
 pub struct WatchOptions {
     /// The first revision to receive. `None`: the next one.
     pub from: Option<u64>,
-    /// The epoch that `from` belongs to, as in the daemon's messages. `None`: the present one.
+    /// The epoch that `from` belongs to, as in the daemon's messages. `None`: the current one.
     pub epoch: Option<u64>,
-    /// Receive a snapshot of the present keys first, then all changes since then. With `from`, a
+    /// Receive a snapshot of the current keys first, then all changes since then. With `from`, a
     /// snapshot comes only if the history no longer contains that revision, after a
     /// [`WatchMessage::Resync`].
     pub initial: bool,

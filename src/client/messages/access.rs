@@ -46,7 +46,7 @@ pub struct AccessCheckRequest {
     pub unit: Option<String>,
 }
 
-/// The answer to `POST /v1/access/check`.
+/// The response to `POST /v1/access/check`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccessCheckAnswer {
@@ -97,11 +97,11 @@ pub struct Reservation {
     pub admin: bool,
 }
 
-/// The answer to `GET /v1/access`.
+/// The response to `GET /v1/access`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccessAnswer {
-    /// The present access rules: first the built-in ones, then the rules of the configuration file
+    /// The current access rules: first the built-in ones, then the rules of the configuration file
     /// in its order.
     pub rules: Vec<AccessRuleView>,
     /// True if the daemon can distinguish all users of the host. False if it runs in its own user

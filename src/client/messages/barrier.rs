@@ -45,8 +45,8 @@ pub enum BarrierMessage {
     /// The stream ends for this reason. This is the last message. With code `barrier_incomplete`,
     /// the barrier has certainly not released this participant.
     Error(Problem),
-    /// The participant has lost its place. This is the last message. The barrier may have released
-    /// the other participants before.
+    /// The participant has lost its queue entry. This is the last message. The barrier may have
+    /// released the other participants before.
     Lost {
         /// The reason for the loss.
         #[serde(default)]
@@ -60,7 +60,7 @@ pub enum BarrierMessage {
         token: u64,
         /// Number of participants that the barrier released.
         count: u32,
-        /// The place that this participant had in the queue.
+        /// The number of the queue entry that this participant had.
         #[serde(default)]
         place: u64,
     },
@@ -70,11 +70,11 @@ pub enum BarrierMessage {
         present: u64,
         /// Number of participants that the barrier waits for.
         count: u32,
-        /// The place of this participant in the queue. A request can remove the participant by this
-        /// number.
+        /// The number of this participant's queue entry. A request can remove the participant by
+        /// this number.
         #[serde(default)]
         place: u64,
-        /// The id of the lease that the place belongs to.
+        /// The id of the lease that the queue entry belongs to.
         #[serde(default)]
         lease: HexId,
     },
@@ -83,8 +83,8 @@ pub enum BarrierMessage {
     Unknown,
 }
 
-/// The only answer to a participant that waits under an existing lease, or binds its place to a
-/// process. It is sent when the barrier opens.
+/// The only response to a participant that waits under an existing lease, or binds its queue entry
+/// to a process. It is sent when the barrier opens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BarrierReadyAnswer {
@@ -97,19 +97,20 @@ pub struct BarrierReadyAnswer {
     pub token: u64,
     /// Number of participants that the barrier released.
     pub count: u32,
-    /// The place of this participant. It stays in the queue until it is removed or its lease ends.
+    /// The number of this participant's queue entry. The entry remains until it is removed or its
+    /// lease ends.
     pub place: u64,
-    /// The id of the lease that the place belongs to.
+    /// The id of the lease that the queue entry belongs to.
     pub lease: HexId,
-    /// The store's revision that this answer reflects.
+    /// The store's revision that this response reflects.
     pub revision: u64,
 }
 
-/// The answer to `DELETE /v1/barriers/{name}`.
+/// The response to `DELETE /v1/barriers/{name}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BarrierLeaveAnswer {
-    /// The place that was removed.
+    /// The number of the queue entry that was removed.
     pub place: u64,
     /// The store's revision after the removal.
     pub revision: u64,
@@ -125,18 +126,18 @@ pub struct BarrierView {
     pub name: Bytes,
     /// Number of participants that the barrier waits for. Null if it has no participants.
     pub count: Option<u32>,
-    /// The participants that wait, in order of arrival. The `token` of each is its place.
+    /// The waiting participants, in order of arrival. The `token` of each is its `place`.
     #[serde(default)]
     pub waiting: Vec<Place>,
     /// The participants that the barrier has released and that have not left yet.
     #[serde(default)]
     pub ready: Vec<Place>,
-    /// The store's revision that this answer reflects.
+    /// The store's revision that this response reflects.
     #[serde(default)]
     pub revision: u64,
 }
 
-/// The answer to `GET /v1/barriers`.
+/// The response to `GET /v1/barriers`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BarriersAnswer {
@@ -145,6 +146,6 @@ pub struct BarriersAnswer {
     /// True if more barriers follow after the last one of this page.
     #[serde(default)]
     pub more: bool,
-    /// The store's revision that this answer reflects.
+    /// The store's revision that this response reflects.
     pub revision: u64,
 }

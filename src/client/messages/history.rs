@@ -41,13 +41,13 @@ pub enum EndReason {
     Exited,
     /// The holder has not renewed its lease.
     Expired,
-    /// The holder has released the place because its work has failed.
+    /// The holder released the lock because its work failed.
     Failed,
     /// The node of the holder has not renewed the lease: it was down or disconnected.
     NodeLost,
-    /// The daemon was restarted while a connection held the place.
+    /// The daemon was restarted while the queue entry was bound to a connection.
     NodeRestarted,
-    /// The holder has released the place.
+    /// The holder released the lock.
     Released,
     /// Another user, or a user on another node, has ended it.
     Revoked,
@@ -56,7 +56,7 @@ pub enum EndReason {
     Unknown,
 }
 
-/// The user who ended the hold of another one.
+/// The user who forcibly released another caller's lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Revoker {

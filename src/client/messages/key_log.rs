@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{HexId, text};
 
-/// The answer to `GET /v1/log/{key}`.
+/// The response to `GET /v1/log/{key}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LogAnswer {
@@ -38,7 +38,7 @@ pub struct KeyChange {
     /// The name of the node that received the request. Null if there was no request, or if that
     /// node is no longer a member.
     pub node: Option<String>,
-    /// The id of the user on that node. Null if no user asked for the change.
+    /// The id of the user on that node. Null if no user requested the change.
     pub uid: Option<u32>,
 }
 

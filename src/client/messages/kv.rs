@@ -34,7 +34,7 @@ pub struct Record {
     pub lease: Option<HexId>,
 }
 
-/// The answer to `GET /v1/kv?prefix=`.
+/// The response to `GET /v1/kv?prefix=`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListAnswer {
@@ -50,7 +50,7 @@ pub struct ListAnswer {
     pub more: bool,
 }
 
-/// The answer to `PUT /v1/kv/{key}`.
+/// The response to `PUT /v1/kv/{key}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PutAnswer {
@@ -68,7 +68,7 @@ pub struct PutAnswer {
     pub version: u64,
 }
 
-/// The answer to a deletion of a key or a prefix.
+/// The response to a deletion of a key or a prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeleteAnswer {
@@ -87,7 +87,7 @@ pub struct CompactRequest {
     pub revision: u64,
 }
 
-/// The answer to `POST /v1/compact`.
+/// The response to `POST /v1/compact`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CompactAnswer {
@@ -97,7 +97,7 @@ pub struct CompactAnswer {
     pub revision: u64,
 }
 
-/// The answer to `DELETE /v1/log`.
+/// The response to `DELETE /v1/log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ForgetAnswer {
@@ -111,7 +111,7 @@ pub struct ForgetAnswer {
     pub matched: Option<bool>,
 }
 
-/// The answer to `PUT /v1/backup`.
+/// The response to `PUT /v1/backup`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RestoreAnswer {
@@ -381,7 +381,7 @@ impl Serialize for TxnOperation {
     }
 }
 
-/// The answer to `POST /v1/txn`.
+/// The response to `POST /v1/txn`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TxnAnswer {

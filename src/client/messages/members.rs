@@ -40,11 +40,11 @@ pub struct MemberView {
     /// change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub becomes: Option<RoleAfterChange>,
-    /// The last log index that is known to be durable on this member. Only in the answer of the
-    /// leader.
+    /// The last log index that is known to be durable on this member. Only in the leader's
+    /// response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub matched_index: Option<u64>,
-    /// True if the member answered the leader recently. Only in the answer of the leader.
+    /// True if the member responded to the leader recently. Only in the leader's response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active: Option<bool>,
 }
@@ -80,7 +80,7 @@ pub enum ChangePhase {
     Unknown,
 }
 
-/// The answer to `GET /v1/members`.
+/// The response to `GET /v1/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MembersAnswer {
@@ -91,7 +91,7 @@ pub struct MembersAnswer {
     /// The phase of the current change. Absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<ChangePhase>,
-    /// The members that will vote but do not yet. Only in the answer of the leader.
+    /// The members that will vote but do not yet. Only in the leader's response.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub newcomers: Vec<NewcomerView>,
     /// The log index of the entry that set these members.
@@ -109,7 +109,7 @@ pub struct NewcomerView {
     pub name: String,
     /// The incarnation of the member: the identity of its data directory.
     pub incarnation: Incarnation,
-    /// True if the member answers the leader.
+    /// True if the member responds to the leader.
     pub connected: bool,
     /// The last log index that is known to be durable on this member.
     pub matched_index: u64,
@@ -121,13 +121,13 @@ pub struct NewcomerView {
     pub caught_up: bool,
 }
 
-/// A member to have after the change: the name of a present member, or an object with a name and an
+/// A member of the new membership: the name of a current member, or an object with a name and an
 /// address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum WantedMember {
-    /// The name of a present member.
+    /// The name of a current member.
     Known(String),
     /// A node to connect to. A new node is added. A member that has a new data directory replaces
     /// its old incarnation. A member that is otherwise unchanged gets the new address.
@@ -155,10 +155,10 @@ pub struct MembersRequest {
     /// All members that will receive the log but not vote.
     pub learners: Vec<WantedMember>,
     /// The `index` of the members that the request is based on. The request fails if they have
-    /// changed since then. Default: the present members.
+    /// changed since then. Default: the current members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// Change the members even if too few of the new voters answer to commit anything afterwards.
+    /// Change the membership even if too few of the new voters are reachable to form a quorum.
     pub force: bool,
     /// Replace a current change whose new voters have not caught up yet.
     pub supersede: bool,
@@ -171,7 +171,7 @@ pub struct MembersRequest {
 pub enum MembersMessage {
     /// The new voters receive the log. They get their votes when they have caught up.
     CatchingUp {
-        /// The log index of the entry that set the present members.
+        /// The log index of the entry that set the current members.
         index: u64,
         /// The progress of each new voter.
         members: Vec<NewcomerView>,
@@ -186,7 +186,7 @@ pub enum MembersMessage {
     /// The new members are in force, but the change is not committed, or still needs a majority of
     /// the previous voters too.
     Joint {
-        /// The log index of the entry that set the present members.
+        /// The log index of the entry that set the current members.
         index: u64,
         /// The condition that the change waits for, with advice. Absent if no operator has to act.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -222,7 +222,7 @@ pub struct LeaderRequest {
     pub to: Option<String>,
 }
 
-/// The answer to `POST /v1/leader`.
+/// The response to `POST /v1/leader`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeaderAnswer {

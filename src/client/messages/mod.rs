@@ -1,6 +1,6 @@
 //! The JSON of the local API as Rust types, which the server and `client/` share.
 //!
-//! Requests refuse unknown fields, so that a typing error never drops a precondition. Answers
+//! Requests refuse unknown fields, so that a typing error never drops a precondition. Responses
 //! ignore unknown fields, and their enums have an `Unknown` variant, so that an older client can
 //! talk to a newer daemon, and a newer client to an older daemon.
 //!

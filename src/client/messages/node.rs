@@ -77,7 +77,7 @@ pub struct StorageView {
     pub free_bytes: u64,
     /// Writes are refused if less than this number of bytes is free on the disk.
     pub reserve_bytes: u64,
-    /// Memory for the present keys and values, in bytes.
+    /// Memory for the current keys and values, in bytes.
     pub live_bytes: u64,
     /// Memory for the history of changes, in bytes.
     pub history_bytes: u64,
@@ -91,7 +91,7 @@ pub struct StorageView {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CertificateView {
-    /// True for the certificate of the node, false for the certificate of a trusted authority.
+    /// True for the certificate of the node, false for the certificate of a trusted CA.
     pub own: bool,
     /// The subject of the certificate.
     pub subject: String,
@@ -134,7 +134,7 @@ pub struct SnapshotView {
     pub refusal: Option<String>,
 }
 
-/// The answer to `POST /v1/reload`.
+/// The response to `POST /v1/reload`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReloadAnswer {
@@ -142,7 +142,7 @@ pub struct ReloadAnswer {
     pub changed: Vec<String>,
 }
 
-/// The answer to `GET /v1/status`.
+/// The response to `GET /v1/status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatusAnswer {
@@ -214,12 +214,12 @@ pub struct StatusAnswer {
     /// The certificates that this node uses: first its own, then those of the trusted authorities.
     #[serde(default)]
     pub certificates: Vec<CertificateView>,
-    /// The time of day on this node when it answered, in milliseconds since 1970.
+    /// The time of day on this node when it responded, in milliseconds since 1970.
     #[serde(default)]
     pub time_ms: u64,
 }
 
-/// One member in the answer to `GET /v1/cluster`.
+/// One member in the response to `GET /v1/cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClusterMemberView {
@@ -229,24 +229,24 @@ pub struct ClusterMemberView {
     pub role: MemberRole,
     /// The address at which other members connect to this one: `host:port`.
     pub address: String,
-    /// The member's own status. Null if the member did not answer. `members` is empty, `links`
+    /// The member's own status. Null if the member did not respond. `members` is empty, `links`
     /// contains only broken connections, and `health` does not repeat them.
     #[serde(default)]
     pub status: Option<StatusAnswer>,
-    /// The reason why the member did not answer. Null if it answered.
+    /// The reason why the member did not respond. Null if it responded.
     #[serde(default)]
     pub error: Option<String>,
-    /// How far the clock of the member is ahead of the clock of the node that asked, in
-    /// milliseconds. Negative if it is behind. 0 if the difference is not longer than the request.
+    /// How far the clock of the member is ahead of the clock of the querying node, in milliseconds.
+    /// Negative if it is behind. 0 if the difference is not longer than the request.
     #[serde(default)]
     pub clock_difference_ms: i64,
 }
 
-/// The answer to `GET /v1/cluster`.
+/// The response to `GET /v1/cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClusterAnswer {
-    /// The name of the node that asked all members.
+    /// The name of the node that queried all members.
     pub node: String,
     /// All members, in order of their names.
     pub members: Vec<ClusterMemberView>,

@@ -13,7 +13,7 @@ pub enum Code {
     BarrierIncomplete,
     /// 410: the history no longer contains the revision, or the revision belongs to another epoch.
     Compacted,
-    /// 409: the request contradicts the present state, or another change is in progress.
+    /// 409: the request contradicts the current state, or another change is in progress.
     Conflict,
     /// 403: the access rules or the cluster do not allow this request.
     Forbidden,
@@ -27,7 +27,7 @@ pub enum Code {
     LeaseNotFound,
     /// 409: others hold the lock.
     LockHeld,
-    /// 404: no place in the queue has this token.
+    /// 404: no queue entry has this token.
     LockNotHeld,
     /// 405: the path exists, but not with this method.
     MethodNotAllowed,
@@ -100,7 +100,7 @@ pub struct Problem {
     /// was read. With `compacted`: the store's newest revision, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// With code `lock_held`: the places that hold the lock.
+    /// With code `lock_held`: the current holders of the lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holders: Option<Vec<Place>>,
     /// With code `forbidden`: an access rule that applies to the caller but does not allow the

@@ -14,7 +14,7 @@ use super::{DurationText, HexId, KeyName, PastHolder, Problem};
 pub enum Bind {
     /// The daemon keeps the lease alive until the connection that requested it closes.
     Connection,
-    /// The lease of a whole host, which its daemon keeps alive. Only answers contain this value.
+    /// The lease of a whole host, which its daemon keeps alive. Only responses contain this value.
     Node,
     /// The caller keeps the lease alive by sending keepalives.
     None,
@@ -43,7 +43,7 @@ pub struct GrantLeaseRequest {
     pub info: Option<String>,
 }
 
-/// The answer to `POST /v1/leases` with `bind` `none` or `process`.
+/// The response to `POST /v1/leases` with `bind` `none` or `process`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeaseAnswer {
@@ -51,7 +51,7 @@ pub struct LeaseAnswer {
     pub lease: HexId,
     /// Time to live in milliseconds: the lease expires if it is not renewed for so long.
     pub ttl_ms: u64,
-    /// Time in milliseconds, from this answer on, during which nobody else can acquire what the
+    /// Time in milliseconds, from this response on, during which nobody else can acquire what the
     /// lease protects.
     pub valid_for_ms: u64,
     /// Determines what keeps the lease alive.
@@ -60,7 +60,7 @@ pub struct LeaseAnswer {
     pub revision: u64,
 }
 
-/// The answer to `POST /v1/leases/{id}/keepalive`.
+/// The response to `POST /v1/leases/{id}/keepalive`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct KeepaliveAnswer {
@@ -68,12 +68,12 @@ pub struct KeepaliveAnswer {
     pub lease: HexId,
     /// Time to live in milliseconds: the lease expires if it is not renewed for so long.
     pub ttl_ms: u64,
-    /// Time in milliseconds, from this answer on, during which nobody else can acquire what the
+    /// Time in milliseconds, from this response on, during which nobody else can acquire what the
     /// lease protects.
     pub valid_for_ms: u64,
 }
 
-/// The answer to `DELETE /v1/leases/{id}`.
+/// The response to `DELETE /v1/leases/{id}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RevokeAnswer {
@@ -92,10 +92,10 @@ pub struct LeaseView {
     /// Time to live in milliseconds: the lease expires if it is not renewed for so long.
     pub ttl_ms: u64,
     /// Time in milliseconds until the lease expires if it is not renewed. Null if this node has
-    /// promised nothing about the lease, or if the promise has ended.
+    /// given no lease deadline, or if the deadline has passed.
     pub remaining_ms: Option<u64>,
-    /// Time in milliseconds during which this node promises that nobody else can acquire what the
-    /// lease protects. 0 if the promise has ended, null if this node has promised nothing.
+    /// Time in milliseconds until the lease deadline, before which no other caller can acquire what
+    /// the lease protects. 0 if the deadline has passed, null if this node has given none.
     pub valid_for_ms: Option<u64>,
     /// Determines what keeps the lease alive.
     pub bind: Bind,
@@ -115,7 +115,7 @@ pub struct LeaseView {
     pub keys: Vec<KeyName>,
 }
 
-/// The answer to `GET /v1/leases`.
+/// The response to `GET /v1/leases`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeasesAnswer {
@@ -124,7 +124,7 @@ pub struct LeasesAnswer {
     /// True if more leases follow after the last one of this page.
     #[serde(default)]
     pub more: bool,
-    /// The store's revision that this answer reflects.
+    /// The store's revision that this response reflects.
     pub revision: u64,
 }
 
@@ -137,8 +137,8 @@ pub enum LeaseState {
     Active,
     /// The lease is valid, but its renewal is overdue.
     AtRisk,
-    /// The stream ends for another reason, such as a stop of the daemon. The lease goes on, unless
-    /// it is bound to this connection.
+    /// The stream ends for another reason, such as a stop of the daemon. The lease continues,
+    /// unless it is bound to this connection.
     Error,
     /// The holder must not rely on the lease any more. This is the last message.
     Lost,
@@ -157,7 +157,8 @@ pub struct LeaseMessage {
     /// The id of the lease.
     pub lease: HexId,
     /// Time in milliseconds, from this message on, during which nobody else can acquire what the
-    /// lease protects. 0 if the state is `lost` or `error`, or if this node has promised nothing.
+    /// lease protects. 0 if the state is `lost` or `error`, or if this node has given no lease
+    /// deadline.
     #[serde(default)]
     pub valid_for_ms: u64,
     /// Time to live in milliseconds. Only in the first message after a grant.
@@ -296,7 +297,7 @@ fn some<M: SerializeMap, T: Serialize>(
     value.map_or(Ok(()), |value| map.serialize_entry(name, value))
 }
 
-/// A place in the queue of a lock, an election or a barrier.
+/// An entry in the queue of a lock, an election or a barrier: one holder or waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Place {
@@ -304,9 +305,9 @@ pub struct Place {
     #[serde(flatten, with = "text::value")]
     #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub value: Option<Bytes>,
-    /// The fencing token of the place. Every later place in the queue has a greater one.
+    /// The fencing token of the queue entry. Every later entry has a greater one.
     pub token: u64,
-    /// The id of the lease that the place belongs to. The place ends with it.
+    /// The id of the lease that the queue entry belongs to. The entry ends with the lease.
     pub lease: HexId,
     /// The name of the node through which the lease was granted. Null if that node is no longer a
     /// member.
@@ -322,8 +323,8 @@ pub struct Place {
     /// The mode in which a lock is held. Absent in other queues.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
-    /// When the place began to hold, in milliseconds since 1970. Absent while it waits, for shared
-    /// places, and in barriers.
+    /// When the caller became the holder, in milliseconds since 1970. Absent for waiters, for
+    /// shared locks, and in barriers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
 }
@@ -333,30 +334,30 @@ pub struct Place {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum PlaceMessage {
-    /// The place still holds, but the renewal of its lease is overdue.
+    /// The caller is still the holder, but the renewal of its lease is overdue.
     AtRisk {
-        /// The fencing token of the place.
+        /// The fencing token of the queue entry.
         token: u64,
         /// The id of the lease.
         lease: HexId,
-        /// Time in milliseconds, from this message on, during which the caller may rely on its
-        /// place.
+        /// Time in milliseconds, from this message on, during which the caller may rely on being
+        /// the holder.
         valid_for_ms: u64,
         /// The reason why the lease is at risk.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
-    /// The stream ends for this reason. This is the last message. A place under an existing lease
-    /// may still hold, for example if the daemon stops.
+    /// The stream ends for this reason. This is the last message. A caller under an existing lease
+    /// may still be the holder, for example if the daemon stops.
     Error(Problem),
     /// The lock is held. The message is repeated with a new `valid_for_ms` as long as that is true.
     Held {
-        /// The fencing token of the place. Every later holder has a greater one.
+        /// The fencing token of the queue entry. Every later holder has a greater one.
         token: u64,
         /// The id of the lease.
         lease: HexId,
-        /// Time in milliseconds, from this message on, during which the caller may rely on its
-        /// place.
+        /// Time in milliseconds, from this message on, during which the caller may rely on being
+        /// the holder.
         valid_for_ms: u64,
         /// The store's revision that this message reflects.
         #[serde(default)]
@@ -365,12 +366,12 @@ pub enum PlaceMessage {
     /// The election is won. The message is repeated with a new `valid_for_ms` as long as that is
     /// true.
     Leader {
-        /// The fencing token of the place. Every later leader has a greater one.
+        /// The fencing token of the queue entry. Every later leader has a greater one.
         token: u64,
         /// The id of the lease.
         lease: HexId,
-        /// Time in milliseconds, from this message on, during which the caller may rely on its
-        /// place.
+        /// Time in milliseconds, from this message on, during which the caller may rely on being
+        /// the holder.
         valid_for_ms: u64,
         /// The store's revision that this message reflects.
         #[serde(default)]
@@ -382,17 +383,18 @@ pub enum PlaceMessage {
         #[serde(default)]
         reason: String,
     },
-    /// The place waits in the queue.
+    /// The caller is waiting in the queue.
     Waiting {
-        /// Number of places that must leave the queue before this one holds; at least 1.
+        /// Number of entries that must leave the queue before this one becomes the holder; at least
+        /// 1.
         position: u64,
-        /// The token of the place. It is the fencing token once the place holds.
+        /// The token of the queue entry. It is the fencing token once the caller is the holder.
         #[serde(default)]
         token: u64,
-        /// The id of the lease that the place belongs to.
+        /// The id of the lease that the queue entry belongs to.
         #[serde(default)]
         lease: HexId,
-        /// The places that hold now.
+        /// The current holders.
         #[serde(default)]
         holders: Vec<Place>,
     },
@@ -401,8 +403,8 @@ pub enum PlaceMessage {
     Unknown,
 }
 
-/// The only answer to a caller that acquires a lock or an election under an existing lease, or
-/// binds it to a process. It is sent when the place holds.
+/// The only response to a caller that acquires a lock or an election under an existing lease, or
+/// binds it to a process. It is sent when the caller becomes the holder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeldAnswer {
@@ -410,17 +412,18 @@ pub struct HeldAnswer {
     #[serde(flatten, with = "text::name")]
     #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub name: Bytes,
-    /// The fencing token of the place. Every later holder has a greater one.
+    /// The fencing token of the queue entry. Every later holder has a greater one.
     pub token: u64,
-    /// The id of the lease that the place belongs to.
+    /// The id of the lease that the queue entry belongs to.
     pub lease: HexId,
-    /// Time in milliseconds, from this answer on, during which the caller may rely on its place.
+    /// Time in milliseconds, from this response on, during which the caller may rely on being the
+    /// holder.
     pub valid_for_ms: u64,
-    /// The store's revision that this answer reflects.
+    /// The store's revision that this response reflects.
     pub revision: u64,
 }
 
-/// The answer to `DELETE /v1/locks/{name}`, and to `PUT` and `DELETE` of `/v1/elections/{name}`.
+/// The response to `DELETE /v1/locks/{name}`, and to `PUT` and `DELETE` of `/v1/elections/{name}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReleaseAnswer {
@@ -440,21 +443,21 @@ pub struct LockView {
     pub name: Bytes,
     /// Number of holders that the lock can have at once. 1 if nobody holds or waits.
     pub slots: u32,
-    /// The places that hold the lock, oldest first.
+    /// The holders of the lock, oldest first.
     #[serde(default)]
     pub holders: Vec<Place>,
-    /// The places that wait for the lock, in the order in which they will hold it.
+    /// The waiters, in the order in which they will acquire the lock.
     #[serde(default)]
     pub waiters: Vec<Place>,
-    /// The last holders before the present ones, newest first. Absent in `GET /v1/locks`.
+    /// The last holders before the current ones, newest first. Absent in `GET /v1/locks`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<Vec<PastHolder>>,
-    /// The store's revision that this answer reflects.
+    /// The store's revision that this response reflects.
     #[serde(default)]
     pub revision: u64,
 }
 
-/// The answer to `GET /v1/locks`.
+/// The response to `GET /v1/locks`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LocksAnswer {
@@ -463,7 +466,7 @@ pub struct LocksAnswer {
     /// True if more locks follow after the last one of this page.
     #[serde(default)]
     pub more: bool,
-    /// The store's revision that this answer reflects.
+    /// The store's revision that this response reflects.
     pub revision: u64,
 }
 
@@ -475,20 +478,20 @@ pub struct ElectionView {
     #[serde(flatten, with = "text::name")]
     #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
     pub name: Bytes,
-    /// The place of the leader, with the value that it publishes. Null if there is no leader.
+    /// The queue entry of the leader, with the value that it publishes. Null if there is no leader.
     pub leader: Option<Place>,
-    /// The places of the other candidates, in the order in which they will lead.
+    /// The other candidates, in the order in which they will lead.
     #[serde(default)]
     pub candidates: Vec<Place>,
-    /// The last leaders before the present one, newest first. Absent in `GET /v1/elections`.
+    /// The last leaders before the current one, newest first. Absent in `GET /v1/elections`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<Vec<PastHolder>>,
-    /// The store's revision that this answer reflects.
+    /// The store's revision that this response reflects.
     #[serde(default)]
     pub revision: u64,
 }
 
-/// The answer to `GET /v1/elections`.
+/// The response to `GET /v1/elections`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ElectionsAnswer {
@@ -497,7 +500,7 @@ pub struct ElectionsAnswer {
     /// True if more elections follow after the last one of this page.
     #[serde(default)]
     pub more: bool,
-    /// The store's revision that this answer reflects.
+    /// The store's revision that this response reflects.
     pub revision: u64,
 }
 
@@ -508,10 +511,11 @@ pub struct ElectionsAnswer {
 pub enum ElectionMessage {
     /// The stream ends for this reason. This is the last message.
     Error(Problem),
-    /// The leader, or the value that it publishes, has changed. The first message is the present
+    /// The leader, or the value that it publishes, has changed. The first message is the current
     /// leader.
     Leader {
-        /// The place of the leader, with the value that it publishes. Null if there is no leader.
+        /// The queue entry of the leader, with the value that it publishes. Null if there is no
+        /// leader.
         leader: Option<Place>,
         /// The store's revision that this message reflects.
         revision: u64,

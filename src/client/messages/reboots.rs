@@ -22,11 +22,12 @@ pub(crate) struct Reboot {
     pub(crate) id: String,
     pub(crate) node: String,
     pub(crate) group: String,
-    /// The kernel's id of the boot in which the host has asked.
+    /// The kernel's id of the boot in which the host requested the slot.
     pub(crate) boot: String,
-    /// When it got the slot or, if it waits, when it has asked. In milliseconds since 1970.
+    /// When the host got the slot or, if it is waiting, when it requested one. In milliseconds
+    /// since 1970.
     pub(crate) since_ms: u64,
-    /// How soon after that it should be back or, if it waits, ask again.
+    /// How soon after `since_ms` the host should be back or, if it is waiting, repeat its request.
     pub(crate) within_ms: u64,
     /// Until when the host starts no jobs, because it is about to go down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,7 +43,7 @@ impl Reboots {
         self.waiting.retain(|host| is_member(&host.node));
     }
 
-    /// Forgets the waiting hosts that have stopped asking.
+    /// Forgets the waiting hosts that have stopped requesting a slot.
     pub(crate) fn forget_silent(&mut self, now_ms: u64) {
         self.waiting.retain(|host| !host.is_overdue(now_ms));
     }

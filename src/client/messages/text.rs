@@ -35,7 +35,7 @@ impl FromStr for DurationText {
 }
 
 impl DurationText {
-    /// Like `from_str`, with an error that tells an overflow from an invalid text.
+    /// Like `from_str`, with an error that distinguishes an overflow from invalid text.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         text.parse().map_err(|error: DurationTextError| match Span::overflows(text) {
             true => "is too long: no duration can exceed 584542 years".to_owned(),

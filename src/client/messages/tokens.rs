@@ -18,12 +18,12 @@ pub struct TokenRequest {
     /// The only name under which a host may join with this token. Default: any name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// True if the host will replace the present member that has this name.
+    /// True if the host will replace the current member that has this name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace: bool,
 }
 
-/// The answer to `POST /v1/tokens`.
+/// The response to `POST /v1/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenAnswer {
@@ -45,7 +45,7 @@ pub struct TokenView {
     /// The only name under which a host may join with this token. Absent if any name will do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// True if the host will replace the present member that has this name.
+    /// True if the host will replace the current member that has this name.
     #[serde(default)]
     pub replace: bool,
     /// The state of the token.
@@ -80,7 +80,7 @@ pub enum TokenPhase {
     Unknown,
 }
 
-/// The answer to `GET /v1/tokens`.
+/// The response to `GET /v1/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokensAnswer {

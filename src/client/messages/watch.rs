@@ -36,7 +36,7 @@ pub enum WatchMessage {
         /// The store's newest revision.
         revision: u64,
     },
-    /// A part of the present keys.
+    /// A part of the current keys.
     Snapshot {
         /// The revision of the whole snapshot.
         revision: u64,

@@ -4,7 +4,7 @@
     with client.lock("deploy") as hold:
         client.txn([hold.fence()], [quorumd.Put("app/version", "2")])
 
-`AsyncClient` has the same methods for asyncio. `quorumd.messages` has the types of all answers.
+`AsyncClient` has the same methods for asyncio. `quorumd.messages` has the types of all responses.
 """
 
 from . import messages

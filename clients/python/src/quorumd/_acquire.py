@@ -1,4 +1,4 @@
-"""Asking for a lock or an election, and waiting for it."""
+"""Requesting a lock or joining an election, and waiting in its queue."""
 
 from __future__ import annotations
 
@@ -33,7 +33,8 @@ if TYPE_CHECKING:
 # A caller that waits gives up when its daemon has been away for this long, or for `retry_for`.
 _RESUME_WITHIN = 30.0
 _CONFIRM_WITHIN = 5.0
-# The daemon's reason for a lost place whose lease is well: somebody has sent this caller away.
+# The reason that the daemon gives if another caller removed the queue entry while its lease was
+# still valid.
 _SENT_AWAY = "the place was released"
 
 
@@ -45,7 +46,9 @@ class HoldOptions(TypedDict, total=False):
     wait: Duration | None
     """How long to wait for the lock. Default: without limit."""
     grace: Duration | None
-    """The hold counts as lost this long before another can begin. Default: a tenth of `ttl`."""
+    """The lock counts as lost this long before another caller can acquire it. Default: a tenth of
+    `ttl`.
+    """
     info: str | None
     """Free text for people."""
     outlives_process: bool
@@ -53,9 +56,10 @@ class HoldOptions(TypedDict, total=False):
 
 
 class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
-    """A place in a queue. Its messages are its positions, and end when it is its turn.
+    """A waiter in a queue. Yields its positions, and ends when the lock is acquired.
 
-    If the lease ends or the daemon restarts meanwhile, the caller may go to the end of the queue.
+    If the lease ends or the daemon restarts during the wait, the caller may move to the end of the
+    queue.
     """
 
     def __init__(
@@ -113,7 +117,7 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         return now() >= self._wait_until
 
     async def close(self) -> None:
-        """Leaves the queue. Does not release a hold that `held` has returned."""
+        """Leaves the queue. Does not release a `Hold` that `held` has returned."""
         await super().close()
         if lease := self._lease:
             with contextlib.suppress(Error):  # It continues in the background.
@@ -128,7 +132,8 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         self._drop_lease()
 
     async def _enter(self) -> Self:
-        """Takes the place. Once there is a lease, a daemon that goes away does not end the wait."""
+        """Enters the queue. Once the lease is granted, the wait survives an outage of the daemon.
+        """
         unless_returned(self._abandon)
         try:
             lease = await self._grant(min(self._daemon.retry_for, max(0, self._wait_until - now())))
@@ -210,7 +215,9 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         return None
 
     def _recover(self, error: Error) -> None:
-        """Forgets what an error has ended. Raises it if asking again cannot help."""
+        """Discards the state that an error has invalidated. Raises the error if a retry cannot
+        help.
+        """
         self._disconnect()
         self._token, self._ask_at = None, now() + RESUME_PAUSE
         self._failing_since = min(self._failing_since, now())

@@ -33,7 +33,7 @@ from .messages import (
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-# The daemon waits for members that do not answer.
+# The daemon waits for members that do not respond.
 _CLUSTER_TIMEOUT = 60
 # The daemon first connects to the new nodes.
 _CHANGE_TIMEOUT = 15
@@ -49,7 +49,7 @@ class AdminRequests:
     _daemon: Daemon
 
     async def is_alive(self) -> bool:
-        """Returns True if the daemon answers."""
+        """Returns True if the daemon responds."""
         try:
             await self._daemon.call("GET", "/healthz").within(retry_for=0).fetch()
         except Error:
@@ -65,7 +65,7 @@ class AdminRequests:
         return await self._daemon.call("GET", "/v1/status").answer(StatusAnswer)
 
     async def cluster(self) -> ClusterAnswer:
-        """Returns the status of all members. The node asks each of them."""
+        """Returns the status of all members. The node queries each of them."""
         call = self._daemon.call("GET", "/v1/cluster")
         return await call.within(_CLUSTER_TIMEOUT).answer(ClusterAnswer)
 
@@ -167,7 +167,9 @@ class AdminRequests:
         name: str | None = None,
         replace: bool = False,
     ) -> TokenAnswer:
-        """Creates a join token. After a lost answer, an unknown one may exist until it expires."""
+        """Creates a join token. If the response is lost, an unknown token may exist until it
+        expires.
+        """
         call = self._daemon.call("POST", "/v1/tokens")
         call.json(role=role, ttl=duration_text(ttl), name=name, replace=replace)
         return await call.answer(TokenAnswer)
@@ -181,13 +183,13 @@ class AdminRequests:
         return await self._daemon.call("DELETE", "/v1/tokens/", id).answer(TokenView)
 
     async def ca(self) -> CaAnswer:
-        """Returns what this node knows about the authority, its rotation and all certificates."""
+        """Returns what this node knows about the CA, its rotation and all certificates."""
         return await self._daemon.call("GET", "/v1/ca").answer(CaAnswer)
 
     async def rotate_ca(self) -> CaAnswer:
-        """Begins to replace the authority. This node must have its key."""
+        """Starts a CA rotation. This node must have the CA key."""
         return await self._daemon.call("POST", "/v1/ca/rotate").answer(CaAnswer)
 
     async def force_ca(self) -> CaAnswer:
-        """Ends the present phase of a rotation although some members have not completed it."""
+        """Ends the current phase of a rotation even if some members have not completed it."""
         return await self._daemon.call("POST", "/v1/ca/finish").json(force=True).answer(CaAnswer)

@@ -105,10 +105,10 @@ class Watch(Stream[T]):
 
 
 class Hold(BaseHold, Guarded):
-    """A lock that is held, or an election that is won, until `release` or the end of `with`.
+    """An acquired lock or leadership, held until `release` or the end of the `with` block.
 
-    Nothing interrupts the block: use `check`, `lost` or `on_lost`. If the hold was lost meanwhile,
-    the end of the block raises `HoldLost`.
+    Nothing interrupts the block, so use `check`, `lost` or `on_lost`. If the lock was lost while
+    the block ran, leaving the block raises `HoldLost`.
     """
 
     _twin: AsyncHold
@@ -132,7 +132,7 @@ class Hold(BaseHold, Guarded):
 
 
 class Acquiring(Guarded, Stream[Waiting]):
-    """A place in a queue. Its messages are its positions, and end when it is its turn."""
+    """A waiter in a queue. Yields its positions, and ends when the lock is acquired."""
 
     _twin: AsyncAcquiring
 

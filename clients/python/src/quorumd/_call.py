@@ -17,7 +17,7 @@ from ._wait import NEVER, DeadlinePassed, now, sleep_until
 
 T = TypeVar("T")
 
-# Additional time for an answer that the daemon sends just before the time limit.
+# Additional time for a response that the daemon sends just before the time limit.
 ANSWER_GRACE = 2.0
 # The cluster remembers an idempotency key for ten minutes, which leaves one for a delayed attempt.
 _REPEAT_WITHIN = 9 * 60.0
@@ -139,14 +139,14 @@ class Call:
         return decode(kind, parse(await self.fetch()))
 
     async def with_validity(self, kind: type[T], deadline: float = NEVER) -> T:
-        """Adds `valid_until`, counted from before the request, because the answer may be old."""
+        """Adds `valid_until`, counted from before the request, because the response may be old."""
         before = now()
         document = parse(await self.fetch(deadline))
         document["valid_until"] = before + trusted_seconds(document.get("valid_for_ms") or 0)
         return decode(kind, document)
 
     async def fetch(self, deadline: float = NEVER) -> bytes:
-        """Returns the body of a successful answer."""
+        """Returns the body of a successful response."""
         give_up, pause = now() + self._retry_for, pauses()
         unknown: Error | None = None
         key_expires = NEVER
@@ -184,13 +184,13 @@ class Call:
         return body
 
     async def start(self, deadline: float = NEVER) -> Lines:
-        """Asks for a stream. Its first read reports a refusal."""
+        """Requests a stream. If the daemon refuses, the first read reports the error."""
         self.headers["accept"] = "application/x-ndjson"
         due = now() + self._timeout + ANSWER_GRACE
         return Lines(await self._send(self._timeout, min(deadline, due)), due)
 
     async def stream(self) -> Lines:
-        """Asks for a stream, and waits until the daemon has accepted the request."""
+        """Requests a stream, and waits until the daemon has accepted the request."""
         lines = await self.start()
         with _closed_on_failure(lines.response.connection):
             await lines.accepted(NEVER)
@@ -247,7 +247,7 @@ def _closed_on_failure(connection: Connection) -> Iterator[None]:
 
 
 class Lines:
-    """An answer with one JSON message per line. After DeadlinePassed, it can be read further."""
+    """A response with one JSON message per line. Reading can continue after DeadlinePassed."""
 
     def __init__(self, response: Response, head_due: float) -> None:
         self.response = response

@@ -1,4 +1,4 @@
-"""Runs a command under a hold, through the process of `_watchdog.py`."""
+"""Runs a command while a lock is held, through the watchdog process (`_watchdog.py`)."""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ class CoordinationRequests:
         mode: Mode = "exclusive",
         **options: Unpack[HoldOptions],
     ) -> AsyncAcquiring:
-        """Asks for a lock. The result reports how the queue moves."""
+        """Requests a lock. The result reports the caller's progress in the queue."""
         fields = {"slots": slots, "mode": mode, "info": options.get("info")}
         return await AsyncAcquiring(self._daemon, "locks", name, fields, **options)._enter()
 
@@ -89,9 +89,9 @@ class CoordinationRequests:
 
     @opening
     async def adopt_hold(self, note: HoldNote) -> AsyncHold:
-        """Takes over a hold that outlived its process, to stop what ran under it and release it.
+        """Takes over a lock that outlived its process, in order to stop its work and release it.
 
-        The new hold renews the lease. It does not notice if only the token is released.
+        The new `Hold` renews the lease. It does not notice if only the token is released.
         """
         lease = OwnLease(self._daemon, note["ttl"], is_bound=False, id=note["lease"])
         standing = Standing(lease, note["valid_until"], note["grace"])
@@ -145,7 +145,7 @@ class CoordinationRequests:
 
     @opening
     async def watch_election(self, name: Data) -> AsyncWatch[ElectionMessage]:
-        """Delivers the present leader, and then each new leader or value, also across restarts."""
+        """Delivers the current leader, and then each new leader or value, also across restarts."""
         return await ElectionWatch(self._daemon, name)._open()
 
     async def resign(
@@ -200,7 +200,7 @@ class CoordinationRequests:
     async def leave_barrier(
         self, name: Data, place: int, **options: Unpack[WriteOptions]
     ) -> BarrierLeaveAnswer:
-        """Removes the participant with this place from a barrier, even another user's."""
+        """Removes the participant with this place number from a barrier, even another user's."""
         call = self._daemon.call("DELETE", "/v1/barriers/", name, place=place)
         return await call.write(**options).answer(BarrierLeaveAnswer)
 

@@ -14,7 +14,7 @@ class Error(Exception):
     applied: str = "no"
     """For a write: "no" if it was certainly not applied, "maybe" if it was or still may be."""
     code: str | None = None
-    """The code of the daemon's error, if the daemon answered with one."""
+    """The code of the daemon's error, if the daemon responded with one."""
     is_transient: bool = False
     """True if the same request may succeed a little later."""
 
@@ -26,14 +26,14 @@ class Connect(Error):
 
 
 class Broken(Error):
-    """The connection broke before the answer was complete."""
+    """The connection broke before the response was complete."""
 
     applied = "maybe"
     is_transient = True
 
 
 class TimedOut(Error):
-    """The daemon did not answer in time."""
+    """The daemon did not respond in time."""
 
     applied = "maybe"
     is_transient = True
@@ -44,7 +44,7 @@ class Invalid(Error, ValueError):
 
 
 class Unexpected(Error):
-    """The daemon's answer does not follow the API."""
+    """The daemon's response does not follow the API."""
 
     applied = "maybe"
 
@@ -62,7 +62,7 @@ class HoldLost(Error):
 
 
 class Problem(Error):
-    """The daemon answered with an error. The codes that programs often handle have subclasses."""
+    """The daemon responded with an error. The codes that programs often handle have subclasses."""
 
     def __init__(self, problem: ProblemDocument) -> None:
         super().__init__(problem)

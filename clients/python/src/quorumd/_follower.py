@@ -1,8 +1,8 @@
-"""Knows until when a hold is valid, and keeps that up to date in a thread.
+"""Tracks the lease deadline of a held lock, and keeps it up to date in a thread.
 
-It is a thread also under asyncio, so that a busy event loop does not cost a lock. A hold does not
-depend on its connection: when that breaks, the thread asks for the same place again, and the last
-confirmation counts meanwhile.
+A thread is used even under asyncio, so that a busy event loop cannot cause the loss of a lock. The
+lock does not depend on its connection: if the connection breaks, the thread requests the same queue
+entry again, and the last confirmation remains valid in the meantime.
 """
 
 import contextlib
@@ -32,14 +32,14 @@ _INHERITED = Loss(kind="released", reason="it belongs to the process that forked
 
 
 class Standing:
-    """The state of a hold, for all threads. A loss is final."""
+    """The state of a held lock, shared by all threads. A loss is final."""
 
     def __init__(self, lease: OwnLease, valid_until: float, grace: float) -> None:
         self.lease = lease
         self.grace = grace
         self._state = HoldState(condition="held", valid_until=valid_until)
         self._listeners: list[Callable[[], None]] = []
-        # Reentrant, because a signal handler may use the hold.
+        # Reentrant, because a signal handler may use the `Hold`.
         self._mutex = native_thread.RLock()
 
     def state(self) -> HoldState:
@@ -90,7 +90,8 @@ def _lost(state: HoldState, loss: Loss) -> HoldState:
 
 
 class Follower:
-    """Confirms the lease and reads the messages about the place, until the hold is over."""
+    """Confirms the lease and reads the queue entry's messages, until the lock is lost or released.
+    """
 
     def __init__(
         self, standing: Standing, token: int, call: Call | None, lines: Lines | None
@@ -184,7 +185,7 @@ class Follower:
         state = message.get("state")
         if state in HOLDING and message["token"] == self._token:
             self._reported_risk = message.get("reason", "") if state == "at_risk" else None
-            # The message may have waited in a buffer, so its time is only a reason to ask now.
+            # The message may have waited in a buffer, so its time only triggers a new confirmation.
             until = now() + trusted_seconds(message["valid_for_ms"])
             if until - self._standing.state().valid_until > self._lease.confirm_every:
                 self._confirm_at = 0.0

@@ -45,7 +45,7 @@ class BaseHold:
         self.token = token
         """The fencing token, which is greater for every later holder."""
         self.lease = standing.lease.id
-        """Keys with this lease are deleted when the hold ends."""
+        """Keys with this lease are deleted when the lock is released or lost."""
         self.ttl = standing.lease.ttl
         self._place = place
         self._standing = standing
@@ -54,7 +54,7 @@ class BaseHold:
         return f"<{type(self).__name__} {self.name!r} token={self.token} {self.state().condition}>"
 
     def state(self) -> HoldState:
-        """Returns the present state."""
+        """Returns the current state."""
         return self._standing.state()
 
     def valid_until(self) -> float:
@@ -62,7 +62,7 @@ class BaseHold:
         return self.state().valid_until
 
     def remaining(self) -> float:
-        """Returns the seconds for which nobody else can hold, or 0 once the hold is lost."""
+        """Returns the seconds until the lease deadline, or 0 once the lock is lost."""
         state = self.state()
         return 0.0 if state.loss else max(0.0, state.valid_until - now())
 
@@ -77,7 +77,7 @@ class BaseHold:
         return Compare(self._place, "create_revision", "==", self.token)
 
     def on_lost(self, callback: Callable[[Loss], object]) -> None:
-        """Calls a function in another thread when the hold is lost, but not after a release."""
+        """Calls a function in another thread when the lock is lost, but not after a release."""
 
         def wait() -> None:
             loss = block(self._standing.until(lambda _: False, NEVER)).loss
@@ -87,7 +87,8 @@ class BaseHold:
         start_for_program(f"quorumd on_lost {self.token}", wait)
 
     def note(self) -> HoldNote:
-        """Returns what another process needs to take over a hold with `outlives_process`."""
+        """Returns what another process needs to take over a lock acquired with `outlives_process`.
+        """
         return HoldNote(
             name=self.name,
             token=self.token,
@@ -100,9 +101,9 @@ class BaseHold:
 
 
 class AsyncHold(BaseHold, AsyncOwner):
-    """A lock that is held, or an election that is won, until `release` or the end of `async with`.
+    """An acquired lock or leadership, held until `release` or the end of `async with`.
 
-    If the hold is lost, `async with` cancels its block and raises `HoldLost`.
+    If the lock is lost, `async with` cancels its block and raises `HoldLost`.
     """
 
     def __init__(self, name: str, token: int, place: str, standing: Standing) -> None:
@@ -111,7 +112,9 @@ class AsyncHold(BaseHold, AsyncOwner):
         self._block: _Block | None = None
 
     async def lost(self, timeout: Duration | None = None) -> Loss | None:
-        """Waits until the hold is lost or released. Returns None if it holds after `timeout`."""
+        """Waits until the lock is lost or released. Returns None if it is still held after
+        `timeout`.
+        """
         return (await self._standing.until(lambda _: False, deadline_after(timeout))).loss
 
     async def changed(self, timeout: Duration | None = None) -> HoldState:
@@ -136,8 +139,9 @@ class AsyncHold(BaseHold, AsyncOwner):
     ) -> int:
         """Runs a command with the token in QUORUMD_TOKEN, and returns its exit status.
 
-        The command and all its descendants end before another can hold, even if this process is
-        killed or stopped. Raises `HoldLost` if the hold has ended. Needs `outlives_process=True`.
+        The command and all its descendants end before another caller can acquire the lock, even if
+        this process is killed or stopped. Raises `HoldLost` if the lock was lost or released. Needs
+        `outlives_process=True`.
         """
         if self._standing.lease.is_bound:
             raise Invalid(
@@ -173,7 +177,7 @@ class AsyncHold(BaseHold, AsyncOwner):
             raise HoldLost(self.name, loss)
 
     async def _leave(self) -> Loss | None:
-        """Releases the hold at the end of a block. Returns how it was lost before, if it was."""
+        """Releases the lock at the end of a block. If the lock was already lost, returns how."""
         was_held, had_ended = not self.state().loss, False
         try:
             await self._release(LEAVE_WITHIN, retry_for=0)
@@ -200,7 +204,7 @@ class AsyncHold(BaseHold, AsyncOwner):
 
 
 class _Block:
-    """Cancels the present task when a hold is lost, as `asyncio.timeout` does at a deadline."""
+    """Cancels the current task when the lock is lost, as `asyncio.timeout` does at a deadline."""
 
     def __init__(self, standing: Standing) -> None:
         task = asyncio.current_task()

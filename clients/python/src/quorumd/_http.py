@@ -127,7 +127,8 @@ _connections: set[weakref.ref[Connection]] = set()
 
 
 def _close_inherited() -> None:
-    """Keeps a child from reading its parent's answers, and from prolonging its parent's streams."""
+    """Keeps a child from reading its parent's responses, and from prolonging its parent's streams.
+    """
     for reference in list(_connections):
         if connection := reference():
             connection.close()
@@ -186,7 +187,7 @@ class Pool:
 
 
 class Response:
-    """An answer while it arrives. Call `head` before reading the body."""
+    """A response that is still arriving. Call `head` before reading the body."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -194,7 +195,7 @@ class Response:
         self.headers: dict[str, str] = {}
         self._received = bytearray()
         self._body = bytearray()
-        # The bytes that are missing of the present chunk, or of a body that has no chunks.
+        # The bytes still to be read from the current chunk, or from a body that has no chunks.
         self._missing = 0
         self._has_more_chunks = False
 

@@ -70,7 +70,7 @@ class KeyRequests:
     async def delete(
         self, key: Data, *, if_revision: int | None = None, **options: Unpack[WriteOptions]
     ) -> DeleteAnswer:
-        """Deletes a key. If it does not exist, `deleted` is 0 in the answer."""
+        """Deletes a key. If it does not exist, `deleted` is 0 in the response."""
         call = self._daemon.call("DELETE", "/v1/kv/", key).if_revision(if_revision)
         return await call.write(**options).answer(DeleteAnswer)
 

@@ -24,7 +24,7 @@ POLLIN, POLLOUT = native_select.POLLIN, native_select.POLLOUT
 NEVER = math.inf
 # Timers stand still while the host is suspended, so every wait reads the clock this often.
 _NAP_MAX = 1.0
-# Another thread cannot wake a greenlet, which therefore looks for news this often.
+# Another thread cannot wake a greenlet, which therefore polls this often.
 _GREEN_NAP_MAX = 0.02
 
 _waiter = contextvars.ContextVar[Literal["task", "thread", "greenlet"]]("waiter", default="task")

@@ -1,4 +1,4 @@
-"""The node and its cluster: status, members, access rules, join tokens and the authority."""
+"""The node and its cluster: status, members, access rules, join tokens and the CA."""
 
 from dataclasses import dataclass, field
 from typing import Literal
@@ -107,7 +107,7 @@ class StorageView:
 
 @dataclass(frozen=True, kw_only=True)
 class CertificateView:
-    """The certificate of this node, or of an authority that it trusts."""
+    """The certificate of this node, or of a CA that it trusts."""
 
     own: bool
     subject: str
@@ -185,7 +185,7 @@ class ClusterMemberView:
 
 @dataclass(frozen=True, kw_only=True)
 class ClusterAnswer:
-    """What all members have answered to `node`."""
+    """The responses of all members to the query from `node`."""
 
     node: str
     members: list[ClusterMemberView] = field(default_factory=list)
@@ -302,7 +302,7 @@ class CaMemberView:
 
 @dataclass(frozen=True, kw_only=True)
 class CaAnswer:
-    """The authority of the cluster. `phase` is set during a rotation."""
+    """The CA of the cluster. `phase` is set during a rotation."""
 
     pin: str | None = None
     signers: list[str] = field(default_factory=list)

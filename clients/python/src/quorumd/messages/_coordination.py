@@ -6,7 +6,8 @@ from typing import Literal
 
 @dataclass(frozen=True, kw_only=True)
 class Loss:
-    """Why a hold ended: it was not confirmed in time, the daemon said so, or the program let go."""
+    """Why a lock was lost: it was not confirmed in time, the daemon ended it, or it was released.
+    """
 
     kind: Literal["expired", "reported", "released"]
     reason: str
@@ -14,7 +15,7 @@ class Loss:
 
 @dataclass(frozen=True, kw_only=True)
 class HoldState:
-    """The state of a hold. "at_risk" still holds, but a confirmation is overdue."""
+    """The state of a held lock. With "at_risk" it is still held, but a confirmation is overdue."""
 
     condition: Literal["held", "at_risk", "lost"]
     valid_until: float
@@ -24,7 +25,7 @@ class HoldState:
 
 @dataclass(frozen=True, kw_only=True)
 class Place:
-    """A caller that holds or waits. Only those of elections have a `value`."""
+    """A holder or waiter. Only the candidates of an election have a `value`."""
 
     token: int
     lease: str
@@ -39,7 +40,7 @@ class Place:
 
 @dataclass(frozen=True, kw_only=True)
 class Waiting:
-    """`position` callers must leave before this one holds."""
+    """`position` callers must leave before this one acquires the lock."""
 
     position: int
     holders: list[Place] = field(default_factory=list)
@@ -47,7 +48,7 @@ class Waiting:
 
 @dataclass(frozen=True, kw_only=True)
 class Revoker:
-    """Who ended the hold of somebody else."""
+    """The user who forcibly released another caller's lock."""
 
     node: str | None = None
     uid: int
@@ -119,7 +120,7 @@ class ElectionMessage:
 
 @dataclass(frozen=True, kw_only=True)
 class ReleaseAnswer:
-    """The revision that ended or changed the place with this token."""
+    """The revision that ended or changed the queue entry with this token."""
 
     token: int
     revision: int

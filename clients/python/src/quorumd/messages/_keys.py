@@ -138,7 +138,7 @@ class Changes:
 
 @dataclass(frozen=True, kw_only=True)
 class Snapshot:
-    """A part of the present keys. `Synced` follows the last one."""
+    """A part of the current keys. `Synced` follows the last one."""
 
     revision: int
     epoch: int
