@@ -44,7 +44,7 @@ async fn main() -> Result<(), Failure> {
         };
         let token = lock.token();
         let added = add_one(&Row { client: &client, key: &key, token }).await;
-        // If the daemon does not answer, the lease ends by itself.
+        // If the daemon does not respond, the lease expires.
         let _ = lock.release().await;
         match added? {
             Some(sum) => {

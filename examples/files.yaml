@@ -9,7 +9,7 @@
 # `template`, `directory` and `state_directory` may be relative to the directory of this file.
 # Settings after ## are examples or defaults.
 
-# Notes that survive a restart. A change takes a restart.
+# State that survives a restart. Changing this setting requires a restart.
 ##state_directory: /var/lib/quorumd-files
 
 # Files are written only under these directories.
@@ -23,11 +23,11 @@ files:
     key: app/motd
     # If the key is deleted: keep the file, remove it, or make it empty.
     ##on_missing: keep
-    # Owner and group by name or number. Another owner than that of the service takes CAP_CHOWN.
+    # Owner and group, by name or number. An owner other than the service's user requires CAP_CHOWN.
     ##owner: quorumd-files
     ##group: quorumd-files
-    # File mode, in quotes. Without these three, a file keeps what it has. A new one belongs to
-    # the service, with mode 0640.
+    # File mode, in quotes. Without these three settings, an existing file keeps its owner, group
+    # and mode. A new file belongs to the service, with mode 0640.
     mode: "0644"
 
   ##environment:
@@ -38,7 +38,7 @@ files:
     #   lines  the values, one on each line
     ##prefix: app/env/
     ##format: env
-    # With env: the variables that keys may set, by name or by their beginning.
+    # With env: the variables that keys may set, by name or by a pattern such as DB_*.
     ##variables: [LOG_LEVEL, DB_*]
 
   ##upstreams:
@@ -55,9 +55,9 @@ files:
     ##check: [/usr/local/sbin/check-upstreams, "{}"]
     # This program runs after the file has changed, once for all files that change together.
     ##reload: [/usr/bin/systemctl, reload, nginx.service]
-    # Time limit of each of the two programs.
+    # Timeout for each of the two programs.
     ##command_timeout: 30s
-    # Least time between two renderings.
+    # Minimum time between two renderings.
     ##min_interval: 250ms
 
 # The file x of the directory is copied into the key <prefix>x.
@@ -66,7 +66,7 @@ files:
     ##directory: /etc/app/certificates
     # {node} is the name of this node, so that each host has keys of its own.
     ##prefix: "certificates/{node}/"
-    # If another client changes a key: file_wins sets the key back, key_wins keeps the new value.
+    # If another client changes a key: file_wins reverts the key, key_wins keeps the new value.
     ##on_conflict: file_wins
     # If a file is removed: delete its key, or keep it.
     ##on_vanish: delete

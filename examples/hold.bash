@@ -30,8 +30,8 @@ field() { # NAME JSON
     [[ $2 =~ \"$1\":\"?([a-z0-9_]+) ]] && printf -v "$1" %s "${BASH_REMATCH[1]}"
 }
 
-# Renews the lease, and sets `until` to the time until which nobody else can hold. Fails if the
-# command must stop. If the daemon does not answer, its last answer is still valid.
+# Renews the lease, and sets `until` to the lease deadline. Fails if the command must stop. If the
+# daemon does not respond, its last response remains valid.
 renew() {
     local answer valid_for_ms code limit
     read_clock # The answer may be old when it is read, so its time counts from here.
@@ -42,7 +42,8 @@ renew() {
     if answer=$(ask POST "leases/$lease/keepalive" --max-time "$limit" --fail-early \
         --next "${curl[@]:1}" --max-time "$limit" \
         "http://quorumd/v1/leases/$lease?consistency=local"); then
-        # The only key of the lease is its place, which is gone if somebody has released the token.
+        # The only key of the lease is its queue entry, which is gone if somebody has released the
+        # token.
         [[ $answer == *'"key":'* ]] || return 1
         # NTP may slow this host's clock down by a tenth. The spare time below covers that for TTL,
         # but not for the longer time that a daemon grants before its restart.
@@ -80,7 +81,8 @@ wait_for_turn() { # FIELDS
     return 5
 }
 
-# Stops the process group of the command, and only then ends the lease, which lets the next one in.
+# Stops the process group of the command, and only then ends the lease, which admits the next
+# waiter.
 let_go() {
     [ -z "$stream" ] || kill "$stream"
     if [ -n "$command" ] && kill -TERM -- "-$command"; then
@@ -105,7 +107,7 @@ watch() {
 }
 
 run() { # COMMAND…
-    # The place belongs to the lease, so the stream is no longer needed.
+    # The queue entry belongs to the lease, so the stream is no longer needed.
     kill "$stream" 2>/dev/null
     stream='' until=0
     local attempts=5
@@ -132,7 +134,7 @@ run() { # COMMAND…
 }
 
 # Returns the status of the command. 4: the wait has timed out. 5: the daemon has refused a request
-# or did not answer, and the command did not run. 7: the hold was lost while the command ran.
+# or did not respond, and the command did not run. 7: the lock was lost while the command ran.
 hold() { # locks|elections NAME FIELDS COMMAND…
     local granted status
     path=$1/$(printf %s "$2" | jq -Rrs @uri)

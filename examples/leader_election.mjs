@@ -92,7 +92,7 @@ async function lead(lease, token) {
       if (leader?.token !== token) throw new Lost('somebody has released the token');
       until = renewed;
     } catch (error) {
-      // If the daemon does not answer, its last answer is still valid.
+      // If the daemon does not respond, its last response remains valid.
       if (error instanceof Lost || error instanceof Refused) throw error;
     }
     if (now() + STEP > until) throw new Lost('the lease could not be renewed in time');

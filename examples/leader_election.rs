@@ -49,7 +49,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             _ = tokio::signal::ctrl_c() => None,
         };
         // This lets the next copy in, so the work must have stopped by now. If the daemon does not
-        // answer, the lease ends by itself.
+        // respond, the lease expires.
         if let Some(leadership) = leadership {
             let _ = leadership.release().await;
         }

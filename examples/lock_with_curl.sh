@@ -8,7 +8,7 @@
 #   quorumctl lock nightly-backup --wait 60s -- ./backup.sh
 #
 # Exit status: that of the command. 4: the lock was not free within 60 s. 5: the daemon refused a
-# request or did not answer. 7: the lock was lost while the command ran.
+# request or did not respond. 7: the lock was lost while the command ran.
 #
 # The command gets a fencing token in QUORUMD_TOKEN. It should register the token with its database
 # before it reads, and send it with each write: docs/guarantees.md#fencing-tokens.

@@ -4,7 +4,7 @@
 # or "2h". Write sizes as a number of bytes, or as "64KiB", "64MiB" or "1GiB". Relative paths begin
 # at the directory of this file.
 #
-# `quorumd check --config FILE` finds all mistakes without starting anything.
+# `quorumd check --config FILE` reports all errors without starting anything.
 #
 # A running daemon reads the file again when it changes. `access`, `limits`,
 # `log.level`, `tls`, `http.token_file` and `shutdown_grace` take effect at once. If another setting
@@ -37,7 +37,7 @@ members:
 #listen: "10.0.0.1:7400"
 
 # PEM files for mutual TLS between the members. The certificate contains the cluster and the node as
-# spiffe://<cluster>/node/<name>. The authority `ca` must sign the certificates of all members, and
+# spiffe://<cluster>/node/<name>. The CA in `ca` must sign the certificates of all members, and
 # nothing else.
 tls:
   #cert: /etc/quorumd/tls/node.crt
@@ -47,8 +47,8 @@ tls:
   # `quorumd init` and `quorumd join` write them. A change takes effect at the next start.
   #renew: "off"
 
-# Only for voters that have the key of the authority. They sign the certificates of new hosts, and
-# renew those of members. `dir` contains ca.pem and ca.key.
+# Only for voters that have the CA key. They sign the certificates of new hosts, and renew those of
+# members. `dir` contains ca.pem and ca.key.
 ##ca:
   ##dir: /etc/quorumd/ca
   ##certificate_life: "2160h"
@@ -75,8 +75,8 @@ http:
   ##listen: "127.0.0.1:7401"
   ##token_file: /etc/quorumd/http.token
 
-# A loopback port for programs written for etcd, such as Patroni. Off by default. `access` decides
-# what the user of such a program may do.
+# The etcd-compatible API, on a loopback port, for programs such as Patroni. Off by default.
+# `access` decides what the user of such a program may do.
 etcd:
   ##listen: "127.0.0.1:2379"
 
@@ -101,7 +101,7 @@ raft:
   # Bytes per second that a leader sends to members that need the whole state, for all of them
   # together. 64KiB to 16GiB.
   #snapshot_rate: "32MiB"
-  # Only for this host: it votes, and leads only while no other voter can.
+  # Makes this host a witness: it votes, but leads only while no other voter can.
   #witness: false
 
 # Old revisions that are kept, for watches that resume and for reads of the past. The limit that is
@@ -160,11 +160,11 @@ log:
 ##access:
   # Each rule has a name, which errors mention. These keys select the callers, and all of them must
   # match: user, uid, uids, group, gid, unit, cgroup. The other keys contain the names that the
-  # callers may use. A `*` at the end of a name matches any rest.
+  # callers may use. A `*` at the end of a name matches any suffix.
   ##web: {uids: "1000-1999", unit: "web-*.service", read: ["config/*"], write: ["web/*"]}
   ##backup: {uid: 34, lock: ["nightly-backup"], campaign: ["backup"]}
   ##operators: {gid: 27, admin: true}
 
-# The maximum time to stop after SIGTERM: to answer pending requests and to close streams. 0s to
+# The maximum time to stop after SIGTERM: to finish pending requests and to close streams. 0s to
 # 10m.
 #shutdown_grace: "10s"

@@ -1,6 +1,6 @@
 # Add these lines to /etc/quorumd/quorumd.yaml.
 
-# The protocol of etcd for the programs on this host.
+# The etcd-compatible API for the programs on this host.
 etcd: {listen: "127.0.0.1:2379"}
 
 # The apiserver runs as the user kube, and keeps its objects under /registry/.

@@ -26,7 +26,7 @@ bootstrap:
     - data-checksums
 
 postgresql:
-  # On all addresses, because that of the primary comes and goes.
+  # Listen on all addresses, because the primary's virtual IP comes and goes.
   listen: 0.0.0.0:5432
   connect_address: 10.0.0.1:5432
   data_dir: /var/lib/postgresql/15/main

@@ -34,15 +34,15 @@ impl Seen {
 
 /// The daemon's reaction to a request.
 pub(crate) enum Reply {
-    /// Close the connection without an answer.
+    /// Close the connection without a response.
     Drop,
-    /// Answer with this status, these headers and this body.
+    /// Respond with this status, these headers and this body.
     Full(u16, Vec<(&'static str, String)>, String),
     /// React like this after a while.
     Late(Duration, Box<Reply>),
     /// Send no answer, and keep the connection open.
     Silence,
-    /// Answer with the lines that a [`StreamHandle`] sends.
+    /// Respond with the lines that a [`StreamHandle`] sends.
     Stream(mpsc::UnboundedReceiver<String>),
 }
 
@@ -62,14 +62,14 @@ impl Reply {
     }
 }
 
-/// Returns the answer to `POST /v1/leases`.
+/// Returns the response to `POST /v1/leases`.
 pub(crate) fn lease_granted() -> Reply {
     let lease =
         r#"{"lease":"a1","ttl_ms":10000,"valid_for_ms":9000,"bind":"process","revision":6}"#;
     Reply::json(201, lease)
 }
 
-/// Returns the answer to `DELETE /v1/leases/a1`.
+/// Returns the response to `DELETE /v1/leases/a1`.
 pub(crate) fn lease_revoked() -> Reply {
     Reply::json(200, r#"{"lease":"a1","revision":9}"#)
 }

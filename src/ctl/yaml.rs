@@ -1,4 +1,4 @@
-//! Writes an answer as YAML, with the fields of its JSON.
+//! Writes a response as YAML, with the fields of its JSON.
 //!
 //! All texts are quoted. `serde_yaml` would leave `no` and `12:30` bare, which readers of YAML 1.1,
 //! such as Ansible, take for a boolean and a number.

@@ -1,4 +1,4 @@
-//! Tells the cluster what this host does about a service, for `quorumctl services`.
+//! Reports the state of a service on this host to the cluster, for `quorumctl services`.
 //!
 //! Reports are sent in the background, and no decision waits for them or depends on them. Only the
 //! newest one matters. It is repeated regularly, which costs no write unless it was lost or

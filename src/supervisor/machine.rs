@@ -50,14 +50,14 @@ pub enum Action {
     Start,
     /// Release the lock without starting the work, because the lease is about to end.
     Decline,
-    /// Tell the guard until when the lease is valid now.
+    /// Send the current lease deadline to the guard.
     InformGuard,
     /// Tell the user that the condition of the lease has changed.
     Report(HoldState),
     /// Pass a signal on to the command.
     Forward(Signal),
     /// Ask the work to stop. This happens at most once, because many programs take a second SIGTERM
-    /// as the order to skip their cleanup.
+    /// as an instruction to skip their cleanup.
     Terminate(Cause),
     /// Kill what is left. This is repeated until the work has ended.
     Kill,

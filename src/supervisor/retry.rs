@@ -11,7 +11,7 @@ use crate::support::terminal::print_note;
 
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Repeats `attempt` while the cluster does not answer, for `limit` from the first failure on.
+/// Repeats `attempt` while the cluster does not respond, for `limit` from the first failure on.
 pub(crate) async fn retry_unavailable<T>(
     limit: Duration,
     attempt: impl AsyncFn() -> Result<T, Failure>,

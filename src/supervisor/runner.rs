@@ -61,8 +61,8 @@ impl<'a> Runner<'a> {
         Ok(Self { client, reporter, listing, signals, watchdog: None })
     }
 
-    /// Supervises running work until it has ended, and returns the hold for its release.
-    /// `interruption` is one more event, which may come at any time.
+    /// Supervises running work until it has ended, and returns the `Hold` so that it can be
+    /// released. `interruption` is one more event, which may come at any time.
     pub(super) async fn supervise(
         &mut self,
         mut supervisor: Supervisor,
@@ -75,7 +75,7 @@ impl<'a> Runner<'a> {
         match result {
             Ok(outcome) => Ok((hold, outcome)),
             Err(error) => {
-                // The work may still run, and dropping the hold would release the lock. This
+                // The work may still run, and dropping the `Hold` would release the lock. This
                 // process ends with the error, which leaves both to the guard.
                 std::mem::forget(hold);
                 Err(error)

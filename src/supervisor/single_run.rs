@@ -69,7 +69,7 @@ impl<'a> SingleRun<'a> {
         unless_signalled(&mut self.runner.signals, done).await
     }
 
-    /// Waits for the lock. Once it has a place in the queue, it outlasts every outage.
+    /// Waits for the lock. Once the caller is in the queue, the wait survives any outage.
     pub(crate) async fn lock(&mut self, name: &[u8], retry_for: Duration) -> Result<Hold, Failure> {
         let client = self.runner.client;
         let options =

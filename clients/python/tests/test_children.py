@@ -1,4 +1,5 @@
-"""A command under a hold ends before the hold does. `test_readme.py` adds kills and pauses."""
+"""A command under a lock ends before the lock is released. `test_readme.py` adds kills and pauses.
+"""
 
 import asyncio
 import os

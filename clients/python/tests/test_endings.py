@@ -1,4 +1,4 @@
-"""A hold that nobody can use any more ends by itself, and no other hold does."""
+"""A lock that nobody can use any more is released automatically, and no other lock is."""
 
 import asyncio
 import contextlib

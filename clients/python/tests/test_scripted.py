@@ -1,4 +1,5 @@
-"""What a real daemon does not do on demand, and what the client refuses without asking one."""
+"""What a real daemon does not do on demand, and what the client refuses without sending a request.
+"""
 
 import contextlib
 import json
@@ -25,7 +26,7 @@ def document(**fields: object) -> bytes:
 
 class Scripted(unittest.TestCase):
     def client(self, *answers: bytes) -> quorumd.Client:
-        """Returns a client whose connections get these answers in turn, and later ones none."""
+        """Returns a client whose connections get these responses in turn, and later ones none."""
         script = iter(answers)
 
         def answer(connection: socket.socket) -> None:
@@ -98,7 +99,7 @@ class Scripted(unittest.TestCase):
         self.assertRaises(ValueError, client.lock, "a", ttl=10, grace=5)
         for wait in -1, float("nan"), True, "10s":
             self.assertRaises(ValueError, client.lock, "a", wait=wait)
-        # `mypy --strict` fails if it does not find these mistakes too.
+        # `mypy --strict` fails if it does not find these errors too.
         with self.assertRaisesRegex(TypeError, "not int"):
             client.put("a", 5)  # type: ignore[arg-type]
         with self.assertRaisesRegex(TypeError, "if_absnet"):

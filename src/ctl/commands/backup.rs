@@ -172,7 +172,7 @@ impl Restore {
     }
 }
 
-/// Says what a restore changes, and asks if that is wanted.
+/// Describes what a restore changes, and asks for confirmation.
 async fn confirm(session: &Session, summary: &Summary) -> Result<(), Failure> {
     let status = session.client.status().await?;
     writeln!(
@@ -199,7 +199,7 @@ async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure
             scan.add(&bytes)?;
             progress.set(scan.progress("restoring"));
             if sender.send(bytes).await.is_err() {
-                // The daemon has refused the backup, and its answer says why.
+                // The daemon has refused the backup, and its response says why.
                 return std::future::pending().await;
             }
         }

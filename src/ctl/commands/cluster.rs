@@ -38,7 +38,7 @@ fn cluster_page(cluster: &ClusterAnswer) -> String {
     page
 }
 
-/// Returns the row of a member that has answered. `newest` is the highest committed index of all
+/// Returns the row of a member that has responded. `newest` is the highest committed index of all
 /// members.
 fn row(member: &ClusterMemberView, status: &StatusAnswer, newest: u64) -> Vec<String> {
     let text = |text: &str| escaped(text.as_bytes());
@@ -69,7 +69,7 @@ pub(crate) mod tests {
     use super::cluster_page;
     use crate::client::{ClusterAnswer, ClusterMemberView, MemberRole, StatusAnswer};
 
-    /// Returns the answer of a healthy cluster of three voters, which n1 has asked.
+    /// Returns the response that n1 gives for a healthy cluster of three voters.
     pub(crate) fn healthy() -> ClusterAnswer {
         let member = |name: &str, role: &str| {
             let status = format!(

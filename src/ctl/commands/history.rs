@@ -1,4 +1,4 @@
-//! Shows who holds a lock or leads an election, who did before, and why not any more.
+//! Shows the current and previous holders of a lock or election, and why each of them ended.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::support::terminal::escaped;
 /// Stands for a host that is no longer a member.
 const REMOVED: &str = "a removed node";
 
-/// Returns a table of the present and the past holders, the newest first.
+/// Returns a table of the current and previous holders, newest first.
 pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
     if holders.is_empty() && past.is_empty() {
         return "no holders are on record".to_owned();

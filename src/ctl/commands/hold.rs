@@ -14,7 +14,7 @@ use crate::supervisor::exit::{Failure, HOLD_LOST, SUCCESS};
 use crate::supervisor::reporter::Reporter;
 use crate::supervisor::signals::{Signals, ends_waiting, status_of};
 
-/// The state of a hold, or of the wait for it, as it is printed.
+/// The state of a holder or waiter, as it is printed.
 #[derive(Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 enum PrintedState<'a> {

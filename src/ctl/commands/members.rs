@@ -183,7 +183,8 @@ async fn change(session: &Session, command: MembersCommand) -> Result<u8, Failur
     Ok(SUCCESS)
 }
 
-/// Warns if a change takes voters away and leaves fewer than three. On a terminal, also asks.
+/// Warns if a change takes voters away and leaves fewer than three. On a terminal, also asks for
+/// confirmation.
 fn confirm_few_voters(
     now: &MembersAnswer,
     wanted: &Wanted,
@@ -200,7 +201,7 @@ fn confirm_few_voters(
     if how.yes || !has_terminal() { Ok(()) } else { ask_to_continue() }
 }
 
-/// Returns the members to have after `command`, which changes some of the present members.
+/// Returns the membership that results from `command`, which changes some of the current members.
 fn edited_members(
     now: &MembersAnswer,
     command: &MembersCommand,

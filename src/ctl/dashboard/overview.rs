@@ -1,8 +1,8 @@
 //! The state of the cluster as `quorumctl top` and `quorumctl ui` show it: short lists of text.
 //!
-//! [`Observations::overview`] makes an [`Overview`] from the daemon's answers. It compares the
-//! answers with earlier ones to find out what has happened.
-//! `overview_reader.rs` decides when to ask the daemon.
+//! [`Observations::overview`] makes an [`Overview`] from the daemon's responses. It compares them
+//! with earlier ones to find out what has happened. `overview_reader.rs` decides when to query the
+//! daemon.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ const EVENTS_MAX: usize = 50;
 /// Maximum number of characters of a value or a description that are shown.
 const PREVIEW_CHARS_MAX: usize = 120;
 
-/// The answers of the daemon to one round of requests. The lists may be forbidden for this user.
+/// The responses of the daemon to one round of requests. The lists may be forbidden for this user.
 pub struct Responses {
     pub status: StatusAnswer,
     pub locks: Result<LocksAnswer, Error>,
@@ -36,7 +36,7 @@ pub struct Responses {
 /// contain no control characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Overview {
-    /// The reason why the daemon does not answer. The other fields then contain its last answer.
+    /// The reason why the daemon does not respond. The other fields then contain its last response.
     pub unavailable: Option<String>,
     pub cluster: String,
     /// The name of this node.
@@ -123,10 +123,10 @@ struct Event {
     text: String,
 }
 
-/// Remembers the last answers and the recent events.
+/// Remembers the last responses and the recent events.
 ///
-/// - `last` is the last overview. It has no members until the daemon has answered.
-/// - `held` has exactly the holders of the last answers: by token, the subject of their events.
+/// - `last` is the last overview. It has no members until the daemon has responded.
+/// - `held` has exactly the holders of the last responses: by token, the subject of their events.
 /// - `events` has at most [`EVENTS_MAX`] events. The newest one is the first.
 #[derive(Default)]
 pub struct Observations {
@@ -158,7 +158,7 @@ impl Observations {
         self.events.truncate(EVENTS_MAX);
     }
 
-    /// Returns the state of the cluster after these answers, and remembers what has changed.
+    /// Returns the state of the cluster after these responses, and remembers what has changed.
     pub fn overview(&mut self, responses: Responses, now: Instant) -> Overview {
         let mut overview = status_overview(&responses.status);
         let mut problem = |what: &str, error: Error| {
@@ -199,16 +199,16 @@ impl Observations {
         overview
     }
 
-    /// Returns the last overview after the daemon has not answered for this reason.
+    /// Returns the last overview after the daemon has not responded for this reason.
     pub fn unavailable(&mut self, error: &Error, now: Instant) -> Overview {
         let events = self.event_rows(now);
         self.last.unavailable = Some(error.to_string());
         Overview { events, ..self.last.clone() }
     }
 
-    /// Returns the row of a queue without its `waiting`. Moves its holders from the last answers to
-    /// `holders`, and records new ones. The clock is read in two ways: here, and by the daemon in
-    /// milliseconds since 1970.
+    /// Returns the row of a queue without its `waiting`. Moves its holders from the last responses
+    /// to `holders`, and records new ones. The clock is read in two ways: here, and by the daemon
+    /// in milliseconds since 1970.
     fn queue(
         &mut self,
         kind: &'static str,
@@ -237,8 +237,8 @@ impl Observations {
         QueueRow { kind, name, slots: 1, holders: rows, waiting: 0 }
     }
 
-    /// Replaces the holders of the last answers by the present ones. Records the queues that nobody
-    /// holds any more.
+    /// Replaces the holders of the last responses by the current ones. Records the queues that
+    /// nobody holds any more.
     fn replace_holders(&mut self, holders: BTreeMap<u64, String>, now: Instant) {
         let gone = std::mem::replace(&mut self.held, holders);
         for subject in gone.into_values() {
@@ -312,7 +312,7 @@ fn member_row(status: &StatusAnswer, member: &MemberView) -> MemberRow {
         (false, Some(false)) => Some(false),
         (false, _) => link.map(|link| link.connected),
     };
-    // A new leader does not know yet what a member has that does not answer.
+    // A new leader does not know yet how far an unresponsive member has replicated.
     let matched = member.matched_index.filter(|index| *index > 0);
     let applied = if is_self { Some(status.applied_index) } else { matched };
     MemberRow {
@@ -383,7 +383,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns answers in which n1 leads unless `leader` is null. `holder` holds a lock.
+    /// Returns responses in which n1 leads unless `leader` is null. `holder` holds a lock.
     fn responses(leader: Value, connected: bool, holder: u64) -> Responses {
         let member = |name: &str, id: &str| {
             json!({"name": name, "incarnation": id, "role": "voter",

@@ -1,8 +1,8 @@
-//! Decides when to ask the daemon for the state of the cluster, for `quorumctl top` and
+//! Decides when to query the daemon for the state of the cluster, for `quorumctl top` and
 //! `quorumctl ui`.
 //!
 //! Watches report changes of keys, locks and elections. No stream exists for members and leases, so
-//! the daemon is also asked twice a second. If its answers take long, the pauses become longer.
+//! the daemon is also polled twice a second. If its responses are slow, the pauses become longer.
 
 use std::time::{Duration, Instant};
 
@@ -41,7 +41,7 @@ pub struct OverviewReader {
 }
 
 impl OverviewReader {
-    /// Returns the reader with the present state. Fails if the daemon does not answer.
+    /// Returns the reader with the current state. Fails if the daemon does not respond.
     pub async fn start(client: &Client) -> Result<(Self, Overview), Failure> {
         let mut reader = Self {
             client: client.clone(),
@@ -58,7 +58,7 @@ impl OverviewReader {
         }
     }
 
-    /// Waits until something may have changed, and returns the present state. This future may be
+    /// Waits until something may have changed, and returns the current state. This future may be
     /// dropped at any time.
     pub async fn next(&mut self) -> Overview {
         self.until_due().await;
@@ -101,8 +101,8 @@ impl OverviewReader {
     }
 }
 
-/// Asks the daemon for everything that an overview shows. Fails if the daemon does not answer, but
-/// not if it refuses to return a list.
+/// Queries the daemon for everything that an overview shows. Fails if the daemon does not respond,
+/// but not if it refuses to return a list.
 async fn ask(client: &Client) -> Result<Responses, Error> {
     let local = ReadOptions::local();
     let (status, locks, elections, leases, services) = tokio::join!(

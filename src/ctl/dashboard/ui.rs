@@ -180,7 +180,7 @@ impl Server {
     async fn members(&self) -> Response<Channel<Bytes>> {
         let (statuses, note): (Vec<StatusAnswer>, _) = match self.client.cluster().await {
             Ok(all) => (all.members.into_iter().filter_map(|it| it.status).collect(), None),
-            // Only administrators may ask the other members.
+            // Only administrators may query the other members.
             Err(error) => {
                 let note = format!("Details of other members cannot be shown: {error}");
                 let own = self.client.status().await.into_iter().collect();

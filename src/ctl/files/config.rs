@@ -1,4 +1,4 @@
-//! Reads the configuration file of `quorumctl files`. Every mistake is reported with its line.
+//! Reads the configuration file of `quorumctl files`. Every error is reported with its line.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -39,7 +39,7 @@ pub fn load(path: &Path) -> Result<Options, String> {
     Ok(Options { warnings, ..options })
 }
 
-/// Reads the configuration file, and looks at the users, groups, scripts and templates in it.
+/// Reads the configuration file, and checks the users, groups, scripts and templates in it.
 pub fn check(path: &Path) -> Result<Options, String> {
     let options = load(path)?;
     let mut errors = Vec::new();

@@ -1,4 +1,4 @@
-//! The configuration file of `quorumctl files`: values, defaults, and the place of each mistake.
+//! The configuration file of `quorumctl files`: values, defaults, and the position of each error.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn parse(text: &str) -> Result<Options, String> {
     parsed.map(|(options, _)| options).map_err(|error| error.to_string())
 }
 
-/// The file `text` is refused with one line, whose place is the first occurrence of `at`.
+/// The file `text` is refused with one line, whose position is the first occurrence of `at`.
 #[track_caller]
 fn check(text: &str, at: &str, expect: &str) {
     let error = parse(text).map(|_| ()).expect_err(text);

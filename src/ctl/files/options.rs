@@ -13,7 +13,7 @@ pub struct Options {
     pub(super) state_directory: PathBuf,
     /// Each entry by its section and name, such as `files.nginx` or `publish.certificates`.
     pub(super) entries: BTreeMap<String, EntryOptions>,
-    /// What is allowed but probably not meant, each with its place in the file.
+    /// Settings that are valid but probably unintended, each with its position in the file.
     pub warnings: Vec<String>,
 }
 
@@ -74,7 +74,7 @@ pub(super) enum ContentOptions {
     Template { path: PathBuf, keys: Vec<String>, prefixes: Vec<String> },
 }
 
-/// The form of a document with all keys of a prefix. The prefix is cut off from their names.
+/// The form of a document with all keys of a prefix. The prefix is stripped from their names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     /// `NAME="value"` lines for shells and `EnvironmentFile=` of systemd.

@@ -162,7 +162,7 @@ impl Location {
         if !self.exists()? {
             return Ok(None);
         }
-        // A device could take the place of the file now: NONBLOCK keeps `open` from waiting.
+        // A device could replace the file at this point: NONBLOCK keeps `open` from blocking.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = openat2(&self.directory, &self.name, flags, Mode::empty(), BENEATH)
             .map_err(failed("open", &self.path))?;

@@ -52,7 +52,8 @@ impl Announcer {
         Ok(())
     }
 
-    /// Asks who has the address, in a way that changes no neighbour's cache (RFC 5227, RFC 4862).
+    /// Probes for another owner of the address, in a way that changes no neighbour's cache (RFC
+    /// 5227, RFC 4862).
     pub(super) fn probe(&self, ip: IpAddr, interface: &Interface) -> io::Result<()> {
         let Some((link, mac)) = interface.ethernet.and_then(|it| Some((it, it.addr()?))) else {
             return Ok(());

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::announce::{ADVERTISEMENT, Announcer, Mac, TYPE_ARP};
 use super::interface::{Interface, own_hardware_addresses};
 
-/// How long the other machines have to answer.
+/// How long the other machines have to reply.
 const ANSWER_WITHIN: Duration = Duration::from_millis(100);
 
 /// Returns a description of a machine that answers for `ip`, if there is one.

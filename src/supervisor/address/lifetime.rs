@@ -23,9 +23,9 @@ use crate::base::Span;
 pub(crate) const TTL_MIN: Span = Span::from_millis(2_800);
 /// How long a new holder waits before it adds the address.
 pub(crate) const SUCCESSOR_WAITS: Duration = Duration::from_millis(100);
-/// How long after the validity of its hold an address may remain. A lease of [`TTL_MIN`] leaves
-/// this much on the slowest clock before a successor with the fastest clock adds the address.
-/// Longer leases leave more.
+/// How long after the lease deadline an address may remain. A lease of [`TTL_MIN`] leaves this much
+/// on the slowest clock before a successor with the fastest clock adds the address. Longer leases
+/// leave more.
 const AFTER_VALIDITY_MAX: Duration = Duration::from_millis(140);
 /// How long an address can outlast its lifetime. Linux checks all lifetimes when any address
 /// changes, and then not again for a second (`ADDRCONF_TIMER_FUZZ_MAX`). A timer of this length is
@@ -43,7 +43,7 @@ pub(crate) struct Renewal {
 }
 
 impl Renewal {
-    /// Returns the renewal under a hold that is valid for `left`, or `None` if even one second
+    /// Returns the renewal under a lease that is valid for `left`, or `None` if even one second
     /// would be too long.
     pub(crate) fn within(left: Duration) -> Option<Self> {
         let allowed = (left + AFTER_VALIDITY_MAX).checked_sub(KERNEL_LATE_MAX)?;

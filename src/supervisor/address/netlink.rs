@@ -123,7 +123,7 @@ impl Assignment {
         }
     }
 
-    /// The kernel has done the work and queued its answer when `send` returns.
+    /// The kernel has done the work and queued its reply when `send` returns.
     fn request(&self, kind: u16, flags: u16, content: &[u8]) -> Result<(), Errno> {
         let mut message = [&[0; HEAD_BYTES][..], content].concat();
         let length = u32::try_from(message.len()).expect("the message is short");
@@ -153,7 +153,7 @@ fn socket() -> io::Result<OwnedFd> {
     Ok(rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?)
 }
 
-/// Tells when an interface appears, disappears, or changes its state.
+/// Detects when an interface appears, disappears, or changes its state.
 pub(crate) struct LinkChanges(AsyncFd<OwnedFd>);
 
 impl LinkChanges {

@@ -207,7 +207,7 @@ async fn probe(addresses: Vec<Address>, interface: String, listing: Listing) {
         let mut conflict = None;
         for address in &addresses {
             if let (None, Ok(interface)) = (&conflict, Interface::working(&interface)) {
-                // Without a socket for the answers, nothing is found.
+                // Without a socket for the replies, nothing is found.
                 conflict = other_owner(address.ip, &interface).await.unwrap_or_default();
             }
         }

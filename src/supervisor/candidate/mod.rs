@@ -1,6 +1,6 @@
-//! A process that wants to hold, and the reasons for which it gives way to others.
+//! A process that wants to acquire a lock or election, and the reasons why it yields to others.
 //!
-//! Only a *service* gives way: work under an election, a unit, a command with `--restart` or one of
+//! Only a *service* yields: work under an election, a unit, a command with `--restart` or one of
 //! the options here, and an address. Any other command under a lock is a job that runs once.
 
 pub(crate) mod pause;
@@ -25,7 +25,7 @@ use crate::client::{
     Acquiring, CandidateState, Client, Error, HexId, Place, ServiceId, ServiceKind, StopCause, Turn,
 };
 
-/// A request for a hold, with the conditions under which this host wants it.
+/// A request for a lock or election, with the conditions under which this host wants it.
 pub(crate) struct Candidate {
     pub(crate) request: HoldRequest,
     pub(crate) queue: Queue,
@@ -41,7 +41,7 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    /// Returns a candidate that never gives way.
+    /// Returns a candidate that never yields.
     pub(crate) fn new(request: HoldRequest, name: &[u8]) -> Self {
         let name = Bytes::copy_from_slice(name);
         let (kind, queue) = match request {
@@ -80,8 +80,9 @@ impl Candidate {
         Ok(None)
     }
 
-    /// Returns true if the work may start under `lease`, which has just begun to hold. This asks
-    /// the cluster, because a watch may not have reported a pause or a better candidate yet.
+    /// Returns true if the work may start under `lease`, which has just become the holder. This
+    /// queries the cluster, because a watch may not have reported a pause or a better candidate
+    /// yet.
     pub(crate) async fn may_start(&self, client: &Client, lease: HexId) -> Result<bool, Error> {
         if self.preference.is_none() {
             return Ok(true);
@@ -106,7 +107,7 @@ impl Candidate {
         Ok(true)
     }
 
-    /// Waits until the place of `lease`, under which nothing runs, should be left.
+    /// Waits until `lease`, under which nothing runs, should leave the queue.
     pub(crate) async fn must_leave(&self, client: &Client, lease: HexId) {
         self.must_give_way(client, |places| better_behind(places, lease)).await;
     }

@@ -14,7 +14,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Reads the values of the two keys. An invalid value orders nothing.
+    /// Reads the values of the two keys. An invalid value is ignored.
     pub fn read(kind: ServiceKind, drained: Option<&[u8]>, moving: Option<&[u8]>) -> Self {
         let moving = moving.and_then(|value| serde_json::from_slice::<Move>(value).ok());
         Self {

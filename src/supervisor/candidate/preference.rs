@@ -1,9 +1,9 @@
-//! Priorities of candidates, and who gives way to whom.
+//! Priorities of candidates, and which candidate yields to which.
 //!
 //! The cluster serves a queue in the order of arrival. Each candidate writes its priority at the
-//! start of the description of its place, and goes to the end of the queue when it sees a better
-//! one behind it. The queue is thus sorted before its holder fails, and a wrong priority can never
-//! make two hold.
+//! start of the description of its queue entry, and goes to the end of the queue when it sees a
+//! better one behind it. The queue is thus sorted before its holder fails, and a wrong priority can
+//! never result in two holders.
 
 use std::cmp::Reverse;
 
@@ -19,7 +19,8 @@ pub(crate) struct Preference {
 }
 
 impl Preference {
-    /// Returns the description of a place, such as `[priority 100, preempts] the user's text`.
+    /// Returns the description of a queue entry, such as `[priority 100, preempts] the user's
+    /// text`.
     pub(crate) fn describe(self, info: Option<String>) -> Option<String> {
         if self == Self::default() && info.as_deref().and_then(Self::read).is_none() {
             return info;
@@ -44,7 +45,7 @@ fn priority(place: &Place) -> u16 {
     Preference::of(place).priority
 }
 
-/// Returns a better candidate that waits behind the place of `lease`.
+/// Returns a better candidate that waits behind the queue entry of `lease`.
 pub(crate) fn better_behind(places: &QueueEntries, lease: HexId) -> Option<&Place> {
     let own = places.holders.iter().chain(&places.waiters).find(|place| place.lease == lease)?;
     places.waiters.iter().find(|place| place.token > own.token && priority(place) > priority(own))

@@ -1,4 +1,5 @@
-//! A lock or an election from the outside: its places, and waiting until they are as wanted.
+//! A lock or an election seen from the outside: reads its queue entries, and waits for a given
+//! state.
 
 use std::fmt::{self, Write as _};
 use std::time::Duration;
@@ -13,9 +14,9 @@ use crate::client::{
 };
 use crate::support::terminal::escaped;
 
-/// The bytes of a name that are escaped in the keys of places.
+/// The bytes of a name that are escaped in the keys of queue entries.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'~').remove(b'-');
-/// Pause before a daemon that is away is asked again, and one that has refused.
+/// Pauses before a retry: if the daemon is unavailable, and if it has refused the request.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 
@@ -26,7 +27,7 @@ pub(crate) enum Queue {
     Lock(Bytes),
 }
 
-/// The places of a queue, in their order.
+/// The entries of a queue, in order.
 pub(crate) struct QueueEntries {
     pub(crate) holders: Vec<Place>,
     pub(crate) waiters: Vec<Place>,
@@ -90,13 +91,13 @@ impl Queue {
         })
     }
 
-    /// Returns the keys of the places.
+    /// Returns the keys of the queue entries.
     pub(crate) fn keys(&self) -> Target {
         let kind = if let Self::Election(_) = self { "_elections" } else { "_locks" };
         Target::Prefix(format!("{kind}/{}/", percent_encode(self.name(), ESCAPED)).into())
     }
 
-    /// Waits until `find` finds something among the places.
+    /// Waits until `find` finds something among the queue entries.
     pub(crate) async fn until<T>(
         &self,
         client: &Client,
@@ -145,7 +146,7 @@ pub(crate) fn waiting_line(position: u64, holders: &[Place]) -> String {
     format!("waiting, position {position}{behind}{}", holders.join("; "))
 }
 
-/// Formats a place in a queue on one line.
+/// Formats a queue entry on one line.
 pub(crate) fn entry_line(place: &Place) -> String {
     let node = place.node.as_deref().unwrap_or("?");
     let holder = holder(node, place.pid, place.uid);

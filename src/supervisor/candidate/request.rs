@@ -13,7 +13,7 @@ pub(crate) enum HoldRequest {
 }
 
 impl HoldRequest {
-    /// Returns a place that has not been asked for yet.
+    /// Returns a waiter that has not entered the queue yet.
     pub(crate) fn place(&self, client: &Client, name: &[u8]) -> Acquiring {
         match self {
             Self::Election(options) => Acquiring::for_election(client, name, options),
@@ -29,7 +29,7 @@ impl HoldRequest {
         }
     }
 
-    /// Returns how long to wait for the hold. `None`: without limit.
+    /// Returns how long to wait for the lock or election. `None`: without limit.
     pub(crate) fn wait(&self) -> Option<Duration> {
         match self {
             Self::Election(options) => options.wait,
@@ -37,8 +37,8 @@ impl HoldRequest {
         }
     }
 
-    /// Returns the request for one place of a candidate that has `waited` already. The hold
-    /// outlives this process, for its time to live.
+    /// Returns the request for one queue entry of a candidate that has already `waited`. The lease
+    /// outlives this process by its TTL.
     pub(crate) fn for_work(
         &self,
         preference: Option<Preference>,

@@ -14,7 +14,8 @@ use crate::client::{CandidateState, Client, Code, Error, Record, ServiceId, Serv
 use crate::supervisor::address::{Interface, LinkChanges, interface_with};
 use crate::support::terminal::escaped;
 
-/// One condition. While the daemon cannot tell, nothing changes: then the lease decides.
+/// One condition. While the daemon is unavailable, the result does not change, and the lease
+/// decides.
 #[derive(Clone, Debug)]
 pub(crate) enum Requirement {
     /// This host does not have the address yet, and no member is reached at it. One that a killed
@@ -43,8 +44,8 @@ pub(crate) fn move_key(id: &ServiceId) -> Bytes {
     format!("{MOVE_PREFIX}{}", id.queue_name().unwrap_or_default()).into()
 }
 
-/// Reads a key with an order of an operator. An older daemon shows it only to administrators, and a
-/// key that is too long cannot exist.
+/// Reads a key with an operator's instruction. An older daemon shows it only to administrators, and
+/// a key that is too long cannot exist.
 pub(super) async fn read_order(client: &Client, key: &[u8]) -> Result<Option<Record>, Error> {
     match client.get(key).await {
         Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::TooLarge)) => Ok(None),

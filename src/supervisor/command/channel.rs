@@ -49,7 +49,7 @@ pub(crate) struct GuardReceiver {
     pub(crate) lease: Option<(HexId, PathBuf)>,
     /// When to take over. `None`: only when `quorumctl` ends.
     until: Option<BootInstant>,
-    /// `None` if the command runs under no hold.
+    /// `None` if the command runs without a lock or election.
     pub(crate) hold: Option<HoldNote>,
     /// True if `quorumctl` has sent SIGTERM to the command.
     pub(crate) is_terminating: bool,

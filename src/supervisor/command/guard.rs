@@ -1,4 +1,4 @@
-//! Stops a command and then releases its hold, if the `quorumctl` that runs it ends or hangs.
+//! Stops a command and then releases its lock, if the `quorumctl` that runs it ends or hangs.
 //!
 //! There are two hidden commands. `__guard` is the process between `quorumctl` and the command. It
 //! passes signals on and reaps descendants. `__exec` replaces itself with the command. As long as
@@ -28,7 +28,7 @@ use crate::supervisor::runner::{Runner, Work, reached, revoke};
 use crate::supervisor::timing::{KILL_AGAIN_AFTER, WorkKind};
 use crate::support::terminal::print_note;
 
-/// Runs `__guard`: waits for the order to begin, and runs the command. Returns the exit status of
+/// Runs `__guard`: waits for the request to begin, and runs the command. Returns the exit status of
 /// the command after all its descendants have ended too.
 pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure> {
     set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;

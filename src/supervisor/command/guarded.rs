@@ -27,7 +27,7 @@ pub struct OwnProgram {
 }
 
 impl OwnProgram {
-    /// Returns the program of this process, also when its file has been replaced since.
+    /// Returns the program of this process, even when its file has been replaced since.
     pub fn current() -> Self {
         let path = std::env::current_exe().ok().filter(|path| path.exists());
         Self::new(path.unwrap_or_else(|| "/proc/self/exe".into()), Vec::new())
@@ -48,7 +48,7 @@ impl OwnProgram {
 struct Guard {
     pid: Pid,
     channel: GuardSender,
-    /// False while the guard waits for the order to begin.
+    /// False while the guard waits for the request to begin.
     has_begun: bool,
     /// The exit status of the command, once the guard has ended.
     status: Option<u8>,
@@ -125,7 +125,7 @@ impl GuardedCommand {
         Ok(self.guard.insert(guard))
     }
 
-    /// Tells the guard until when the hold is valid now.
+    /// Sends the current lease deadline to the guard.
     pub(crate) fn inform_guard(&self, hold: &Hold) {
         if let Some(guard) = &self.guard {
             guard.channel.confirm(hold);

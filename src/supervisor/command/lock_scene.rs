@@ -47,7 +47,7 @@ pub(crate) fn quorumctl(prefix: &[&str], socket: &Path) -> std::process::Command
     command
 }
 
-/// The daemon's answer to a keepalive.
+/// The daemon's response to a keepalive.
 #[derive(Clone, Copy)]
 pub(crate) enum Promise {
     /// The time to live and the remaining validity, both in milliseconds.
@@ -59,10 +59,10 @@ pub(crate) enum Promise {
 pub(crate) struct Scene {
     pub(crate) daemon: ScriptedDaemon,
     pub(crate) stream: StreamHandle,
-    /// The answer to the next request for the lock. `None`: the daemon closes the connection.
+    /// The response to the next request for the lock. `None`: the daemon closes the connection.
     next: Arc<Mutex<Option<Reply>>>,
     pub(crate) promise: Arc<Mutex<Promise>>,
-    /// The latest time at which the last promised validity ends.
+    /// The latest possible time of the last lease deadline.
     pub(crate) promised_until: Arc<Mutex<BootInstant>>,
     directory: tempfile::TempDir,
     pub(crate) child: Child,

@@ -97,7 +97,7 @@ async fn command_survives_a_reconnect_with_the_same_token() {
     scene.reconnect(r#"{"state":"at_risk","token":7,"lease":"a1","valid_for_ms":900}"#);
     scene.until(|| scene.text("stderr").contains("at risk")).await;
     assert!(is_running(pid) && !scene.released());
-    // Somebody released the place meanwhile, so the new request gets another token.
+    // Somebody released the queue entry meanwhile, so the new request gets another token.
     scene.reconnect(r#"{"state":"held","token":9,"lease":"a1","valid_for_ms":9000}"#);
     assert_eq!(scene.code().await, i32::from(HOLD_LOST), "not the status of the command");
     assert!(!is_running(pid));
@@ -129,7 +129,7 @@ async fn killed_quorumctl_leaves_no_process() {
     assert!(scene.released());
 }
 
-/// The place may have begun to hold, although `quorumctl` has not heard of it.
+/// The waiter may have become the holder before `quorumctl` has heard of it.
 #[tokio::test]
 async fn the_lease_of_a_waiter_is_revoked_however_it_ends() {
     for signal in [Signal::KILL, Signal::TERM] {

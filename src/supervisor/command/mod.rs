@@ -226,7 +226,7 @@ impl Task for CommandTask<'_> {
                 }
                 format!("status {status}")
             }
-            // Nothing is held, so asking again is safe whether or not the last request succeeded.
+            // Nothing is held, so a retry is safe whether or not the last request succeeded.
             Err(failure) if restarts && failure.is_transient() => failure.message,
             Err(failure) => return Err(failure),
         };

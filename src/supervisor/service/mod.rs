@@ -40,7 +40,7 @@ use crate::support::systemd::{NotifyState, notify};
 /// How long the other hosts go first after the units have failed on this one.
 const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// Runs the service whenever this host leads its election, until a signal asks for the end.
+/// Runs the service whenever this host leads its election, until a signal requests termination.
 pub(crate) async fn run_service(
     client: &Client,
     id: &ServiceId,

@@ -1,4 +1,4 @@
-//! Tells when systemd units may have started or stopped.
+//! Detects when systemd units may have started or stopped.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const RUNNING: &str = "/run/systemd/units";
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// The same if there are no events, as for the end of a start.
 pub(crate) const LOOK_OFTEN: Duration = Duration::from_millis(500);
-/// Shortest time between two changes, because each look costs a process, and many units start at
+/// Shortest time between two changes, because each poll costs a process, and many units start at
 /// once while a host boots.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 

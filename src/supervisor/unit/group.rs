@@ -1,5 +1,5 @@
-//! The units that may run only while this host holds: which they are, when they count as failed,
-//! and in which order they stop.
+//! The units that may run only while this host is the holder: which they are, when they count as
+//! failed, and in which order they stop.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -20,8 +20,8 @@ const STOP_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// How long a mount of a service file may stay busy after all other units have stopped. Then its
 /// users are killed even if the lease is valid, because a forgotten shell must not block a move.
 const BUSY_MOUNT_GRACE: Duration = Duration::from_secs(2);
-/// How often systemd may restart a unit under one hold (`Restart=`), before another host gets it.
-/// The unit may fail only on this host.
+/// How often systemd may restart a unit (`Restart=`) under one lease before another host takes
+/// over, since the unit may be failing only on this host.
 const RESTARTS_MAX: u32 = 3;
 
 /// The units that the command line or the service file names.
@@ -39,7 +39,7 @@ pub(crate) enum Job {
 /// The units of a [`Job`], their followers, and their followers, without the unit of this process.
 pub(crate) struct UnitGroup {
     pub(crate) job: Job,
-    /// The last answer of systemd, for decisions that cannot wait for another one.
+    /// The last response of systemd, for decisions that cannot wait for another one.
     seen: RefCell<Vec<UnitState>>,
     default_stop_timeout: Cell<Option<Duration>>,
 }
@@ -95,7 +95,7 @@ impl UnitGroup {
         own.flatten().fold(Duration::ZERO, Duration::saturating_add)
     }
 
-    /// Returns the present [`UnitGroup::stop_time`], or `None` if systemd does not answer.
+    /// Returns the current [`UnitGroup::stop_time`], or `None` if systemd does not respond.
     pub(crate) async fn read_stop_time(&self) -> Option<Duration> {
         self.learn_default_stop_timeout().await;
         self.read_states().await.map(|_| self.stop_time())
@@ -206,9 +206,9 @@ impl UnitGroup {
         Some(format!("{} ran although this host held nothing, and was stopped", stray.id))
     }
 
-    /// Stops the units, cancels their queued starts, and returns when none of them runs. One order
-    /// to systemd would not do: it would leave the service of a timer running, and would also stop
-    /// the unit of this process, if that is a part of the first one.
+    /// Stops the units, cancels their queued starts, and returns when none of them runs. A single
+    /// request to systemd would not do: it would leave the service of a timer running, and would
+    /// also stop the unit of this process, if that is a part of the first one.
     pub(crate) async fn stop(&self) {
         let mut busy_since = None;
         loop {
@@ -234,8 +234,8 @@ impl UnitGroup {
         }
     }
 
-    /// Returns the present states, with those of the named units first. Returns `None` if systemd
-    /// does not answer.
+    /// Returns the current states, with those of the named units first. Returns `None` if systemd
+    /// does not respond.
     async fn read_states(&self) -> Option<Vec<UnitState>> {
         let mut asked = self.named().to_vec();
         let mut found: Vec<UnitState> = Vec::new();
@@ -302,8 +302,8 @@ fn next_to_stop(units: &[UnitState]) -> Vec<&UnitState> {
 /// Returns true if it has stopped at least one of the units.
 async fn stop_some(units: Vec<&UnitState>) -> bool {
     let (mut early, mut late): (Vec<_>, Vec<_>) = units.iter().partition(|it| it.starts_early());
-    // Another order would cancel that of somebody who restarts a unit right now. But at shutdown,
-    // the queued stop of an early unit waits for the end of this process.
+    // Another stop request would cancel a restart that somebody has just requested. But at
+    // shutdown, the queued stop of an early unit waits for the end of this process.
     let needs_order = |unit: &&UnitState| !unit.is_being_stopped();
     late.retain(needs_order);
     if !early.iter().all(needs_order) && !systemctl::is_shutting_down().await {

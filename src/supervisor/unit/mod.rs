@@ -1,4 +1,4 @@
-//! A systemd unit as the work under a hold, and what `systemctl status` says about it.
+//! A systemd unit as the work under a lock or election, and what `systemctl status` says about it.
 //!
 //! `lock NAME --unit UNIT` and `elect NAME --unit UNIT` start and stop UNIT, and `service` does so
 //! with several units, between adding and removing its virtual IPs. With `--as-unit`,
@@ -57,8 +57,9 @@ pub(super) struct UnitOptions<'a> {
     pub(super) check: Option<Check>,
 }
 
-/// Acquires the lock and runs the unit again and again, until a signal asks for the end. Returns
-/// the exit status. `pause` is how long the other hosts go first after the unit has ended.
+/// Acquires the lock and runs the unit again and again, until a signal requests termination.
+/// Returns the exit status. `pause` is how long this host yields to the others after the unit has
+/// ended.
 pub(crate) async fn run_unit(
     client: &Client,
     candidate: Candidate,
@@ -120,7 +121,7 @@ pub(crate) fn stop_supervisor(pid: Pid) -> io::Result<()> {
 }
 
 /// Stops what an earlier process has left running, and releases its lock. Returns a signal that has
-/// asked for the end meanwhile.
+/// requested termination meanwhile.
 pub(super) async fn stop_leftovers(
     runner: &mut Runner<'_>,
     notes: &RuntimeDir,

@@ -1,4 +1,4 @@
-//! The files by which `quorumctl` tells `unit-stop` and systemd that this host holds.
+//! The files by which `quorumctl` tells `unit-stop` and systemd that this host is the holder.
 //!
 //! The drop-ins of `systemd/quorumd-generator` let a unit start only while [`ENVIRONMENT`] exists
 //! and [`STOPPING`] does not.

@@ -11,7 +11,7 @@ pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubStat
 /// The state of a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UnitState {
-    /// The name of the unit, also if systemd was asked for an alias.
+    /// The name of the unit, even if systemd was asked for an alias.
     pub(crate) id: String,
     /// Why systemd could not load the unit.
     load_error: Option<String>,

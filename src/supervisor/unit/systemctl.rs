@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::state::{PROPERTIES, UnitState, time_span};
 
-/// How long systemctl may take to answer. The question is repeated after that.
+/// How long systemctl may take to respond. After that, the query is repeated.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Starts a unit, and returns true if its start has succeeded. If this future is dropped, a start
@@ -40,7 +40,7 @@ pub(crate) async fn stop(units: &[&UnitState], order: Order) -> bool {
     command.status().await.is_ok_and(|status| status.success())
 }
 
-/// Orders the restart of a unit, and does not wait for it.
+/// Requests the restart of a unit, and does not wait for it.
 pub(crate) async fn queue_restart(unit: &str) {
     answer(&mut systemctl(&["restart", "--no-block", "--", unit])).await;
 }
@@ -50,7 +50,7 @@ pub(crate) async fn reset_failed(units: &[String]) {
     answer(systemctl(&["reset-failed", "--"]).args(units)).await;
 }
 
-/// Returns the states of units. Returns `None` if systemd does not answer.
+/// Returns the states of units. Returns `None` if systemd does not respond.
 pub(crate) async fn show(units: &[String]) -> Option<Vec<UnitState>> {
     let shown = answer(systemctl(&["show", PROPERTIES, "--"]).args(units)).await?;
     Some(UnitState::read(&shown)).filter(|states| states.len() == units.len())

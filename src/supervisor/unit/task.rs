@@ -28,7 +28,7 @@ use crate::supervisor::watchdog::report;
 use crate::support::os::Backoff;
 use crate::support::systemd::{NotifyState, notify};
 
-/// Pause before a daemon that does not answer is asked again.
+/// Pause before a request to an unresponsive daemon is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pauses after failures start over when the units have been healthy for this long.
 const RECOVERED_AFTER: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Tells when files may have changed: configuration, certificates, templates, published files.
+//! Detects when files may have changed: configuration, certificates, templates, published files.
 //!
 //! `daemon/` and `files/` use [`FileWatch`], and read everything again when it wakes them.
 

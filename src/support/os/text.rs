@@ -1,6 +1,6 @@
 //! Text as editors save it: encodings, byte order marks, and characters that nobody sees.
 
-/// The place and the reason at which a file is not UTF-8.
+/// The position at which a file is not valid UTF-8, and the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {why}")]
 pub struct NotText {

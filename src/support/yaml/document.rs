@@ -1,4 +1,4 @@
-//! Reads a whole YAML file and turns the collected mistakes into lines and columns.
+//! Reads a whole YAML file and turns the collected errors into lines and columns.
 
 use std::fs;
 use std::io::Read as _;
@@ -12,14 +12,14 @@ use crate::support::os::decode_text;
 
 /// Longest file in bytes: a thousand members take a tenth of it.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
-/// Most mistakes that are reported at once.
+/// Maximum number of errors that are reported at once.
 const ERRORS_MAX: usize = 100;
 
 /// Reads the file at `path` with `read`. Returns the result and the warnings, in the order of the
 /// file.
 ///
 /// `read` gets the root of the tree, and the absolute directory of the file for relative paths. It
-/// returns `None` only after it has reported a mistake.
+/// returns `None` only after it has reported an error.
 pub fn load<T>(
     path: &Path,
     read: impl FnOnce(&Node, &Path, &mut Report) -> Option<T>,
@@ -75,7 +75,7 @@ pub fn parse<T>(
     }
 }
 
-/// Adds the slips of typing in `text`, which replace the mistakes in their lines.
+/// Adds the typos found in `text`, which replace the errors on their lines.
 fn with_causes(text: &str, mut errors: Vec<(LineColumn, String)>) -> Vec<(LineColumn, String)> {
     for cause in typos::causes(text).take(ERRORS_MAX) {
         let ((line, _), _) = cause;

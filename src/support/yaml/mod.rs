@@ -1,7 +1,7 @@
-//! YAML files whose every mistake is reported with line and column: for `config/` and `files/`.
+//! Reads YAML files and reports every error with its line and column: for `config/` and `files/`.
 //!
 //! [`load`] reads a file into a tree of [`Node`]s and gives the tree to the caller. The caller
-//! reads each [`Section`] key by key. Mistakes and warnings are collected in a [`Report`], so that
+//! reads each [`Section`] key by key. Errors and warnings are collected in a [`Report`], so that
 //! one run shows all of them. [`values`] has the forms that all files share: durations, sizes, file
 //! modes. [`trees`] reads YAML that is data, for `quorumctl import`.
 

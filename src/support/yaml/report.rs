@@ -1,12 +1,12 @@
-//! The mistakes and warnings about a configuration file, each with its place.
+//! The errors and warnings about a configuration file, each with its position.
 //!
-//! `file` and `check` find the mistakes.
+//! `file` and `check` find the errors.
 
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-/// One mistake or warning at one place in the file.
+/// One error or warning at one position in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The name of the file, as the caller gave it.
@@ -15,7 +15,7 @@ pub struct Finding {
     pub line: usize,
     /// The column in characters; the first is 1.
     pub column: usize,
-    /// The mistake, and what is expected instead.
+    /// The error, and what is expected instead.
     pub message: String,
 }
 
@@ -29,7 +29,7 @@ impl fmt::Display for Finding {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The content is invalid. Contains every mistake that was found, in the order of the file.
+    /// The content is invalid. Contains every error that was found, in the order of the file.
     #[error("{}", lines(.0))]
     Invalid(Vec<Finding>),
     /// The file could not be read.

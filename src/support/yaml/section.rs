@@ -1,4 +1,4 @@
-//! Reads the keys of one section of a YAML file, and collects every mistake with its place.
+//! Reads the keys of one section of a YAML file, and collects every error with its position.
 //!
 //! The caller decides which keys a section has.
 
@@ -6,7 +6,7 @@ use super::source::{Node, NodeIndex, Value};
 use super::{typos, values};
 use crate::base::Span;
 
-/// The mistakes and warnings found so far, each with its place.
+/// The errors and warnings found so far, each with its position.
 #[derive(Debug, Default)]
 pub struct Report {
     pub errors: Vec<(NodeIndex, String)>,
@@ -265,7 +265,7 @@ pub fn read_texts<T>(
         Setting::Given(_, value) => Some(value),
         Setting::Absent | Setting::Bad => None,
     });
-    // All items are read, so that one run reports all mistakes.
+    // All items are read, so that one run reports all errors.
     parsed.collect::<Vec<_>>().into_iter().collect()
 }
 

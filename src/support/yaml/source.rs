@@ -1,9 +1,9 @@
 //! Turns YAML text into a tree in which the line and column of each node can be found.
 //!
-//! The YAML library only reports the place of an *error*, not the places of valid values. So the
-//! place of a node is found by reading the text again and failing on purpose at that node. This is
-//! slower than a scanner of our own, but it happens only when a mistake is reported. It also always
-//! agrees with the library about quotes, anchors and indentation.
+//! The YAML library only reports the position of an *error*, not the positions of valid values. So
+//! the position of a node is found by reading the text again and failing on purpose at that node.
+//! This is slower than a scanner of our own, but it happens only when an error is reported. It also
+//! always agrees with the library about quotes, anchors and indentation.
 //!
 //! The library does not report how a number was spelled either, so a second reading asks it for the
 //! text of each number and truth value.
@@ -93,7 +93,7 @@ impl Value {
 /// A line and a column; both start at 1.
 pub type LineColumn = (usize, usize);
 
-/// Returns the tree of `text`. If the text is not valid YAML, returns the place and the reason.
+/// Returns the tree of `text`. If the text is not valid YAML, returns the position and the reason.
 pub fn parse(text: &str) -> Result<Node, (LineColumn, String)> {
     if let Some(line) = too_deep(text) {
         return Err(((line, 1), "not valid YAML: brackets are nested too deeply".to_owned()));

@@ -59,7 +59,7 @@ pub fn trees(text: &str, bytes_max: u64) -> Result<Vec<Tree>, String> {
     Ok(trees)
 }
 
-/// Adds a slip of typing in the line of the error, or in the line before it.
+/// Adds a typo in the line of the error, or in the line before it.
 fn explain(text: &str, error: &serde_yaml::Error) -> String {
     let at = error.location().map_or(0, |location| location.line());
     match typos::causes(text).find(|((line, _), _)| (*line..=line + 1).contains(&at)) {

@@ -81,12 +81,12 @@ pub fn page(findings: &[Finding]) -> String {
     }
 }
 
-/// Asks the daemon about all members. If it does not answer, checks its configuration instead.
-/// Fails if this user is not an administrator.
+/// Queries the daemon about all members. If the daemon does not respond, checks its configuration
+/// instead. Fails if this user is not an administrator.
 pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Failure> {
-    // This request has a short time limit, because a daemon that hangs answers none.
+    // This request has a short time limit, because a hung daemon would never respond.
     let response = match client.status().await {
-        // It is not among the members, which would not answer it either.
+        // The node is not a member, so the members would not respond to it either.
         Ok(status) if status.state == NodeState::Removed => Ok(alone(status)),
         Ok(status) => match client.cluster().await {
             // While it starts, the daemon knows only itself.
@@ -114,7 +114,7 @@ pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Fail
     Ok(Facts { cluster, check, services: services.map(|all| all.services).unwrap_or_default() })
 }
 
-/// Returns the answer of a cluster of which only one member is known.
+/// Returns the response of a cluster of which only one member is known.
 fn alone(status: StatusAnswer) -> ClusterAnswer {
     let node = status.node.clone();
     let member = ClusterMemberView {

@@ -15,7 +15,7 @@ use crate::client::{
 };
 use crate::support::terminal::escaped;
 
-/// Clocks that differ by less than this are not reported. A member has three seconds to answer, so
+/// Clocks that differ by less than this are not reported. A member has three seconds to respond, so
 /// the difference is known exactly enough.
 const CLOCK_DIFFERENCE_MS: i64 = 2_000;
 /// A disk is slow if its last write took at least this time. Disks of servers take a few
@@ -28,9 +28,9 @@ const NAMES_MAX: usize = 5;
 
 /// What `quorumctl doctor` knows about the cluster.
 pub(crate) struct Facts {
-    /// The status of all members, or the reason why the daemon of this host does not answer.
+    /// The status of all members, or the reason why the daemon of this host does not respond.
     pub(crate) cluster: Result<ClusterAnswer, String>,
-    /// The result of `quorumd check`, which runs only while the daemon does not answer.
+    /// The result of `quorumd check`, which runs only while the daemon does not respond.
     pub(crate) check: Option<Check>,
     /// Everything that should run, as far as the daemon of this host knows.
     pub(crate) services: Vec<ServiceView>,
@@ -42,7 +42,7 @@ pub(crate) struct Check {
     pub(crate) command: String,
     /// True if the daemon can start.
     pub(crate) can_start: bool,
-    /// The mistakes that prevent a start, or else the warnings.
+    /// The errors that prevent a start, or else the warnings.
     pub(crate) lines: Vec<String>,
 }
 
@@ -294,8 +294,8 @@ fn is_steady(status: &StatusAnswer) -> bool {
     status.uptime_ms >= JUST_STARTED_MS && status.health.iter().all(|note| note.code != "draining")
 }
 
-/// Reports members that answer this host, but have no connection with each other. The member with
-/// the most broken connections comes first, so that the others need not be reported.
+/// Reports members that respond to this host, but have no connection with each other. The member
+/// with the most broken connections comes first, so that the others need not be reported.
 fn links(facts: &Facts) -> Vec<Finding> {
     let mut members: Vec<_> = answers(facts).filter(|(_, status)| is_steady(status)).collect();
     let answered: BTreeMap<&str, &str> =
@@ -388,7 +388,7 @@ fn slow_disks(facts: &Facts) -> Vec<Finding> {
     slow.map(finding).collect()
 }
 
-/// Returns the members that have answered, with their status.
+/// Returns the members that have responded, with their status.
 fn answers(facts: &Facts) -> impl Iterator<Item = (&ClusterMemberView, &StatusAnswer)> {
     let members = facts.cluster.iter().flat_map(|cluster| &cluster.members);
     members.filter_map(|member| Some((member, member.status.as_ref()?)))
@@ -480,7 +480,7 @@ mod tests {
              persists, the daemon is in a restart loop\n  run (on n3): \
              journalctl -u quorumd -n 50",
         );
-        // A member that does not answer is another finding, which explains its broken connections.
+        // A member that does not respond is another finding, which explains its broken connections.
         let found = after(|members| {
             status(&mut members[0]).links = vec![link("n3")];
             members[2].status = None;

@@ -155,7 +155,7 @@ impl Job<'_> {
         // A restored key has version 1. A key with a later version has outlived every restore.
         let is_kept = client.get(&self.key.name).await?.is_some_and(|record| record.version > 1);
         let change = |runs: &mut Runs| {
-            // An earlier attempt may have written without getting an answer.
+            // An earlier attempt may have written without getting a response.
             if let Some(own) =
                 runs.runs.iter().find(|it| (it.token, it.started) == (token, started))
             {

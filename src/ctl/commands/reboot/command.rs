@@ -28,7 +28,7 @@ use crate::supervisor::signals::Signals;
 use crate::support::os::time_text;
 use crate::support::terminal::{escaped, print_note};
 
-/// Pause before a host asks for a slot again, or checks its health again.
+/// Pause before a host requests a slot again, or checks its health again.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]

@@ -47,7 +47,7 @@ struct FailedMove {
 }
 
 impl Departure {
-    /// Asks for a slot as [`slots::ask`] does, but grants it only when the host may go down now.
+    /// Requests a slot as [`slots::ask`] does, but grants it only when the host may go down now.
     pub(super) async fn ask(
         &mut self,
         client: &Client,

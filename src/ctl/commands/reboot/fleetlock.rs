@@ -1,5 +1,5 @@
-//! Serves [FleetLock](https://coreos.github.io/zincati/development/fleetlock/protocol), by which
-//! an updater asks for a reboot slot and gives it back.
+//! Serves [FleetLock](https://coreos.github.io/zincati/development/fleetlock/protocol), with which
+//! an update agent acquires and releases a reboot slot.
 //!
 //! The protocol has no authentication, and every user can connect to a loopback port. The kernel
 //! tells whose connection it is, and the access rules decide whether this user may write the key.
@@ -167,7 +167,7 @@ impl Server {
     }
 }
 
-/// Reads who asks. The type of the body does not matter, because `curl -d` calls it a form.
+/// Identifies the caller. The type of the body does not matter, because `curl -d` calls it a form.
 async fn updater(request: Request<Incoming>) -> Result<Updater, Refusal> {
     let invalid = |text: String| Refusal(StatusCode::BAD_REQUEST, "invalid_request", text);
     if request.headers().get("fleet-lock-protocol").is_none_or(|value| value != "true") {

@@ -2,14 +2,15 @@
 
 use crate::client::messages::{Reboot, Reboots};
 
-/// A waiting host is listed for this long after it has asked. Updaters ask every few minutes.
+/// A waiting host stays listed for this long after its request. Update agents retry every few
+/// minutes.
 const LISTED_FOR_MS: u64 = 15 * 60_000;
-/// The entry of a waiting host is written again at this age, and not each time it asks.
+/// The entry of a waiting host is rewritten at this age, rather than on every request.
 const RENEWED_AFTER_MS: u64 = LISTED_FOR_MS / 3;
 /// Further hosts wait without being listed, so that the key stays small.
 const LISTED_MAX: usize = 200;
 
-/// A voter, as the asking host sees it.
+/// A voter, as the requesting host sees it.
 pub(super) struct Voter {
     pub(super) name: String,
     pub(super) is_connected: bool,

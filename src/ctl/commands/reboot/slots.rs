@@ -17,7 +17,8 @@ pub(super) fn key(client: &Client) -> JsonKey<'_> {
     JsonKey { client, name: Reboots::KEY.into() }
 }
 
-/// Asks once for a slot for this host, whose id is the name of its node unless one is given.
+/// Sends one request for a slot for this host, whose id is the name of its node unless one is
+/// given.
 pub(super) async fn ask(
     client: &Client,
     id: Option<&str>,

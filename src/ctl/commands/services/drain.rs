@@ -153,7 +153,7 @@ async fn obstacle(
     Ok(None)
 }
 
-/// Says which job runs on a host. Asks for the locks, because a job reports its start later.
+/// Returns the job that runs on a host. Reads the locks, because a job reports its start later.
 pub(crate) async fn running_job(client: &Client, host: &str) -> Result<Option<String>, Error> {
     let mut locks = client.locks().await?.locks;
     locks.retain(|lock| lock.holders.iter().any(|place| place.node.as_deref() == Some(host)));

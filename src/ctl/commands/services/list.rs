@@ -1,4 +1,4 @@
-//! `quorumctl services`: shows everything that should run, and forgets what is gone for good.
+//! `quorumctl services`: shows everything that should run, and removes retired entries.
 
 use std::time::Duration;
 

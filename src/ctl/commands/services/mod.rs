@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::client::{Client, ReadOptions, ServiceView, ServicesAnswer};
 use crate::supervisor::exit::{Failure, NOT_FOUND, USAGE};
 
-/// Pause between two looks at the list while a command waits for a change.
+/// Pause between two polls of the list while a command waits for a change.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Returns the current list of the cluster.

@@ -46,7 +46,7 @@ pub(crate) struct Watch {
     exec_options: ExecOptions,
 }
 
-/// States if a watch begins with the present keys.
+/// Whether a watch begins with the current keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Initial {
     /// Show the current keys first
