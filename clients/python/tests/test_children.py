@@ -1,5 +1,4 @@
-"""A command under a lock ends before the lock is released. `test_readme.py` adds kills and pauses.
-"""
+"""A command under a lock ends before the lock does. `test_readme.py` adds kills and pauses."""
 
 import asyncio
 import os

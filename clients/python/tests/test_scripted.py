@@ -1,5 +1,4 @@
-"""What a real daemon does not do on demand, and what the client refuses without sending a request.
-"""
+"""What a real daemon does not do on demand, and what the client refuses by itself."""
 
 import contextlib
 import json

@@ -132,8 +132,7 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         self._drop_lease()
 
     async def _enter(self) -> Self:
-        """Enters the queue. Once the lease is granted, the wait survives an outage of the daemon.
-        """
+        """Enters the queue. Once the lease is granted, the wait survives a daemon outage."""
         unless_returned(self._abandon)
         try:
             lease = await self._grant(min(self._daemon.retry_for, max(0, self._wait_until - now())))

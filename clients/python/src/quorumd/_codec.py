@@ -91,7 +91,9 @@ def decode(kind: type[T], document: Json) -> T:
     try:
         return cast(T, _reader(cast(Any, kind))(document))
     except (TypeError, ValueError, LookupError) as error:
-        raise Unexpected(f"the daemon's response is not a valid {kind.__name__}: {error}") from error
+        raise Unexpected(
+            f"the daemon's response is not a valid {kind.__name__}: {error}"
+        ) from error
 
 
 @functools.cache

@@ -90,8 +90,7 @@ def _lost(state: HoldState, loss: Loss) -> HoldState:
 
 
 class Follower:
-    """Confirms the lease and reads the queue entry's messages, until the lock is lost or released.
-    """
+    """Confirms the lease and reads the queue entry's messages while the lock is held."""
 
     def __init__(
         self, standing: Standing, token: int, call: Call | None, lines: Lines | None

@@ -87,8 +87,7 @@ class BaseHold:
         start_for_program(f"quorumd on_lost {self.token}", wait)
 
     def note(self) -> HoldNote:
-        """Returns what another process needs to take over a lock acquired with `outlives_process`.
-        """
+        """Returns what another process needs to take over a lock with `outlives_process`."""
         return HoldNote(
             name=self.name,
             token=self.token,

@@ -127,8 +127,7 @@ _connections: set[weakref.ref[Connection]] = set()
 
 
 def _close_inherited() -> None:
-    """Keeps a child from reading its parent's responses, and from prolonging its parent's streams.
-    """
+    """Keeps a child from reading its parent's responses or prolonging its parent's streams."""
     for reference in list(_connections):
         if connection := reference():
             connection.close()

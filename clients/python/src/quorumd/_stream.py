@@ -119,7 +119,9 @@ class BarrierWait(AsyncStream[BarrierState]):
                     self._last = waiting
                     return waiting
                 case "lost":
-                    raise Broken(f"the queue entry at the barrier was lost: {message.get('reason')}")
+                    raise Broken(
+                        f"the queue entry at the barrier was lost: {message.get('reason')}"
+                    )
         return None
 
 

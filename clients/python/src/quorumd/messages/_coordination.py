@@ -6,8 +6,7 @@ from typing import Literal
 
 @dataclass(frozen=True, kw_only=True)
 class Loss:
-    """Why a lock was lost: it was not confirmed in time, the daemon ended it, or it was released.
-    """
+    """Why a lock ended: it was not confirmed in time, the daemon ended it, or it was released."""
 
     kind: Literal["expired", "reported", "released"]
     reason: str
