@@ -80,7 +80,7 @@ number!(
     Revision, "{}"
 );
 number!(
-    /// A fencing token: the revision at which a place in a lock's or election's queue was created.
+    /// A fencing token: the revision at which a queue entry of a lock or election was created.
     /// Every later holder of the same name has a higher token.
     Token, "{}"
 );
@@ -90,7 +90,7 @@ number!(
     LeaseId, "{:x}"
 );
 number!(
-    /// Identifies the history that revisions belong to. The founding of a cluster, its recovery
+    /// Identifies the history that revisions belong to. The bootstrap of a cluster, its recovery
     /// from one node and the restore of a backup each begin a new one (`state/epoch.rs`).
     Epoch, "{}"
 );

@@ -74,14 +74,14 @@ mutations! {
     ConditionIgnored,
     /// A daemon that ends a holder's stream also ends its lease, before the reported time.
     DaemonEndsReportedLease,
-    /// A lease's place stays in its queue when the lease ends, and can still acquire the lock
+    /// A lease's queue entry remains when the lease ends, and can still acquire the lock
     /// (etcd#11456).
     DeadWaiterStays,
     /// A restarted node does not load the list of requests that were already applied.
     DedupeForgottenAtRestart,
     /// The last request below a node's floor is treated as one that was never applied.
     DedupeOffByOne,
-    /// A waiter's disconnect releases its lock, although it has asked again through another node.
+    /// A waiter's disconnect releases its lock, although it has retried through another node.
     DisconnectReleasesLock,
     /// A request that is in the log twice is executed twice (Jepsen on Redis-Raft, 2020).
     DuplicateApplied,
@@ -90,7 +90,7 @@ mutations! {
     /// An expiry that a deposed leader decided by its clock revokes leases under the next leader
     /// (etcd#15247).
     ExpiryIgnoresTerm,
-    /// A blank node asks only the first voter for the cluster, once it has seen all others.
+    /// A blank node queries only the first voter for the cluster, once it has seen all others.
     FoundersAskOnlyFirst,
     /// Every new cluster begins with the same epoch and the same lease ids.
     FoundingRepeatsNumbers,
@@ -103,7 +103,8 @@ mutations! {
     HeartbeatCommitsUnmatched,
     /// Heartbeats, votes and keepalives wait behind appends and forwarded commands on a slow link.
     HeartbeatsWaitForAppends,
-    /// The times of a hold are those of the log's clock, which lags after a night without a leader.
+    /// The times in a holder record are those of the log's clock, which lags after a night without
+    /// a leader.
     HoldTimedByLogClock,
     /// A retry with the same idempotency key is executed again.
     IdempotencyKeyIgnored,
@@ -148,8 +149,8 @@ mutations! {
     PreVoteTakesVote,
     /// A progress message names a revision whose events the watcher has not received yet.
     ProgressTooEarly,
-    /// The time for which a holder may rely on its lease counts from the arrival of the answer, and
-    /// not from the sending of the request.
+    /// The time for which a holder may rely on its lease counts from the arrival of the response,
+    /// and not from the sending of the request.
     PromiseFromAnswer,
     /// A watcher is too slow when the history has moved past it, even if none of its keys changed.
     QuietWatcherLags,
@@ -157,7 +158,7 @@ mutations! {
     ReadBeforeApplied,
     /// A new leader serves reads before an entry of its own term is committed (etcd#7331).
     ReadBeforeOwnCommit,
-    /// Answers to an earlier round of heartbeats confirm the current round of reads (etcd#20418).
+    /// Responses to an earlier round of heartbeats confirm the current round of reads (etcd#20418).
     ReadByOlderRound,
     /// A leader serves reads without checking with a quorum that it still leads (Jepsen on etcd
     /// 0.4.1, 2014).
@@ -184,8 +185,8 @@ mutations! {
     SaveAheadOfLog,
     /// A save omits one of the changed rows (etcd#13766).
     SaveLosesRow,
-    /// A shared place acquires the lock together with other shared places, although an exclusive
-    /// place is before it in the queue.
+    /// A shared queue entry acquires the lock together with other shared queue entries, although an
+    /// exclusive one is ahead of it.
     SharedOvertakes,
     /// A lock has one more holder than it has slots.
     SlotsOffByOne,
@@ -218,7 +219,7 @@ mutations! {
     /// A transaction always runs its first list of operations, whatever the result of its
     /// comparisons.
     TxnCompareIgnored,
-    /// A caller gets the answer "not applied" when the outcome of its request is unknown.
+    /// A caller gets the response "not applied" when the outcome of its request is unknown.
     UnknownReportedAsRefused,
     /// A vote is sent before it is on disk (hashicorp/raft#661).
     VoteBeforeSync,

@@ -86,7 +86,8 @@ impl Span {
         self.0
     }
 
-    /// Returns the span in milliseconds, rounded down, so that a promised time never gets longer.
+    /// Returns the span in milliseconds, rounded down, so that rounding never extends a lease
+    /// deadline.
     pub const fn as_millis(self) -> u64 {
         self.0 / 1_000
     }

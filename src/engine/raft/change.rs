@@ -189,7 +189,7 @@ impl Raft {
     }
 
     /// Stops sending to removed nodes that have received the entry that removes them, or that have
-    /// not answered for too long. A node that holds this entry knows that it is committed, because
+    /// not responded for too long. A node that holds this entry knows that it is committed, because
     /// it is not sent before ([`send_limit`]).
     pub(super) fn forget_removed(&mut self) {
         let timeout = self.options.member_timeout().as_micros();
@@ -238,8 +238,9 @@ impl Raft {
         for (node, peer_progress) in progress.into_iter().filter(|(node, _)| *node != self.node) {
             leader.progress.entry(node).or_insert(peer_progress);
         }
-        // Every voter of the new configuration gets a full election timeout to answer. Otherwise, a
-        // change that adds silent voters would depose the leader before it has even contacted them.
+        // Every voter of the new configuration gets a full election timeout to respond. Otherwise,
+        // a change that adds silent voters would depose the leader before it has even contacted
+        // them.
         for voter in next.voters() {
             if let Some(peer_progress) = leader.progress.get_mut(voter) {
                 peer_progress.last_contact(now);

@@ -84,7 +84,7 @@ impl Raft {
         }
     }
 
-    /// Answers a request for a pre-vote or a vote.
+    /// Responds to a request for a pre-vote or a vote.
     pub(super) fn vote_request(
         &mut self,
         from: NodeId,
@@ -145,7 +145,7 @@ impl Raft {
         }
     }
 
-    /// Counts an answer to this node's own campaign: a refusal, or a vote with its `leaderless`.
+    /// Counts a response to this node's own campaign: a refusal, or a vote with its `leaderless`.
     pub(super) fn vote_response(
         &mut self,
         from: NodeId,
@@ -175,7 +175,8 @@ impl Raft {
         if !self.configurations.current().is_voter(from) {
             return;
         }
-        // The first answer of a voter counts. A later one, which may be older, does not change it.
+        // The first response of a voter counts. A later one, which may be older, does not change
+        // it.
         campaigner.votes.entry(from).or_insert(granted);
         mutant!(LeasesIgnoreVoters, let vote = None);
         if let Some(leaderless) = vote
@@ -195,7 +196,7 @@ impl Raft {
         }
     }
 
-    /// Returns true if this node leads and a quorum answered within the last election timeout
+    /// Returns true if this node leads and a quorum responded within the last election timeout
     /// (check-quorum, dissertation, 6.2).
     pub(super) fn has_quorum_contact(&self) -> bool {
         let State::Leader(leader) = &self.state else { return false };
@@ -274,7 +275,7 @@ impl Raft {
 
     /// Shortens the wait of a candidate that has just refused a rival of its own term. If both were
     /// left without a majority, both would otherwise wait for their election timeouts. Only one of
-    /// the two campaigns again, so that they cannot tie again. It waits longer than an answer has
+    /// the two campaigns again, so that they cannot tie again. It waits longer than a response has
     /// taken so far, so that a third voter can still decide.
     fn end_tie(&mut self, rival: (Term, Index, NodeId)) {
         let own_position = (self.log.last_term(), self.log.last_index(), self.node);
@@ -287,8 +288,9 @@ impl Raft {
     }
 
     /// Returns true if a leader is alive, as far as this node knows. A follower knows it for an
-    /// election timeout after each message of its leader, and a leader as long as a quorum answers.
-    /// A voter that lost the connection to its leader ([`Raft::leader_lost`]) has no leader.
+    /// election timeout after each message of its leader, and a leader as long as a quorum
+    /// responds. A voter that lost the connection to its leader ([`Raft::leader_lost`]) has no
+    /// leader.
     fn has_live_leader(&self) -> bool {
         match &self.state {
             State::Follower(follower) => follower.last_contact.is_some_and(|last_contact| {
@@ -301,7 +303,7 @@ impl Raft {
 
     /// Returns true if this node may vote for `from` in `term` (paper, 5.2 and 5.4.1). A repeated
     /// request of the candidate that already has the vote is granted again, because the first
-    /// answer may have been lost.
+    /// response may have been lost.
     fn may_grant_vote(&self, from: NodeId, term: Term, last_index: Index, last_term: Term) -> bool {
         let free = term > self.term
             || term == self.term

@@ -172,7 +172,7 @@ impl Raft {
     /// Acknowledges `matched` once everything that was decided so far is durable.
     pub(super) fn acknowledge_after_persist(&mut self, from: NodeId, matched: Index) {
         let body = Body::AppendAccepted { matched };
-        // Several appends before one write need only one answer, with the highest index.
+        // Several appends before one write need only one response, with the highest index.
         let term = self.term;
         if let Some(last) = self.out.messages_after_persist.last_mut()
             && last.to == from
@@ -185,7 +185,7 @@ impl Raft {
         self.send_after_persist(from, body);
     }
 
-    /// Rejects an append. The answer contains the last position at which the logs may agree, so
+    /// Rejects an append. The response contains the last position at which the logs may agree, so
     /// that the leader skips whole terms.
     fn reject_append(&mut self, from: NodeId, prev_index: Index, prev_term: Term) {
         let last_index = self.log.last_index();

@@ -57,7 +57,7 @@ pub enum Body {
     /// Follower to leader: the entry at `prev_index` is missing or has another term.
     AppendRejected(AppendRejection),
     /// Leader to follower: the log is committed up to `index`, and there is no entry to send. The
-    /// follower does not answer. If the notice is lost, the next heartbeat repeats the commit
+    /// follower does not respond. If the notice is lost, the next heartbeat repeats the commit
     /// index.
     CommitNotice {
         /// The leader's commit index, but no higher than the last entry that it has sent.
@@ -66,7 +66,7 @@ pub enum Body {
         /// both logs are equal up to there.
         entry_term: Term,
     },
-    /// Leader to all members: it still leads. The answers show that a quorum still follows the
+    /// Leader to all members: it still leads. The responses show that a quorum still follows the
     /// leader, which confirms reads and satisfies check-quorum.
     Heartbeat {
         /// The commit index, but no higher than the index up to which the follower is known to
@@ -80,9 +80,9 @@ pub enum Body {
         all_matched: Index,
     },
     /// Follower to leader: it follows the leader in this term. With round zero it is also the
-    /// answer to a leader of an older term, which then learns the newer term and steps down.
+    /// response to a leader of an older term, which then learns the newer term and steps down.
     HeartbeatResponse {
-        /// The round of the heartbeat that is answered.
+        /// The round of the heartbeat that this message responds to.
         round: u64,
         /// The follower's last index, whether or not this entry is durable or equal to the
         /// leader's. It is a hint and never counts as an acknowledgement. If the leader has sent
@@ -113,10 +113,10 @@ pub enum Body {
         /// The term of the candidate's last entry.
         last_term: Term,
     },
-    /// Voter to candidate: the answer to a vote request. A granted vote, unlike a granted pre-vote,
-    /// is sent only after term and vote are on disk.
+    /// Voter to candidate: the response to a vote request. A granted vote, unlike a granted
+    /// pre-vote, is sent only after term and vote are on disk.
     VoteResponse {
-        /// The kind of the campaign that is answered.
+        /// The kind of the campaign that this message responds to.
         campaign: Campaign,
         /// True if the vote or pre-vote is granted.
         granted: bool,

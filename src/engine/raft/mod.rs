@@ -24,7 +24,7 @@
 //! new commit index with the next entries, or alone if there are none. All members apply committed
 //! entries in the order of the log.
 //!
-//! A linearizable read is served at the leader's commit index, once a quorum has answered a
+//! A linearizable read is served at the leader's commit index, once a quorum has responded to a
 //! heartbeat that was sent after the read was requested, and once that index is applied.
 //!
 //! The configuration, which lists the members, is part of the log: the newest one in the log is in
@@ -77,8 +77,8 @@
 //!
 //! - At most one node leads a term.
 //! - A node's term never decreases, and its vote in a term never changes, over restarts too.
-//! - A vote, a vote request and an acknowledgement are sent only after the state that they promise
-//!   is durable.
+//! - A vote, a vote request and an acknowledgement are sent only after the state that they vouch
+//!   for is durable.
 //! - A leader never removes or replaces an entry of its own log.
 //! - Two logs that hold an entry of the same index and term are equal up to it.
 //! - A committed entry is in the log of every later leader and is never replaced anywhere.
@@ -93,7 +93,7 @@
 //!   removes its own vote only after that configuration is committed.
 //! - Start of the log <= applied <= handed out to be applied <= commit <= last index. The commit
 //!   index and the applied index never decrease.
-//! - A leader ignores answers to messages of earlier terms. An answer to one round of heartbeats
+//! - A leader ignores responses to messages of earlier terms. A response to one round of heartbeats
 //!   confirms only the reads of that round.
 
 mod change;

@@ -13,7 +13,7 @@ use crate::base::{Index, Instant, Span};
 const CATCH_UP_PATIENCE: Span = Span::from_secs(60);
 
 /// Returns the time that the slowest supported link, of 1 Mbit/s, needs for an append. Until then a
-/// missing answer does not mean a loss, and repeating the append would only jam the link.
+/// missing response does not mean a loss, and repeating the append would only jam the link.
 pub(crate) fn transfer_time(bytes: usize) -> Span {
     Span::from_millis(125).times(bytes as u64 / (16 * 1024))
 }
@@ -40,7 +40,7 @@ pub(super) struct PeerProgress {
     /// notices that were sent.
     sent_commit: Index,
     /// The time of the last message from the member in this term. It starts with the start of the
-    /// term, so that the member has time to answer.
+    /// term, so that the member has time to respond.
     last_contact: Instant,
     /// Set from the end of a snapshot until the member has all committed entries: the time of its
     /// last progress.
@@ -70,7 +70,7 @@ enum PeerProgressState {
     },
 }
 
-/// What a member should have answered by now.
+/// What a member should have acknowledged by now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overdue {
     /// The appends in flight. They may only be late, because heartbeats overtake them.
@@ -120,7 +120,7 @@ impl PeerProgress {
         self.last_contact = self.last_contact.max(now);
     }
 
-    /// Returns true if nothing more may be sent until an answer arrives.
+    /// Returns true if nothing more may be sent until a response arrives.
     pub(super) fn is_paused(&self, options: &Options) -> bool {
         match &self.state {
             PeerProgressState::Probe { sent } => sent.is_some(),
@@ -132,8 +132,8 @@ impl PeerProgress {
         }
     }
 
-    /// Returns true if something that was sent is not answered yet, or if no appends may be sent at
-    /// all.
+    /// Returns true if something that was sent has not been acknowledged yet, or if no appends may
+    /// be sent at all.
     pub(super) fn awaits_response(&self) -> bool {
         match &self.state {
             PeerProgressState::Probe { sent } => sent.is_some(),
@@ -143,8 +143,8 @@ impl PeerProgress {
     }
 
     /// Returns true if there is something to send, when entries up to `last` may be sent: entries,
-    /// or a newer commit index. A follower answers its own clients when it applies an entry, so a
-    /// newer commit index is worth a message of its own.
+    /// or a newer commit index. A follower responds to its own clients when it applies an entry, so
+    /// a newer commit index is worth a message of its own.
     pub(super) fn needs_append(&self, last: Index, commit: Index) -> bool {
         self.is_probing()
             || self.next <= last
@@ -188,7 +188,7 @@ impl PeerProgress {
         match &mut self.state {
             // The member still lacks entries that the log no longer holds.
             PeerProgressState::Snapshot { .. } if index < start => {}
-            // A late answer from before the snapshot, which would cause another one.
+            // A late response from before the snapshot, which would cause another one.
             PeerProgressState::Probe { .. } if index < start && self.catching_up.is_some() => {}
             // Entries of a probe after `index` were not accepted, so they are sent again. After a
             // snapshot, `index` may be lower than expected: the member may have installed an older
@@ -231,8 +231,8 @@ impl PeerProgress {
         true
     }
 
-    /// Processes an answer to a heartbeat. `last_index` is the member's last entry, equal to the
-    /// leader's or not. Returns what has been without an answer for too long.
+    /// Processes a response to a heartbeat. `last_index` is the member's last entry, equal to the
+    /// leader's or not. Returns what has been without a response for too long.
     pub(super) fn heartbeat_answered(
         &mut self,
         last_index: Index,
@@ -278,7 +278,7 @@ impl PeerProgress {
     }
 
     /// Forgets the appends in flight to a member that was silent for an election timeout, so that
-    /// they do not fill its window. The member is probed again once it answers a heartbeat.
+    /// they do not fill its window. The member is probed again once it responds to a heartbeat.
     pub(super) fn stop_replicating(&mut self, now: Instant) {
         if let PeerProgressState::Replicate { inflight, window_advanced_at, .. } = &self.state
             && now >= *window_advanced_at + longest_transfer(inflight)
@@ -312,8 +312,8 @@ impl PeerProgress {
     }
 
     /// Returns the indexes after which the member may need the log, from the start of its snapshot
-    /// until it has caught up. If the log were let go earlier, a member whose snapshot takes longer
-    /// than the log lasts would get one snapshot after another.
+    /// until it has caught up. If the log were released earlier, a member whose snapshot takes
+    /// longer than the log lasts would get one snapshot after another.
     pub(super) fn needs_log_after(&self, now: Instant) -> impl Iterator<Item = Index> {
         let catches_up = self.catching_up.is_some_and(|at| now.since(at) < CATCH_UP_PATIENCE);
         mutant!(CatchUpLosesLog, let catches_up = false);
@@ -396,7 +396,7 @@ mod tests {
     use crate::base::{Index, Instant, Span};
     use crate::engine::raft::Options;
 
-    /// Heartbeats overtake the appends, and are answered long before these arrive.
+    /// Heartbeats overtake the appends, and are acknowledged long before these arrive.
     #[test]
     fn appends_on_a_slow_link_are_not_taken_for_lost() {
         let (options, at) =

@@ -44,8 +44,8 @@ pub(super) fn is_quorum(membership: &Membership, counts: impl Fn(NodeId) -> bool
     tally(membership, |node| counts(node).then_some(true)) == Tally::Won
 }
 
-/// Returns the result of a vote so far. `vote` returns the answer of a voter, or `None` if there is
-/// none yet.
+/// Returns the result of a vote so far. `vote` returns the response of a voter, or `None` if there
+/// is none yet.
 pub(super) fn tally(membership: &Membership, vote: impl Fn(NodeId) -> Option<bool>) -> Tally {
     let incoming = tally_in(membership.voters(), &vote);
     mutant!(JointHalfElects, return incoming);

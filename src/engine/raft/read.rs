@@ -28,7 +28,7 @@ pub enum ReadError {
 /// The reads that wait on a leader for a confirmation of its leadership.
 ///
 /// Rounds are numbered from 1 within a term and never reused, and at most one is in progress. A
-/// read joins only a round that starts after it was requested. An answer to an earlier heartbeat
+/// read joins only a round that starts after it was requested. A response to an earlier heartbeat
 /// does not prove that the leader still led at the time of the read (etcd#20418).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Rounds {
@@ -116,7 +116,7 @@ impl Raft {
         }
     }
 
-    /// Processes the leader's answer to a read request of this node.
+    /// Processes the leader's response to a read request of this node.
     pub(super) fn read_response(&mut self, context: ReadContext, index: Index) {
         let State::Follower(follower) = &mut self.state else { return };
         if follower.reads.remove(&context).is_some() {
@@ -124,8 +124,9 @@ impl Raft {
         }
     }
 
-    /// Repeats the read requests that the leader has not answered for a heartbeat interval, because
-    /// a request or an answer may have been lost. Called when a heartbeat arrives from `leader`.
+    /// Repeats the read requests that the leader has not responded to for a heartbeat interval,
+    /// because a request or a response may have been lost. Called when a heartbeat arrives from
+    /// `leader`.
     pub(super) fn repeat_reads(&mut self, leader: NodeId) {
         let (now, interval) = (self.now, self.options.heartbeat_interval);
         let State::Follower(follower) = &mut self.state else { return };
@@ -169,8 +170,8 @@ impl Raft {
         self.send_heartbeats(&voters, number);
     }
 
-    /// Processes the answer of `from` to a heartbeat of round `number`. Only answers to the round
-    /// in progress count.
+    /// Processes the response of `from` to a heartbeat of round `number`. Only responses to the
+    /// round in progress count.
     pub(super) fn record_round_response(&mut self, from: NodeId, number: u64) {
         let State::Leader(leader) = &mut self.state else { return };
         let Some(round) = &mut leader.rounds.current else { return };
@@ -182,7 +183,7 @@ impl Raft {
         self.finish_round();
     }
 
-    /// Aborts all reads that wait for an answer, because the role or the leader changes.
+    /// Aborts all reads that wait for a response, because the role or the leader changes.
     pub(super) fn abort_reads(&mut self) {
         let node = self.node;
         let aborted: Vec<ReadContext> = match &mut self.state {
@@ -198,7 +199,7 @@ impl Raft {
         self.out.reads_aborted.extend(aborted);
     }
 
-    /// Answers the reads of the current round if a quorum has confirmed it. Returns true if so.
+    /// Completes the reads of the current round if a quorum has confirmed it. Returns true if so.
     fn finish_round(&mut self) -> bool {
         let node = self.node;
         let State::Leader(leader) = &mut self.state else { return false };

@@ -50,7 +50,7 @@ pub struct ReadState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ready {
     /// Identifies this write. Call `persisted(token)` when it and all earlier ones are durable,
-    /// also when this `Ready` has nothing to write but has `messages_after_persist`.
+    /// even when this `Ready` has nothing to write but has `messages_after_persist`.
     pub token: PersistToken,
     /// If present, write this durably, together with `entries`.
     pub hard_state: Option<HardState>,
@@ -62,7 +62,7 @@ pub struct Ready {
     /// of the first one on.
     pub entries: Vec<Entry>,
     /// Send now, before or during the write: a leader's appends and heartbeats, requests for
-    /// pre-votes, rejections. None of them promises anything about this node's disk.
+    /// pre-votes, rejections. None of them guarantees anything about this node's disk.
     pub messages: Vec<Message>,
     /// Send after the write is durable: acknowledgements, granted votes, requests for votes.
     pub messages_after_persist: Vec<Message>,
@@ -70,8 +70,8 @@ pub struct Ready {
     pub committed: Vec<Entry>,
     /// Serve these once their index is applied.
     pub reads: Vec<ReadState>,
-    /// Reads that will not be answered, because the role or the leader changed, or there is no
-    /// leader. The caller may request them again.
+    /// Reads that will not complete, because the role or the leader changed, or there is no leader.
+    /// The caller may request them again.
     pub reads_aborted: Vec<ReadContext>,
     /// Members that lack entries which the log no longer holds, and need a snapshot. Each is listed
     /// once until `Raft::snapshot_ended` is called for it.

@@ -30,7 +30,7 @@ pub(super) struct Follower {
     /// When a voter campaigns, or a learner forgets its leader, unless the leader sends a message
     /// before.
     pub(super) deadline: Instant,
-    /// Reads for which the leader's answer is missing, each with the time of the latest request.
+    /// Reads for which the leader's response is missing, each with the time of the latest request.
     pub(super) reads: BTreeMap<ReadContext, Instant>,
     /// True if this node has voted for another one and waits for the end of that election.
     pub(super) has_voted: bool,
@@ -56,12 +56,12 @@ impl Follower {
     }
 }
 
-/// A node that collects the answers to a pre-vote or a vote.
+/// A node that collects the responses to a pre-vote or a vote.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Campaigner {
-    /// The answer of each voter: true if granted. A repeated message counts once.
+    /// The response of each voter: true if granted. A repeated message counts once.
     pub(super) votes: BTreeMap<NodeId, bool>,
-    /// The time at which the node began to ask.
+    /// The time at which the node began to request votes.
     pub(super) began: Instant,
     /// When the node campaigns again.
     pub(super) deadline: Instant,

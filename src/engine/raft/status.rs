@@ -26,7 +26,7 @@ pub enum Role {
 pub enum ProgressState {
     /// Looks for the last common entry, one append at a time.
     Probe,
-    /// Sends appends without waiting for the answers.
+    /// Sends appends without waiting for the responses.
     Replicate,
     /// Waits until the member has a snapshot, because the log no longer holds the entries that it
     /// lacks.
@@ -42,7 +42,7 @@ pub struct Progress {
     pub matched: Index,
     /// The next entry to send.
     pub next: Index,
-    /// True if the member answered within the last election timeout.
+    /// True if the member responded within the last election timeout.
     pub recent_active: bool,
     /// True if the member needs entries that the leader's log no longer holds. It then gets only
     /// heartbeats until it has a snapshot.

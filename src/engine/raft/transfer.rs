@@ -34,7 +34,7 @@ pub enum TransferError {
         /// The node that was to lead.
         to: NodeId,
     },
-    /// The node has not answered for an election timeout.
+    /// The node has not responded for an election timeout.
     #[error("{to} has not responded for an election timeout")]
     Silent {
         /// The node that was to lead.
@@ -86,7 +86,7 @@ impl Raft {
         leader.transfer.map(|transfer| transfer.to)
     }
 
-    /// Returns the voter that should lead next: of the other voters that answered within an
+    /// Returns the voter that should lead next: of the other voters that responded within an
     /// election timeout, the one that holds most of the log. If several hold the same, returns the
     /// one with the lowest id. Considers only voters for which `is_fit` returns true, and in a
     /// joint configuration only those that keep their vote.
@@ -120,7 +120,7 @@ impl Raft {
     }
 
     /// Sends `from` the request to campaign, if `from` is the target of the transfer and holds the
-    /// whole log. The request is repeated after each answer to a heartbeat, because it may have
+    /// whole log. The request is repeated after each response to a heartbeat, because it may have
     /// been lost.
     pub(super) fn request_campaign(&mut self, from: NodeId) {
         let State::Leader(leader) = &self.state else { return };

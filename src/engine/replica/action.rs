@@ -1,4 +1,4 @@
-//! The actions that a replica asks its owner to carry out: a closed list.
+//! The closed list of actions that a replica has its owner carry out.
 
 use std::sync::Arc;
 
@@ -12,18 +12,18 @@ use crate::engine::wire::{MembersReply, PeerMessage};
 /// Something that the owner must do. The owner carries out all actions of a poll, in their order.
 #[derive(Debug)]
 pub enum Action {
-    /// Answer the caller that waits for this ticket. `Outcome::Done` answers a read: the caller may
-    /// look at the view now.
+    /// Respond to the caller that waits for this ticket. `Outcome::Done` completes a read: the
+    /// caller may look at the view now.
     Answer {
-        /// The request being answered.
+        /// The request that the response belongs to.
         ticket: Ticket,
         /// Its outcome, or why there is none.
         result: Result<Outcome, RequestError>,
     },
-    /// Answer the caller that gave an order about the members. A transfer of leadership is answered
-    /// after the leader has changed.
+    /// Respond to the caller that requested a membership change. For a leadership transfer, the
+    /// response is sent after the leader has changed.
     MembersReply {
-        /// The order being answered.
+        /// The request that the response belongs to.
         ticket: Ticket,
         /// The leader's reply, or why there is none.
         result: Result<MembersReply, RequestError>,
@@ -31,7 +31,7 @@ pub enum Action {
     /// The state of this node is wrong. Store that in the data directory, so that the node never
     /// starts with it again, and stop the process.
     Diverged(Divergence),
-    /// Stop the process for this reason, because continuing could break a promise.
+    /// Stop the process for this reason, because continuing could break a guarantee.
     Fatal(String),
     /// The view has changed: wake the watchers.
     Published(Published),
@@ -66,10 +66,9 @@ pub struct Published {
     pub events: Vec<Arc<RevisionEvents>>,
     /// Leases that were granted or that ended.
     pub leases: Vec<LeaseChange>,
-    /// Leases of this node whose promise became active, at risk or lost. A promise says until when
-    /// a holder may rely on its lease.
+    /// Leases of this node that became active, at risk or lost, according to their lease deadlines.
     pub promises: Vec<LeaseId>,
-    /// Queues in which a place was added, removed or changed.
+    /// Queues in which an entry was added, removed or changed.
     pub queues: Vec<QueueName>,
     /// True if the status (role, leader, members) changed, or a bound lease was lost.
     pub status: bool,

@@ -76,7 +76,7 @@ impl Replica {
         let must_wait = match &message.body {
             Body::AppendRequest { entries, prev_index, .. } if !entries.is_empty() => {
                 // Entries after a gap are rejected, which takes no space. The leader needs that
-                // answer to learn that a snapshot has failed.
+                // response to learn that a snapshot has failed.
                 let leaves_gap = *prev_index > self.raft.last_index();
                 self.receiver.is_installing() || (self.disk.full && !leaves_gap)
             }
@@ -89,8 +89,8 @@ impl Replica {
         }
     }
 
-    /// Gives the delayed append to the core as soon as possible. Whether it fits or not, the answer
-    /// makes the leader go on. Without one, it would wait as long as a slow link needs.
+    /// Gives the delayed append to the core as soon as possible. Whether it fits or not, the
+    /// response makes the leader go on. Without one, it would wait as long as a slow link needs.
     pub(super) fn step_deferred(&mut self, now: Instant) {
         if !self.disk.full
             && !self.receiver.is_installing()

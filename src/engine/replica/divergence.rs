@@ -4,7 +4,7 @@
 //! then sends its own digest at the same index to all members. The leader does that after each
 //! entry whose index is a multiple of [`Options::digest_every`](crate::engine::replica::Options),
 //! and within seconds after any other entry. A comparison writes nothing to a disk or to the log.
-//! Before format 3, each voter sends its digest at those multiples only, without being asked.
+//! Before format 3, each voter sends its digest at those multiples only, on its own initiative.
 //!
 //! If a quorum of the voters has one digest and this node has another, this node has *diverged*: it
 //! transfers leadership if it leads, and then stops. It never starts again with this state

@@ -15,8 +15,8 @@ pub struct Now {
     pub wall: WallMillis,
 }
 
-/// Identifies a local request until it is answered. The owner of the replica chooses the number and
-/// never uses it twice.
+/// Identifies a local request until its response is sent. The owner of the replica chooses the
+/// number and never uses it twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
@@ -50,7 +50,7 @@ pub enum Event {
     EndLeases(Vec<LeaseId>),
     /// A local caller renews a lease that nothing else keeps alive.
     Keepalive {
-        /// Answered with `Ok(Outcome::Done)` when a leader has renewed the lease.
+        /// The response is `Ok(Outcome::Done)` when a leader has renewed the lease.
         ticket: Ticket,
         /// The lease to renew.
         lease: LeaseId,
@@ -61,7 +61,7 @@ pub enum Event {
     TransferLeadership,
     /// A local caller asks how long a lease still lives.
     LeaseTime {
-        /// Answered with `Ok(Outcome::TimeLeft)` if the lease exists.
+        /// The response is `Ok(Outcome::TimeLeft)` if the lease exists.
         ticket: Ticket,
         /// The lease.
         lease: LeaseId,
@@ -70,9 +70,9 @@ pub enum Event {
     },
     /// The request that waited here has ended: withdraw it as soon as a leader can be reached.
     LeaveQueue {
-        /// The queue that contains the place.
+        /// The queue that contains the entry.
         queue: QueueName,
-        /// The token of the place.
+        /// The token of the queue entry.
         token: Token,
     },
     /// The connection with a peer broke, and a new one could not be made: the peer's process has
@@ -81,11 +81,11 @@ pub enum Event {
         /// The peer that was connected.
         peer: NodeId,
     },
-    /// A local operator gives an order about the members.
+    /// A local operator requests a membership change.
     Members {
-        /// Answered with `Action::MembersReply`.
+        /// The response is `Action::MembersReply`.
         ticket: Ticket,
-        /// The order for the leader.
+        /// The request for the leader.
         order: MembersAction,
         /// The time at which the request times out.
         deadline: Instant,
@@ -111,7 +111,7 @@ pub enum Event {
     },
     /// A local caller wants to read everything that was committed before now.
     Read {
-        /// Answered when the view may be read.
+        /// The response is sent when the view may be read.
         ticket: Ticket,
         /// The time at which the request times out.
         deadline: Instant,
@@ -122,7 +122,7 @@ pub enum Event {
     Snapshot(SnapshotDone),
     /// A local caller submits a write.
     Submit {
-        /// Answered with the outcome of the write.
+        /// The response is the outcome of the write.
         ticket: Ticket,
         /// The operation to apply.
         operation: Operation,
@@ -138,7 +138,7 @@ pub enum Event {
     Timeout,
     /// A local caller waits until this node's own state has reached a revision.
     WaitRevision {
-        /// Answered when the view contains the revision.
+        /// The response is sent when the view contains the revision.
         ticket: Ticket,
         /// The revision to wait for.
         revision: Revision,

@@ -1,4 +1,4 @@
-//! Decides when a leader transfers leadership without being asked: before its process ends, when
+//! Decides when a leader transfers leadership on its own initiative: before its process ends, when
 //! its disk is nearly full or hangs, and if it is a witness.
 //!
 //! `raft/` carries out the transfer. `members.rs` handles a transfer that an operator requests.
@@ -37,7 +37,7 @@ pub(super) struct LeadershipTransfer {
     retry_at: Option<Instant>,
     /// The voter to which this node has last tried to transfer leadership in this term.
     attempted: Option<NodeId>,
-    /// The time of this node's last report to the present leader.
+    /// The time of this node's last report to the current leader.
     reported_at: Option<Instant>,
     /// The last report of each voter to this node. Empty unless this node leads.
     unfit: BTreeMap<NodeId, (Unfitness, Instant)>,

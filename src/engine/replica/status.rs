@@ -39,7 +39,7 @@ pub struct ReplicaStatus {
     pub joint: bool,
     /// The configuration in force. During a change that adds voters it also contains the goal.
     pub membership: Membership,
-    /// The number by which orders name `membership`: see
+    /// The number by which membership requests name `membership`: see
     /// [`Replica::members_index`](crate::engine::replica::Replica::members_index).
     pub membership_index: Index,
     /// True if `membership` is known to be committed.

@@ -1,5 +1,5 @@
-//! The part of a replica that readers see: the applied state, its history, and this node's
-//! promises.
+//! The part of a replica that readers see: the applied state, its history, and this node's lease
+//! deadlines.
 
 use super::{Promises, Removal};
 use crate::base::LeaseId;

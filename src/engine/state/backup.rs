@@ -1,5 +1,5 @@
-//! Restores a backup: collects its keys beside the present ones, and then replaces the present keys
-//! in one step.
+//! Restores a backup: collects its keys alongside the current ones, and then replaces the current
+//! keys in one step.
 //!
 //! `wire/backup.rs` defines the file, and `api/backup.rs` reads it and submits the entries. Backups
 //! contain keys that are neither reserved nor attached to a lease, and only such keys are replaced.
@@ -166,7 +166,7 @@ impl StateMachine {
         let former = std::mem::replace(&mut self.keys, staged.keys);
         self.unsaved.discard(former, std::mem::take(&mut self.changed));
         self.unsaved.add_versions(kept);
-        // The history that would lead from the trails to the present values is gone.
+        // The history that would lead from the retained versions to the current values is gone.
         self.trails.clear(&mut self.unsaved);
         self.jump_to(revision, effects);
         self.enter_epoch(epoch);

@@ -9,13 +9,13 @@ use crate::base::{LeaseId, Revision};
 /// The result of applying one entry.
 #[derive(Clone, Debug)]
 pub struct Applied {
-    /// The answer to the request.
+    /// The response to the request.
     pub outcome: Outcome,
     /// The changed keys, which make exactly one new revision. `None` if no key changed.
     pub events: Option<Arc<RevisionEvents>>,
     /// Leases that were created, restarted or ended, in order.
     pub leases: Vec<LeaseChange>,
-    /// Queues in which a place was added, removed or got a new value.
+    /// Queues in which an entry was added, removed or got a new value.
     pub queues: Vec<QueueName>,
     /// Leases that lost a queue entry, or whose waiter became a lock holder.
     pub affected: Vec<LeaseId>,
@@ -23,8 +23,8 @@ pub struct Applied {
     pub compacted: Option<Revision>,
     /// The rest of the request, if the entry did only a part of it. One entry changes at most
     /// [`ENTRY_CHANGES_MAX`](crate::base::limits::ENTRY_CHANGES_MAX) keys and leases. The node that
-    /// sent the request submits the rest next, and answers its caller with the outcome of the last
-    /// part.
+    /// sent the request submits the rest next, and responds to its caller with the outcome of the
+    /// last part.
     pub rest: Option<Operation>,
 }
 

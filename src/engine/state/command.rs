@@ -66,8 +66,8 @@ pub enum Operation {
         /// The id of the restore.
         id: u64,
     },
-    /// Enter the queue of a lock, election or barrier. The entry itself decides whether the place
-    /// holds or waits.
+    /// Enter the queue of a lock, election or barrier. The log entry itself decides whether the
+    /// request is granted or waits.
     Acquire(Acquire),
     /// Continue leases that earlier boots of the request's node bound to processes. They belong to
     /// the request's boot from now on, and have their full time to live again. Leases that no
@@ -90,8 +90,8 @@ pub enum Operation {
         /// The least revision that the restored store may have: see [`EpochStart`].
         revision: Revision,
     },
-    /// Bind the lease of a place to its process. The node sends this when the place has changed
-    /// from waiting to holding, before it answers the caller. From now on the lease outlives the
+    /// Bind the lease of a queue entry to its process. The node sends this when the queue entry was
+    /// granted after waiting, before it responds to the caller. From now on the lease outlives the
     /// daemon as long as the process lives.
     BindLease {
         /// The lease to bind. It was created with `Bind::Process`.
@@ -99,12 +99,12 @@ pub enum Operation {
         /// The process, as in [`NewLease::process`].
         process: String,
     },
-    /// Leave a queue because the caller no longer waits. A place that holds by now, or that its
-    /// barrier has released, stays, so that the caller can learn of it.
+    /// Leave a queue because the caller no longer waits. A queue entry that has been granted in the
+    /// meantime, or that its barrier has released, stays, so that the caller can learn of it.
     CancelWait {
         /// The queue to leave.
         queue: QueueName,
-        /// The token of the place.
+        /// The token of the queue entry.
         token: Token,
     },
     /// Compact the history before `revision`. Reads at `revision` itself stay possible. One entry
@@ -173,7 +173,7 @@ pub enum Operation {
     Proclaim {
         /// The election's name.
         name: Bytes,
-        /// The token of the candidate's place.
+        /// The token of the candidate's queue entry.
         token: Token,
         /// The new value.
         value: Bytes,
@@ -195,7 +195,7 @@ pub enum Operation {
         /// The term of that leader. In another term the operation changes nothing, because another
         /// node may have joined since.
         term: Term,
-        /// The format. A lower one than the present one changes nothing.
+        /// The format. A lower one than the current one changes nothing.
         format: u32,
     },
     /// Leave a queue, as holder or waiter. If the `Acquire` itself created the lease, the lease
@@ -203,9 +203,9 @@ pub enum Operation {
     Release {
         /// The queue.
         queue: QueueName,
-        /// The token of the place.
+        /// The token of the queue entry.
         token: Token,
-        /// The user who asked for this. `None`: the connection of the place was closed.
+        /// The user who sent the request. `None`: the connection of the queue entry was closed.
         by: Option<u32>,
     },
     /// Add the next keys of a backup to a restore that has begun.
@@ -215,21 +215,22 @@ pub enum Operation {
         /// The keys. None of them is reserved.
         records: Vec<BackupRecord>,
     },
-    /// End leases and delete their keys and places. Each lease ends in one revision together with
-    /// its keys. One entry ends a limited number of leases, and leaves the rest to further entries.
+    /// End leases and delete their keys and queue entries. Each lease ends in one revision together
+    /// with its keys. One entry ends a limited number of leases, and leaves the rest to further
+    /// entries.
     RevokeLeases {
         /// The leases to end. Leases that no longer exist are skipped, unless only one is named.
         leases: Vec<LeaseId>,
-        /// The user who asked for this. `None`: the processes or connections of the leases have
+        /// The user who sent the request. `None`: the processes or connections of the leases have
         /// ended. From format 3 on, the leases of other nodes are then skipped.
         by: Option<u32>,
     },
     /// End one lease as `RevokeLeases` does, and keep the cause in the history of its locks, if
-    /// their holder asks for it. Format 3.
+    /// their holder requests this. Format 3.
     RevokeWithCause {
         /// The lease to end.
         lease: LeaseId,
-        /// The user who asked for this.
+        /// The user who sent the request.
         by: u32,
         /// Why the work under the lease has ended.
         cause: String,
@@ -472,13 +473,14 @@ pub enum QueueKind {
     Barrier,
 }
 
-/// The mode of a place: which other places may hold at the same time.
+/// The mode of a queue entry: whether others may hold the lock at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
-    /// As many places hold as the queue has slots.
+    /// The queue has as many holders as slots.
     #[default]
     Exclusive,
-    /// All shared places before the first exclusive one hold. Only for locks with one slot.
+    /// All shared queue entries before the first exclusive one hold the lock. Only for locks with
+    /// one slot.
     Shared,
 }
 
@@ -491,14 +493,14 @@ pub struct QueueName {
     pub name: Bytes,
 }
 
-/// The lease under which a place is acquired.
+/// The lease under which a queue entry is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// A lease that exists. Another request with the same lease finds the same place and adds no
-    /// second one.
+    /// A lease that exists. Another request with the same lease finds the same queue entry and adds
+    /// no second one.
     Existing(LeaseId),
-    /// A lease that the same entry creates, and that ends with the place. As long as the place
-    /// waits, its lease does not outlive the daemon: see [`Operation::BindLease`].
+    /// A lease that the same log entry creates, and that ends with the queue entry. As long as the
+    /// queue entry waits, its lease does not outlive the daemon: see [`Operation::BindLease`].
     New(NewLease),
 }
 
@@ -507,16 +509,17 @@ pub enum Holder {
 pub struct Acquire {
     /// The queue to enter.
     pub queue: QueueName,
-    /// The lease of the place.
+    /// The lease of the queue entry.
     pub holder: Holder,
-    /// How many places may hold at once (1 for elections), or how many places complete a barrier.
+    /// How many holders there may be at once (1 for elections), or how many participants complete a
+    /// barrier.
     pub slots: u32,
-    /// The mode of the place.
+    /// The mode of the queue entry.
     pub mode: Mode,
     /// The value of the key: the free text of a lock, or the value of a candidate. Not used by
     /// barriers.
     pub value: Bytes,
-    /// Wait or be refused, if the place cannot hold at once.
+    /// Wait or be refused, if the request cannot be granted immediately.
     pub wait_policy: WaitPolicy,
 }
 

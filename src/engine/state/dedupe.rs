@@ -1,7 +1,7 @@
 //! Finds requests that were applied before, by their id or by their idempotency key.
 //!
 //! An entry that is in the log twice has the same request id (node, boot, sequence). The second one
-//! changes nothing and answers `Duplicate`, because its node gets the outcome of the first. An
+//! changes nothing and returns `Duplicate`, because its node gets the outcome of the first. An
 //! idempotency key finds a caller's own retry, which gets the stored outcome. The callers and
 //! `replica/` decide when to retry.
 //!
@@ -63,7 +63,7 @@ impl AppliedRequests {
 
 impl StateMachine {
     /// Returns the outcome of a request that must not be executed: it is stale or was applied
-    /// before. Records any other request as applied, also if its idempotency key already has an
+    /// before. Records any other request as applied, even if its idempotency key already has an
     /// outcome.
     pub(super) fn check_duplicate(&mut self, command: &Command) -> Option<Outcome> {
         if let Err(outcome) = self.record_request(command.request, command.floor) {
@@ -73,7 +73,7 @@ impl StateMachine {
         self.repeated_outcome(command)
     }
 
-    /// Returns the answer to a command whose idempotency key is remembered: the outcome of the
+    /// Returns the response to a command whose idempotency key is remembered: the outcome of the
     /// first request, or a refusal if that was another one.
     pub fn repeated_outcome(&self, command: &Command) -> Option<Outcome> {
         let first = self.idempotency.find(command.idempotency.as_ref()?)?;

@@ -227,7 +227,7 @@ pub(super) fn queue_hash(queue: &QueueName, slots: u32) -> u64 {
     Hash::new(3).queue(queue).word(u64::from(slots)).end()
 }
 
-/// Returns the hash of a hold.
+/// Returns the hash of a holder record.
 pub(super) fn hold_hash(hold: &Hold) -> u64 {
     let hash = Hash::new(10)
         .word(hold.token.get())

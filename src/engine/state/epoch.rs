@@ -1,8 +1,8 @@
 //! Begins epochs, so that no two histories give out the same number.
 //!
-//! A history begins when a cluster is founded, when it is recovered from one member, and when a
-//! backup is restored. The files from which it continues may know only a part of what came before,
-//! so all numbers are also derived from the clock:
+//! A history begins when a cluster is bootstrapped, when it is recovered from one member, and when
+//! a backup is restored. The files from which it continues may know only a part of what came
+//! before, so all numbers are also derived from the clock:
 //!
 //! - An **epoch** is a second since 1970 and 20 random bits. If the clock is behind, it takes the
 //!   second after that of the epoch before.
@@ -70,8 +70,8 @@ pub(super) fn revision_after(least: Revision, earlier: Revision) -> Revision {
 }
 
 impl StateMachine {
-    /// Returns the state before the first entry of a cluster. A cluster that was founded in format
-    /// 1 has drawn no epoch.
+    /// Returns the state before the first entry of a cluster. A cluster that was bootstrapped in
+    /// format 1 has drawn no epoch.
     pub fn founded(epoch: Option<Epoch>) -> Self {
         let mut machine = Self::new(Epoch(1));
         if epoch.is_some() {
@@ -130,7 +130,7 @@ impl StateMachine {
         effects.compacted = Some(revision);
     }
 
-    /// Begins the next epoch at the present revision. Entries of format 1 have drawn none.
+    /// Begins the next epoch at the current revision. Entries of format 1 have drawn none.
     pub(super) fn enter_epoch(&mut self, drawn: Option<Epoch>) {
         let Some(drawn) = drawn else {
             self.epoch = self.epoch.next();

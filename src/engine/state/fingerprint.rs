@@ -1,7 +1,7 @@
 //! Tells a retry from another request that carries the same idempotency key.
 //!
-//! A fingerprint covers what the caller asks for. It leaves out what a retry may change: the
-//! process that asks, its description, and whether it still has time to wait. The parts of a large
+//! A fingerprint covers what the caller requests. It leaves out what a retry may change: the
+//! calling process, its description, and whether it still has time to wait. The parts of a large
 //! request have the fingerprint of the whole.
 
 use super::digest::Hash;
@@ -11,7 +11,8 @@ use super::{
 };
 
 /// Returns the fingerprint of an operation, which is never zero. It is short, because millions are
-/// in memory, and it only has to find mistakes: `api/` checks what a repeated answer reveals.
+/// in memory, and it only has to detect accidental reuse: `api/` checks what a repeated response
+/// reveals.
 pub(super) fn fingerprint(operation: &Operation) -> u32 {
     let kind = Hash::new;
     let hash = match operation {

@@ -146,8 +146,8 @@ fn check_queues(state: &StateMachine) {
     assert!(places.is_empty(), "keys are places in no queue: {places:?}");
 }
 
-/// Returns the places that must hold, given all places of a queue in order. For a barrier: the
-/// places that it has released.
+/// Returns the expected holders, given all entries of a queue in order. For a barrier: the
+/// participants that it has released.
 fn holders(view: &QueueView, places: &[QueueEntry]) -> Vec<QueueEntry> {
     let shared = places.first().is_some_and(|place| place.mode == Mode::Shared);
     let holds = |(rank, place): &(usize, &QueueEntry)| match view.queue.kind {
@@ -160,7 +160,7 @@ fn holders(view: &QueueView, places: &[QueueEntry]) -> Vec<QueueEntry> {
     places.iter().enumerate().filter(holds).map(|(_, place)| place.clone()).collect()
 }
 
-/// Checks that the present holds are those of the exclusive places that hold.
+/// Checks that the open holder records are those of the current exclusive holders.
 fn check_holds(state: &StateMachine) {
     let mut holding = BTreeSet::new();
     for name in state.queues(QueueKind::Lock).chain(state.queues(QueueKind::Election)) {
@@ -172,7 +172,7 @@ fn check_holds(state: &StateMachine) {
         assert!(holding.contains(&(hold.token, hold.queue.clone())), "{hold:?} holds no longer");
     }
     for (token, name) in holding {
-        // Two places can have the same token only if a transaction has made them.
+        // Two queue entries can have the same token only if a transaction has made them.
         assert!(state.holds.all.contains_key(&token), "the holder {token} of {name:?} is missing");
         let past = state.past_holds(&name).count();
         assert!(past <= limits::PAST_HOLDS_OF_QUEUE_MAX, "{past} past holds of {name:?}");

@@ -185,7 +185,8 @@ impl StateMachine {
         mutant!(RestartEndsLeases, let waits = None);
         waits.into_iter().flat_map(move |lease| {
             let of_node = (lease.node, LeaseId(0))..=(lease.node, LeaseId(u64::MAX));
-            // Nothing was promised for a lease of a later boot, unless that boot has adopted it.
+            // No deadline was reported for a lease of a later boot, unless that boot has adopted
+            // it.
             let is_covered = move |restart: &LeaseId| {
                 lease.boot <= self.leases.map[restart].boot || lease.bind == Bind::Process
             };
@@ -195,7 +196,7 @@ impl StateMachine {
 
     /// Applies `Operation::GrantLease`.
     ///
-    /// `Bind::Node` has no refusal of its own, because callers cannot send it. The answer is the
+    /// `Bind::Node` has no refusal of its own, because callers cannot send it. The response is the
     /// same as for a lease that does not exist.
     pub(super) fn grant(
         &mut self,

@@ -15,8 +15,8 @@
 //! author, and the last few outlive their compaction (`trail.rs`).
 //!
 //! Only two functions in `keys/mod.rs` change a single key. They also update everything that
-//! depends on the key: the key set of its lease, its place in a queue, the digest and the event.
-//! The event is for watchers, for the next save, and for the compaction that removes the version
+//! depends on the key: the key set of its lease, its queue entry, the digest and the event. The
+//! event is for watchers, for the next save, and for the compaction that removes the version
 //! before.
 //!
 //! # Leases
@@ -28,10 +28,11 @@
 //!
 //! # Queues
 //!
-//! A place in a lock, semaphore, election or barrier is a key that is attached to the lease of its
-//! holder or waiter. The create revision of the key is the rank of the place and its fencing token.
-//! The first places in the queue hold, so that no write is needed to grant a lock. Only barriers
-//! write: the entry that completes a barrier updates all its places in one revision.
+//! A queue entry of a lock, semaphore, election or barrier is a key that is attached to the lease
+//! of its holder or waiter. The key's create revision is its rank in the queue and its fencing
+//! token. The first queue entries are the holders, so no write is needed to grant a lock. Only
+//! barriers write: the log entry that completes a barrier updates all its queue entries in one
+//! revision.
 //!
 //! # Requests
 //!
@@ -41,9 +42,9 @@
 //!
 //! # Backups
 //!
-//! The keys of a backup arrive in many entries, and are collected beside the present keys. The last
-//! entry replaces the present keys with them in one step, and begins a new epoch (`backup.rs`).
-//! `epoch.rs` chooses its numbers.
+//! The keys of a backup arrive in many entries, and are collected alongside the current keys. The
+//! last entry replaces the current keys with them in one step, and begins a new epoch
+//! (`backup.rs`). `epoch.rs` chooses its numbers.
 //!
 //! # Rows
 //!

@@ -7,14 +7,14 @@ use crate::base::{LeaseId, Revision, Span, Token};
 /// The outcome of one applied command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The request has a place in a queue.
+    /// The request has a queue entry.
     Acquired {
-        /// The lease of the place.
+        /// The lease of the queue entry.
         lease: LeaseId,
-        /// The fencing token. It is greater than the token of every earlier place in this queue.
+        /// The fencing token. It is greater than the token of every earlier entry in this queue.
         token: Token,
-        /// How many places must leave before this one holds, or must enter before the barrier
-        /// releases it. Zero if the place holds or was released.
+        /// How many queue entries must leave before this one is granted, or must arrive before the
+        /// barrier releases it. Zero if it was granted or released.
         ahead: u64,
         /// The store's revision after this entry.
         revision: Revision,
@@ -59,7 +59,7 @@ pub enum Outcome {
     },
     /// Nothing was changed, for this reason.
     Refused(Refusal),
-    /// A place has left its queue.
+    /// An entry has left its queue.
     Released {
         /// The store's revision after this entry.
         revision: Revision,
@@ -71,7 +71,7 @@ pub enum Outcome {
         /// The store's revision after this entry.
         revision: Revision,
     },
-    /// The time until a lease expires. The leader answers this without an entry.
+    /// The time until a lease expires. The leader responds without a log entry.
     TimeLeft(Span),
     /// A transaction ran.
     Txn {
@@ -130,14 +130,14 @@ pub enum Refusal {
     },
     /// The request does not wait, and no slot is free or the barrier is not complete.
     LockHeld {
-        /// The places that hold, or that wait at the barrier.
+        /// The holders, or the participants that wait at the barrier.
         holders: Vec<QueueEntry>,
     },
-    /// The queue has no place with this token.
+    /// The queue has no entry with this token.
     NotHeld,
-    /// The lease already has a place in this lock, in the other mode.
+    /// The lease already has a queue entry in this lock, in the other mode.
     OtherMode {
-        /// The token of that place.
+        /// The token of that queue entry.
         token: Token,
     },
     /// The condition of the write does not hold (`If-Match` or `If-None-Match`), or the chosen id

@@ -41,32 +41,32 @@ pub struct Lease {
     pub node: NodeId,
     /// The boot of that node which created the lease, or adopted it last.
     pub boot: Boot,
-    /// The process to which the lease is bound, or that asked for it.
+    /// The process to which the lease is bound, or that requested it.
     pub pid: Option<u32>,
-    /// The user that asked for the lease.
+    /// The user that requested the lease.
     pub uid: u32,
     /// Free text for people.
     pub info: String,
     /// The number of the lease's generation. It grows when a new boot adopts the lease, and makes
     /// an expiry void that was decided before.
     pub generation: u64,
-    /// True if the lease was created by an `Acquire`. It ends with that place.
+    /// True if the lease was created by an `Acquire`. It ends with that queue entry.
     pub owned_by_place: bool,
     /// Identifies the process of a `Bind::Process` lease to the host. Without it the lease ends
     /// with the boot of the node, as if it were bound to a connection.
     pub process: Option<String>,
-    /// The keys attached to the lease, including places in queues.
+    /// The keys attached to the lease, including queue entries.
     pub keys: BTreeSet<Bytes>,
 }
 
-/// A place in a queue.
+/// A queue entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueEntry {
-    /// The fencing token: the create revision of the place's key.
+    /// The fencing token: the create revision of the queue entry's key.
     pub token: Token,
-    /// The lease of the place.
+    /// The lease of the queue entry.
     pub lease: LeaseId,
-    /// The mode of the place.
+    /// The mode of the queue entry.
     pub mode: Mode,
     /// The free text of a lock, the value of a candidate, or `waiting` or `ready` at a barrier.
     pub value: Bytes,
@@ -77,11 +77,11 @@ pub struct QueueEntry {
 pub struct QueueView {
     /// The kind and the name of the queue.
     pub queue: QueueName,
-    /// How many places may hold at once, not counting shared places, or how many complete a
-    /// barrier.
+    /// How many holders there may be at once, not counting shared ones, or how many participants
+    /// complete a barrier.
     pub slots: u32,
-    /// The places that hold, or that the barrier has released, oldest first.
+    /// The holders, or the participants that the barrier has released, oldest first.
     pub holders: Vec<QueueEntry>,
-    /// The places that wait, oldest first.
+    /// The waiters, oldest first.
     pub waiters: Vec<QueueEntry>,
 }

@@ -51,7 +51,8 @@ pub enum RestoreError {
     LeaseMissing(LeaseId),
     /// The `Meta` row is missing.
     MetaMissing,
-    /// The slots of a queue are stored without a place, or a place without the slots of its queue.
+    /// The slots of a queue are stored without an entry, or an entry without the slots of its
+    /// queue.
     Queue(QueueName),
     /// An applied request of a node is below the node's floor.
     AppliedRequests(NodeId),
@@ -321,7 +322,7 @@ impl StateMachine {
         }
     }
 
-    /// Rebuilds the key sets of leases and the places in queues from the keys.
+    /// Rebuilds the key sets of leases and the queue entries from the keys.
     fn attach_keys(&mut self) -> Result<(), RestoreError> {
         let keys = self.keys.all().filter_map(|(key, history)| history.newest().record(key));
         for record in keys {

@@ -26,13 +26,13 @@ pub enum RowKey {
     Lease(LeaseId),
     /// The counters of the whole state.
     Meta,
-    /// The slots of a queue. Its places are stored as keys.
+    /// The slots of a queue. Its entries are stored as keys.
     Queue(QueueName),
     /// The applied requests of a node.
     AppliedRequests(NodeId),
     /// One version of a key.
     Version(Bytes, Revision),
-    /// The hold of the place with this token.
+    /// The holder record of the queue entry with this token.
     Hold(Token),
     /// The last request that found the queue entry with this token, instead of creating it.
     RepeatedAcquire(Token),
@@ -41,7 +41,7 @@ pub enum RowKey {
 /// The content of a row. It is always of the kind that its [`RowKey`] names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Row {
-    /// The time in which a place held a lock or led an election.
+    /// The period during which a queue entry held a lock or led an election.
     Hold(Hold),
     /// The outcome of a request with an idempotency key.
     Idempotency(Remembered),
@@ -51,7 +51,7 @@ pub enum Row {
     Meta(Meta),
     /// The slots of a queue.
     Queue {
-        /// How many places may hold, or how many complete a barrier; at least 1.
+        /// How many holders there may be, or how many participants complete a barrier; at least 1.
         slots: u32,
     },
     /// The last request that found an existing queue entry. Format 3.

@@ -23,7 +23,7 @@ pub struct WatchRequest {
     /// revision is in the future, nothing is sent before the store reaches it. With `initial` it
     /// only says how new the first state must be.
     pub from: Option<Revision>,
-    /// True to receive the present state first, and a new one after falling behind.
+    /// True to receive the current state first, and a new one after falling behind.
     pub initial: bool,
     /// True to receive previous values. The cursor only stores this for the code that encodes the
     /// events.

@@ -1,4 +1,4 @@
-//! Selects the keys that a watcher asked for, and their events in a revision.
+//! Selects the keys that a watcher requested, and their events in a revision.
 //!
 //! `host/` decides if the caller may read the keys, when the watch is opened and again for each
 //! event.
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::base::{RESERVED_END, RESERVED_START, is_reserved};
 use crate::engine::state::{Event, RevisionEvents};
 
-/// The keys that a watcher asked for.
+/// The keys that a watcher requested.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Filter {
     /// A single key.

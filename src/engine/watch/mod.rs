@@ -9,7 +9,7 @@
 //! revisions that are set aside for it ([`Unread`]).
 //!
 //! If the history has dropped a change that a watcher has not read, the stream starts over with a
-//! resync, provided that the watcher asked for the present state. Otherwise the stream ends.
+//! resync, provided that the watcher requested the current state. Otherwise the stream ends.
 //!
 //! ```text
 //!   open ──► waiting ──► snapshot, part by part, at one revision ──► synced ──► live ──► …
@@ -29,7 +29,7 @@
 //!   `resume_after = R`. There is no gap and no repetition, or the new stream is refused with
 //!   `Compacted`.
 //! - A progress message claims only what was sent.
-//! - Before the revision that a watcher asked for, nothing is sent and no progress is claimed, also
+//! - Before the revision that a watcher requested, nothing is sent and no progress is claimed, even
 //!   if a snapshot from the leader is installed.
 //! - A watcher that has read everything is not too slow, whatever is written to other keys.
 //! - The memory is bounded, whatever readers do.

@@ -7,7 +7,7 @@
 //! }
 //! ```
 //!
-//! - [`message!`] is for structs. Before each field stands its number. `..` means that the fields
+//! - [`message!`] is for structs. Each field is preceded by its number. `..` means that the fields
 //!   of this value are written in its place, without a message of their own. `_` means that the
 //!   field is not written; its value is then the default.
 //! - [`one_of!`] is for enums. After each variant stands either `{}` with the fields of a message,

@@ -15,7 +15,7 @@ use crate::engine::state::{
 };
 
 const COMMAND_VERSION: u8 = 1;
-/// Stands in the place of the version if the leader's wall clock precedes the command.
+/// Replaces the version if the leader's wall clock precedes the command.
 const WALL_FOLLOWS: u8 = 2;
 /// Maximum length of a stamp: both clocks, and the byte between them.
 const STAMP_BYTES_MAX: usize = 17;

@@ -23,7 +23,7 @@ pub enum WireError {
     /// The bytes end too early.
     #[error("the content ends too early")]
     Truncated,
-    /// A field that this program does not know, or does not expect in this place.
+    /// A field that this program does not know, or does not expect at this position.
     #[error("a field that this program does not know; a newer version wrote it")]
     UnknownField,
     /// A kind, code or variant that this program does not know.

@@ -39,17 +39,17 @@ pub enum PeerMessage {
     },
     /// Asks the leader to keep leases alive.
     Keepalive(KeepaliveRequest),
-    /// The answer to a keepalive. After the keepalive arrived, a quorum has confirmed that the
-    /// answering node still leads.
+    /// The response to a keepalive. After the keepalive arrived, a quorum has confirmed that the
+    /// responding node still leads.
     KeepaliveAnswer(KeepaliveAnswer),
     /// Asks the leader how long a lease still lives. Not in format 1.
     LeaseTime {
-        /// The number of the question, which the answer repeats.
+        /// The number of the query, which the response repeats.
         context: u64,
         /// The lease.
         lease: LeaseId,
     },
-    /// The leader's answer to that question.
+    /// The leader's response to that query.
     LeaseTimeAnswer {
         /// The number of the question.
         context: u64,
@@ -58,7 +58,7 @@ pub enum PeerMessage {
     },
     /// A request about the members, for the leader.
     Members(MembersRequest),
-    /// The leader's answer to a request about the members.
+    /// The leader's response to a request about the members.
     MembersAnswer(MembersAnswer),
     /// A consensus message.
     Raft(Message),
@@ -156,7 +156,7 @@ pub enum ForwardRefusal {
 /// A request to keep leases alive, from the node to which they belong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeepaliveRequest {
-    /// The number of the keepalive, which increases within the sender's boot. The answer repeats
+    /// The number of the keepalive, which increases within the sender's boot. The response repeats
     /// it.
     pub context: u64,
     /// The leases to keep alive.
@@ -170,10 +170,10 @@ pub struct KeepaliveRequest {
     pub wants_ages: bool,
 }
 
-/// The leader's answer to a keepalive.
+/// The leader's response to a keepalive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeepaliveAnswer {
-    /// The number of the keepalive that is answered.
+    /// The number of the keepalive that this message responds to.
     pub context: u64,
     /// The leases that have ended or are about to be ended, and the children whose grant is after
     /// `applied`. All others were renewed.

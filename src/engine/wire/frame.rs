@@ -7,7 +7,7 @@
 //!
 //! `length` counts only the content, and is checked against a limit before memory is allocated. The
 //! checksum is a CRC-32 (IEEE) over kind and content. All numbers are little-endian. TLS already
-//! protects against attackers; the checksum detects our own mistakes. `peer.rs`, `hello.rs` and
+//! protects against attackers; the checksum detects our own bugs. `peer.rs`, `hello.rs` and
 //! `join.rs` define the content.
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -84,7 +84,7 @@ pub fn encode_hello(hello: &Hello) -> Bytes {
     frame
 }
 
-/// Encodes the answer to a hello as one frame.
+/// Encodes the response to a hello as one frame.
 pub fn encode_hello_answer(answer: &HelloAnswer) -> Bytes {
     single_frame(HELLO_ANSWER, answer)
 }
@@ -94,7 +94,7 @@ pub fn encode_join_request(request: &JoinRequest) -> Bytes {
     single_frame(JOIN_REQUEST, request)
 }
 
-/// Encodes the answer to a request for a certificate as one frame.
+/// Encodes the response to a request for a certificate as one frame.
 pub fn encode_join_answer(answer: &JoinAnswer) -> Bytes {
     single_frame(JOIN_ANSWER, answer)
 }
@@ -111,9 +111,9 @@ pub fn read_hello(buffer: &mut BytesMut) -> Result<Option<Hello>, WireError> {
     read_single_frame(buffer, HELLO, limits::HELLO_BYTES_MAX)
 }
 
-/// Removes the answer to a hello from `buffer` and returns it, or `None` if it is not complete yet.
-/// It may be as long as any frame, because it may list the members of the cluster, and the
-/// answering node has already shown its certificate.
+/// Removes the response to a hello from `buffer` and returns it, or `None` if it is not complete
+/// yet. It may be as long as any frame, because it may list the members of the cluster, and the
+/// responding node has already shown its certificate.
 pub fn read_hello_answer(buffer: &mut BytesMut) -> Result<Option<HelloAnswer>, WireError> {
     read_single_frame(buffer, HELLO_ANSWER, limits::FRAME_BYTES_MAX)
 }
@@ -124,8 +124,8 @@ pub fn read_join_request(buffer: &mut BytesMut) -> Result<Option<JoinRequest>, W
     read_single_frame(buffer, JOIN_REQUEST, limits::JOIN_REQUEST_BYTES_MAX)
 }
 
-/// Removes the answer to a request for a certificate from `buffer` and returns it, or `None` if it
-/// is not complete yet.
+/// Removes the response to a request for a certificate from `buffer` and returns it, or `None` if
+/// it is not complete yet.
 pub fn read_join_answer(buffer: &mut BytesMut) -> Result<Option<JoinAnswer>, WireError> {
     read_single_frame(buffer, JOIN_ANSWER, limits::JOIN_ANSWER_BYTES_MAX)
 }
@@ -147,7 +147,7 @@ pub fn decode_hello(frame: &[u8]) -> Result<Hello, WireError> {
     decode_one_frame(frame, limits::HELLO_BYTES_MAX, read_hello)
 }
 
-/// Decodes the answer to a hello from exactly one frame.
+/// Decodes the response to a hello from exactly one frame.
 pub fn decode_hello_answer(frame: &[u8]) -> Result<HelloAnswer, WireError> {
     decode_one_frame(frame, limits::FRAME_BYTES_MAX, read_hello_answer)
 }

@@ -1,4 +1,4 @@
-//! The first frame of each connection between daemons, and its answer.
+//! The first frame of each connection between daemons, and its response.
 //!
 //! `replica/members/known_peers.rs` decides which nodes may connect. This file only defines the
 //! messages.
@@ -17,7 +17,7 @@ pub const FORMAT: u32 = 3;
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LinkClass {
-    /// Only the hello and its answer. A blank node asks for the identity of the cluster, or a
+    /// Only the hello and its response. A blank node requests the identity of the cluster, or a
     /// member asks a blank node for its incarnation.
     Bootstrap,
     /// The rows of snapshots, which are large and not urgent.
@@ -96,7 +96,8 @@ pub struct Genesis {
     /// started. A node that was added later also receives older configurations, which do not
     /// contain it yet. They do not mean that the node was removed.
     pub index: Index,
-    /// The epoch before the first entry of the log. `None` if the cluster was founded in format 1.
+    /// The epoch before the first entry of the log. `None` if the cluster was bootstrapped in
+    /// format 1.
     pub epoch: Option<Epoch>,
     /// The format before the first entry of the log. `None` in formats 1 and 2, which `epoch` tells
     /// apart.
@@ -110,18 +111,18 @@ impl Genesis {
     }
 }
 
-/// The answer to a hello.
+/// The response to a hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HelloAnswer {
     /// The connection is accepted.
     Accepted {
-        /// The claim of the answering node.
+        /// The claim of the responding node.
         claim: Claim,
     },
-    /// The answering node is blank: it does not belong to a cluster yet. If the dialer is a member,
-    /// it learns from the claim which incarnation to add.
+    /// The responding node is blank: it does not belong to a cluster yet. If the dialer is a
+    /// member, it learns from the claim which incarnation to add.
     Blank {
-        /// The claim of the answering node.
+        /// The claim of the responding node.
         claim: Claim,
     },
     /// The identity of the cluster. A member sends it to a blank dialer that is in the committed

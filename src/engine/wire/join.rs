@@ -1,8 +1,8 @@
-//! Requests for a certificate, from a host that has none or whose certificate expires soon.
-//! Requests of a member for the status of another one. The answers to both.
+//! Requests for a certificate, from a host that has none or whose certificate expires soon,
+//! requests from a member for the status of another member, and the responses to both.
 //!
-//! They use the peer port with their own application protocol: one request and one answer for each
-//! connection. `enroll/` decides which host gets a certificate, and which one gets the status.
+//! They use the peer port with their own application protocol: one request and one response for
+//! each connection. `enroll/` decides which host gets a certificate, and which one gets the status.
 
 use bytes::Bytes;
 
@@ -14,14 +14,14 @@ use crate::engine::raft::Member;
 /// [`JOIN_REQUEST_BYTES_MAX`](crate::base::limits::JOIN_REQUEST_BYTES_MAX) long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinRequest {
-    /// Asks for the first certificate of a host that has a join token.
+    /// Requests the first certificate of a host that has a join token.
     Join(JoinWithToken),
-    /// Asks for the next certificate of the node that the certificate of this connection names.
+    /// Requests the next certificate of the node that the certificate of this connection names.
     Renew {
         /// A certificate signing request (PKCS#10, DER). Only its public key is used.
         request: Bytes,
     },
-    /// Asks for the status of the node that receives this request.
+    /// Requests the status of the node that receives this request.
     Status,
 }
 
@@ -61,12 +61,11 @@ impl JoinWithToken {
     }
 }
 
-/// The answer to a [`JoinRequest`], at most
+/// The response to a [`JoinRequest`], at most
 /// [`JOIN_ANSWER_BYTES_MAX`](crate::base::limits::JOIN_ANSWER_BYTES_MAX) long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinAnswer {
-    /// This member does not have the key of the certificate authority. The members at these
-    /// addresses may have it.
+    /// This member does not have the CA key. The members at these addresses may have it.
     Ask {
         /// At least one address, each "host:port".
         addresses: Vec<String>,
@@ -87,7 +86,7 @@ pub enum JoinAnswer {
 pub struct Admission {
     /// The certificate, PEM.
     pub certificate: String,
-    /// The certificates of all authorities that members trust, PEM.
+    /// The certificates of all CAs that members trust, PEM.
     pub roots: String,
     /// Name and address of each voter.
     pub voters: Vec<Member>,
@@ -99,7 +98,7 @@ pub struct Admission {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinRefusal {
-    /// Too many hosts ask at the same time.
+    /// Too many hosts send requests at the same time.
     #[error("this member is busy with requests from other hosts; try again in a moment")]
     Busy,
     /// The token has expired.
@@ -120,7 +119,7 @@ pub enum JoinRefusal {
          create the token with `quorumctl token create --replace NAME`"
     )]
     NameJoining,
-    /// This member knows no member that has the key of the certificate authority.
+    /// This member knows no member that has the CA key.
     #[error(
         "no known member has the CA key; docs/operations.md explains how to install it on a voter"
     )]

@@ -1,4 +1,4 @@
-//! Requests to change the members of the cluster or to report a change, and the answers of the
+//! Requests to change the members of the cluster or to report a change, and the responses of the
 //! leader.
 //!
 //! An operator sends a request to any node, which passes it on to the leader. `replica/` carries it
@@ -14,7 +14,7 @@ use crate::engine::raft::{Goal, Member};
 /// A request to the leader, with its number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembersRequest {
-    /// The number of the request within the sender's boot. The answer repeats it.
+    /// The number of the request within the sender's boot. The response repeats it.
     pub context: u64,
     /// The operation that the operator wants.
     pub order: MembersAction,
@@ -46,7 +46,7 @@ pub struct WantedMembers {
     /// The index of the current configuration, as the operator has seen it. The request is refused
     /// if the configuration has changed since.
     pub base: Index,
-    /// True to start the change even if only a minority of the wanted voters answers, so that
+    /// True to start the change even if only a minority of the requested voters responds, so that
     /// nothing can be committed until more of them do.
     pub force: bool,
     /// True to replace a change that still waits for its new voters.
@@ -65,10 +65,10 @@ impl WantedMembers {
     }
 }
 
-/// The leader's answer to a request.
+/// The leader's response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembersAnswer {
-    /// The number of the request that is answered.
+    /// The number of the request that this message responds to.
     pub context: u64,
     /// The result of the request.
     pub reply: MembersReply,
@@ -93,8 +93,8 @@ pub struct ChangeReport {
     pub last_index: Index,
     /// Nodes that will become voters. Empty if the change does not wait for them.
     pub newcomers: Vec<Newcomer>,
-    /// Wanted voters that have not answered for an election timeout, if the others are no majority.
-    /// The change then waits for these voters.
+    /// Requested voters that have not responded for an election timeout, if the others are not a
+    /// majority. The change then waits for these voters.
     pub silent: Vec<NodeId>,
 }
 
@@ -103,7 +103,7 @@ pub struct ChangeReport {
 pub struct Newcomer {
     /// The incarnation of the node.
     pub node: NodeId,
-    /// True if the node has answered the leader within an election timeout.
+    /// True if the node has responded to the leader within an election timeout.
     pub active: bool,
     /// The index up to which the log is known to be durable on the node.
     pub matched: Index,
@@ -117,10 +117,10 @@ pub struct Newcomer {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembersRefusal {
     /// The leader cannot start the change yet, for example because the previous one is not
-    /// committed. The asking node retries.
+    /// committed. The requesting node retries.
     #[error("the leader cannot change the membership right now; try again in a moment")]
     Busy,
-    /// The asking node may not administer the cluster.
+    /// The requesting node may not administer the cluster.
     #[error(
         "this node may not administer the cluster: it is a learner, or administration is \
          reserved for other nodes (_access/); run the command on a voter (`quorumctl members \
@@ -147,25 +147,25 @@ pub enum MembersRefusal {
     /// The wanted set has no voter.
     #[error("a cluster needs at least one voter")]
     NoVoter,
-    /// The receiver is not the leader. The asking node retries.
+    /// The receiver is not the leader. The requesting node retries.
     #[error("the node that received the request is not the leader; try again in a moment")]
     NotLeader,
     /// The wanted leader is not a voter, or will not stay one.
     #[error("only a voter can become the leader, and not one that is about to lose its vote")]
     NotVoter,
-    /// Without the wanted voters that do not answer, nothing could be committed.
+    /// Without the requested voters that do not respond, nothing could be committed.
     #[error(
         "of the {voters} requested voters, {} do not answer, and the rest are not a majority: the \
          cluster could not commit anything; start them first, or use `force` if you know that they \
          will return", silent.len()
     )]
     QuorumLost {
-        /// The voters that do not answer.
+        /// The voters that do not respond.
         silent: Vec<NodeId>,
         /// The number of wanted voters.
         voters: u32,
     },
-    /// The wanted leader does not answer, or lags too far behind.
+    /// The requested leader does not respond, or lags too far behind.
     #[error(
         "the requested leader does not respond, or its log lags too far behind; choose another \
          voter, or try again later"

@@ -16,7 +16,7 @@
 //!   holds for commands, rows, the log and frames. So a new field or operation needs a new
 //!   `FORMAT`, and a condition where it is written.
 //! - **Data on disk** also carries a version byte and a checksum.
-//! - **Frames** carry no version. Only hellos, requests for certificates and the answers to both
+//! - **Frames** carry no version. Only hellos, requests for certificates and the responses to both
 //!   may contain unknown fields. Otherwise nodes of different versions could not connect.
 //! - **Field numbers and codes are never reused** for another meaning. Zero is the code of an
 //!   absent field.

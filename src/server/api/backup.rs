@@ -180,7 +180,7 @@ impl Upload {
         let finish = Operation::FinishRestore { id, keys, epoch };
         let outcome = self.context.node.submit(finish, idempotency.clone(), timeout).await?;
         if idempotency.is_some() {
-            // A retry gets the first answer, and leaves its keys behind.
+            // A retry gets the first response, and leaves its keys behind.
             let _ = self.submit(Operation::AbortRestore { id }, timeout).await;
         }
         match self.context.accepted_outcome(outcome)? {

@@ -1,4 +1,4 @@
-//! Handles `/v1/ca`: shows the certificate authority of the cluster, and rotates it.
+//! Handles `/v1/ca`: shows the CA of the cluster, and rotates it.
 //!
 //! `enroll/` performs the rotation.
 

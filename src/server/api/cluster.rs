@@ -1,4 +1,4 @@
-//! Handles `/v1/cluster`: asks all members for their status. Also prepares the status of this node
+//! Handles `/v1/cluster`: requests the status of all members. Also prepares the status of this node
 //! for other members.
 
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use crate::client::messages::{
 use crate::server::enroll::Enrolment;
 use crate::support::os::millis_since_1970;
 
-/// `GET /v1/cluster`. The members are asked at the same time. If the caller disconnects, the
-/// remaining ones are not asked.
+/// `GET /v1/cluster`. The members are queried at the same time. If the caller disconnects, the
+/// remaining ones are not queried.
 pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult {
     let time_limit = request.params(&[])?.timeout()?.as_duration();
     let enrolment = &context.services.enrolment;
@@ -106,14 +106,14 @@ fn view(member: MemberView, answer: Result<(StatusAnswer, i64), String>) -> Clus
     }
 }
 
-/// Returns the status of this node as JSON, for another member that asks for it.
+/// Returns the status of this node as JSON, for another member that requests it.
 pub fn status_for_member(services: &Services) -> Bytes {
     let status = shorten(status_of(services));
     Bytes::from(serde_json::to_vec(&status).expect("the types of the API can be serialized"))
 }
 
 /// Removes what is the same on all members, and limits the length of the rest. With 1,000 members,
-/// the full status is too long for an answer.
+/// the full status is too long for a response.
 fn shorten(mut status: StatusAnswer) -> StatusAnswer {
     status.members.clear();
     status.links.retain(|link| !link.connected);
@@ -141,7 +141,7 @@ mod tests {
         }
     }
 
-    /// The longest possible names and messages must not make an answer too long.
+    /// The longest possible names and messages must not make a response too long.
     #[test]
     fn status_for_members_fits_in_an_answer() {
         let mut status = starting_view(&Starting::new("n1", "blue").status());

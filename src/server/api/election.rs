@@ -118,8 +118,8 @@ fn election_view(view: &View, status: &NodeStatus, name: &QueueName) -> Election
     }
 }
 
-/// Streams the leaders of an election. The stream watches the keys of the places, so it skips no
-/// leader, even if one leads only briefly.
+/// Streams the leaders of an election. The stream watches the keys of the queue entries, so it
+/// skips no leader, even if one leads only briefly.
 fn stream(
     context: &Arc<Context>,
     slot: StreamSlot,
@@ -147,7 +147,7 @@ fn stream(
     Ok(response)
 }
 
-/// Opens a watch of all places in an election, which begins with the present ones.
+/// Opens a watch of all queue entries in an election, which begins with the current ones.
 fn watch_places(context: &Context, queue: &QueueName) -> Result<Watcher, ApiError> {
     let request = WatchRequest {
         filter: Filter::Prefix(queue_prefix(queue)),
@@ -165,7 +165,7 @@ struct LeaderStream {
     queue: QueueName,
     watcher: Watcher,
     framing: Framing,
-    /// The records of all places, by key.
+    /// The records of all queue entries, by key.
     places: BTreeMap<Bytes, Record>,
     /// The leader in the last message: its token, and the revision of its value. The outer `None`
     /// means that no message was sent yet.
@@ -216,7 +216,7 @@ impl LeaderStream {
                 }
                 Ok(self.leader(events.revision))
             }
-            // A backup was restored, which changes no place.
+            // A backup was restored, which changes no queue entry.
             Delivery::Ended(WatchEnd::Compacted { .. }) => {
                 self.places.clear();
                 self.watcher = watch_places(&self.context, &self.queue)?;

@@ -14,7 +14,7 @@ pub(super) async fn healthz(_context: &Context, _: ApiRequest) -> ApiResult {
     Ok(alive())
 }
 
-/// Returns the answer of a running process.
+/// Returns the response of a running process.
 pub(super) fn alive() -> Response<Body> {
     text("ok\n", HeaderValue::from_static("text/plain; charset=utf-8"))
 }

@@ -116,7 +116,7 @@ async fn changed_after(
         resume_after: None,
         epoch: Some(store_version.epoch),
     };
-    // The history no longer reaches back so far. The caller gets the present value instead.
+    // The history no longer reaches back so far. The caller gets the current value instead.
     let Ok(mut watcher) = context.node.watch(request) else { return true };
     let change = async {
         loop {

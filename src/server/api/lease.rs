@@ -1,7 +1,6 @@
 //! Handles `/v1/leases`: grants, renews, shows and revokes leases, and streams their states.
 //!
-//! `replica/` decides what this node may promise to the holder of a lease. A promise says until
-//! when the holder may rely on the lease.
+//! `replica/` computes the lease deadline: the time until which the holder may rely on the lease.
 
 use std::sync::Arc;
 
@@ -222,8 +221,9 @@ fn lease_view(lease: &Lease, promise: Option<Promise>, status: &NodeStatus) -> L
     }
 }
 
-/// Returns the remaining time of a lease and the promised part of it, in milliseconds. Both count
-/// from the last confirmed keepalive. The promise is shorter than the time to live by a margin.
+/// Returns the remaining time of a lease and the time until its deadline, in milliseconds. Both
+/// count from the last confirmed keepalive. The time until the deadline is shorter than the time to
+/// live by a margin.
 fn times(promise: Option<Promise>, ttl_ms: u64) -> (Option<u64>, Option<u64>) {
     let margin = limits::promise_margin(Span::from_millis(ttl_ms));
     match promise {
@@ -325,9 +325,9 @@ async fn stream_states(context: &Arc<Context>, request: ApiRequest, close: OnClo
 /// The node through which a lease is renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RenewedBy {
-    /// Another node. This node has promised nothing, and only knows that the lease exists.
+    /// Another node. This node has no lease deadline, and only knows that the lease exists.
     OtherNode,
-    /// This node, which has promised something. If the promise is missing, the lease has ended.
+    /// This node, which tracks the lease deadline. If the deadline is missing, the lease has ended.
     ThisNode,
 }
 

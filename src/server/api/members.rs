@@ -64,7 +64,7 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     let payload: MembersRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
     let (status, base) = leader_members(context, timeout).await?;
-    // An index that this node has shown for the present members stands for the leader's.
+    // An index that this node has shown for the current members stands for the leader's.
     let outdated =
         payload.index.map(Index).filter(|index| *index != status.replica.membership_index);
     let wanted = resolve(context, &status, outdated.unwrap_or(base), &payload).await?;
@@ -86,7 +86,7 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     Ok(framing.response(StatusCode::OK, body))
 }
 
-/// Changes the present members with `edit`, and waits until the change is complete. Returns false,
+/// Changes the current members with `edit`, and waits until the change is complete. Returns false,
 /// and changes nothing, if `edit` does.
 pub(super) async fn edit_members(
     context: &Arc<Context>,
@@ -290,7 +290,7 @@ fn find_member(membership: &Membership, name: &str) -> Result<(NodeId, Member), 
     Ok((*node, member.clone()))
 }
 
-/// Connects to an address, and returns the node that answers.
+/// Connects to an address, and returns the node that responds.
 pub(super) async fn identify_node(
     context: &Context,
     status: &NodeStatus,

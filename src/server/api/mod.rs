@@ -1,23 +1,23 @@
 //! Serves the local API: HTTP/1.1 on a unix socket, and on a loopback TCP port if one is
 //! configured.
 //!
-//! `docs/api.md` describes all requests and answers. This folder turns requests into operations and
-//! reads of `node/`, and their outcomes into answers and streams. It contains no rules about keys,
-//! leases or queues.
+//! `docs/api.md` describes all requests and responses. This folder turns requests into operations
+//! and reads of `node/`, and their outcomes into responses and streams. It contains no rules about
+//! keys, leases or queues.
 //!
 //! Each file here has the handlers of one resource. A request passes through:
 //!
 //! - `http/server.rs`, which accepts the connection, and `http/route.rs`, which finds the handler;
-//! - the handler, such as `kv::put`, which parses the request with `http/`, and asks the access
-//!   rules and the node with `shared/`;
+//! - the handler, such as `kv::put`, which parses the request with `http/`, then checks the access
+//!   rules and calls the node with `shared/`;
 //! - `http/problem.rs` if it fails. Only that file chooses between 503 (not applied) and 504
 //!   (unknown).
 //!
 //! A stream is a future in the body of its response, which hyper drops when the peer disconnects.
-//! The guards of `shared/bound.rs` are dropped with it, and end the leases and places that were
-//! bound to the connection.
+//! The guards of `shared/bound.rs` are dropped with it, and end the leases and queue entries that
+//! were bound to the connection.
 //!
-//! `etcd/` answers the same requests in the protocol of etcd, on a port of its own.
+//! `etcd/` serves the etcd-compatible API on a separate port.
 
 mod access;
 mod backup;

@@ -73,7 +73,7 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
 pub(super) async fn reload(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let (payload, answer) = oneshot::channel();
-    // A closed queue drops the request, which ends the wait for its answer.
+    // A closed queue drops the request, which ends the wait for its response.
     let _ = context.services.reloads.send(payload).await;
     let stopping = |_| Err("the daemon cannot reload its files now: it is stopping".to_owned());
     let changed = answer.await.unwrap_or_else(stopping).map_err(ApiError::precondition_unmet)?;

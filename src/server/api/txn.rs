@@ -33,7 +33,7 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_lease_owners(&requester, leases).await?;
-    // Only a request with an idempotency key can receive a stored answer.
+    // Only a request with an idempotency key can receive a stored response.
     let reads = idempotency.is_some().then(|| reads_of(&txn));
     let outcome = run_txn(context, request.caller.uid, txn, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
@@ -63,7 +63,7 @@ fn reads_of(txn: &Txn) -> Vec<Selection> {
     reads.collect()
 }
 
-/// Returns true if the results contain only keys that the request reads. A stored answer can come
+/// Returns true if the results contain only keys that the request reads. A stored response can come
 /// from a process with other rights, and a fingerprint can be forged.
 fn has_read_only(results: &[TxnResult], reads: &[Selection]) -> bool {
     results.iter().all(|result| match result {

@@ -42,7 +42,7 @@ fn read(root: &Node, directory: &Path, report: &mut Report) -> Option<Config> {
 }
 
 /// Creates the configuration from the settings. Returns `None` if a required setting is missing or
-/// invalid; the report then contains the mistake.
+/// invalid; the report then contains the error.
 fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config> {
     check_required(&file, report);
     check_members(&file, report);

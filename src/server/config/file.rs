@@ -15,7 +15,7 @@ use crate::support::yaml::{
 
 /// The settings of one file.
 pub(super) struct File {
-    /// The place of the whole file, for reports of missing keys.
+    /// The position of the whole file, for reports of missing keys.
     pub at: NodeIndex,
     pub cluster: Setting<String>,
     pub name: Setting<String>,
@@ -25,7 +25,7 @@ pub(super) struct File {
     pub tls_key: Setting<String>,
     pub tls_ca: Setting<String>,
     pub tls_renew: Setting<bool>,
-    /// The place of the section, if there is one.
+    /// The position of the section, if there is one.
     pub ca: Option<NodeIndex>,
     pub ca_dir: Setting<String>,
     pub certificate_life: Setting<Span>,
@@ -33,7 +33,7 @@ pub(super) struct File {
     pub socket_path: Setting<String>,
     pub socket_mode: Setting<u32>,
     pub socket_group: Setting<String>,
-    /// The place of the section, if there is one.
+    /// The position of the section, if there is one.
     pub http: Option<NodeIndex>,
     pub http_listen: Setting<SocketAddr>,
     pub http_token_file: Setting<String>,
@@ -68,7 +68,7 @@ pub(super) struct LimitSettings {
 
 /// The section `members`.
 pub(super) struct Members {
-    /// The place of the section, if there is one.
+    /// The position of the section, if there is one.
     pub at: Option<NodeIndex>,
     /// True if all members could be read. Otherwise the list is not checked as a whole.
     pub whole: bool,

@@ -1,12 +1,12 @@
-//! Reads the configuration file: turns YAML into a validated [`Config`], or reports every mistake
-//! at once.
+//! Reads the configuration file: turns YAML into a validated [`Config`], or reports every error at
+//! once.
 //!
-//! A file is read in three steps, each in its own place:
+//! A file is read in three steps, each in its own module:
 //! 1. `yaml/` turns the text into a tree. The line and column of each node can be found again.
 //! 2. `file` compares the tree with the schema: known keys, kinds of values, ranges.
 //! 3. `check` compares the settings with each other, and adds the defaults from `options`.
 //!
-//! Step 3 ignores a setting that is invalid by itself, so that each mistake is reported only once.
+//! Step 3 ignores a setting that is invalid by itself, so that each error is reported only once.
 //!
 //! Lower layers do not know this folder: each has its own options, which `options` creates.
 //! `docs/configuration.md` and `examples/quorumd.yaml` explain each key, and a test compares both

@@ -26,7 +26,7 @@ pub struct Config {
     pub members: BTreeMap<String, Seed>,
     /// Certificates for the peer port.
     pub tls: TlsFiles,
-    /// The certificate authority, if its key is on this host.
+    /// The CA, if its key is on this host.
     pub authority: Option<AuthorityOptions>,
     /// The directory of the log and the state; absolute.
     pub data_dir: PathBuf,
@@ -91,9 +91,9 @@ pub struct TlsFiles {
     pub cert: PathBuf,
     /// The private key of the certificate.
     pub key: PathBuf,
-    /// The authorities that sign the members' certificates.
+    /// The CAs that sign the members' certificates.
     pub ca: PathBuf,
-    /// True if this daemon renews the certificate and updates the authorities.
+    /// True if this daemon renews the certificate and updates the CAs.
     pub renew: bool,
 }
 

@@ -18,8 +18,8 @@ use crate::server::pki::{
     Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, replace_obstacle,
 };
 
-/// Prints every mistake that can be found without starting the node. Root reads the files as
-/// `user`, or else as the user that runs the daemon.
+/// Prints every error that can be found without starting the node. Root reads the files as `user`,
+/// or else as the user that runs the daemon.
 pub fn check(path: &Path, user: Option<&str>) -> ExitCode {
     report_result(print_findings(path, user))
 }
@@ -85,7 +85,7 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads and checks all files that a running daemon can reload. The error lists every mistake.
+/// Reads and checks all files that a running daemon can reload. The error lists every problem.
 pub(super) fn check_files(path: &Path) -> Result<CheckedFiles, Failure> {
     let (config, warnings) = read(path)?;
     read_named_files(config, warnings, Vec::new())
@@ -98,7 +98,7 @@ fn read_named_files(
     warnings: Vec<Finding>,
     mistakes: Vec<String>,
 ) -> Result<CheckedFiles, Failure> {
-    // Read both before returning an error, so that one mistake does not hide the other.
+    // Read both before returning an error, so that one problem does not hide the other.
     let credentials = credentials(&config);
     let token = config.http.as_ref().map(|http| sockets::read_token(&http.token_file)).transpose();
     match (credentials, token) {
@@ -184,7 +184,7 @@ pub(super) fn credentials(config: &Config) -> Result<Credentials, Failure> {
     Ok(credentials)
 }
 
-/// Returns true if the daemon can ask for its next certificate, which only members get.
+/// Returns true if the daemon can request its next certificate, which only members get.
 fn can_renew(config: &Config) -> bool {
     config.tls.renew && config.data_dir.join("state.redb").exists()
 }

@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time that a node has to stop, in addition to its own `shutdown_grace`.
 const STOP_MARGIN: Duration = Duration::from_secs(2);
-/// Time that a node has to answer one request.
+/// Time that a node has to respond to one request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of lines from a node's log that are printed when it fails.
 const LOG_LINES: usize = 10;

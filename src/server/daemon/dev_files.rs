@@ -3,7 +3,7 @@
 //! ```text
 //! DIR/lock              locked while `quorumd dev` runs
 //! DIR/plan.json         names and ports, chosen once
-//! DIR/ca/               the private authority
+//! DIR/ca/               the private CA
 //! DIR/<node>/           quorumd.yaml  tls/  data/  quorumd.sock  log
 //! DIR/cluster.json      exists while the cluster runs
 //! ```
@@ -41,7 +41,7 @@ const LEARNERS_MAX: usize = limits::MEMBERS_MAX - limits::VOTERS_MAX;
 const PORTS: (u64, u64) = (20_000, 31_999);
 /// Number of ports to try before giving up.
 const PORT_TRIES: usize = 10_000;
-/// The certificates are valid for nearly as long as those of the authority.
+/// The certificates are valid for nearly as long as those of the CA.
 const VALIDITY: Duration = Duration::from_secs(9 * 365 * 24 * 60 * 60);
 
 /// A cluster whose files are complete.

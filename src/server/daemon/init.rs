@@ -1,4 +1,4 @@
-//! `quorumd init`: creates the first node of a new cluster, with a new certificate authority.
+//! `quorumd init`: creates the first node of a new cluster, with a new CA.
 //!
 //! `quorumd join` (`join.rs`) creates all other nodes.
 

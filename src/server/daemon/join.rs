@@ -1,11 +1,11 @@
 //! `quorumd join`: creates a node on this host, with a certificate that it gets for a join token.
 //!
-//! A member with the key of the certificate authority decides about the request (`enroll/`). The
-//! secret of the token never leaves this host. The request contains only a proof, which is valid
-//! for one connection, to a member whose authority the token names.
+//! A member with the CA key decides on the request (`enroll/`). The secret of the token never
+//! leaves this host. The request contains only a proof, which is valid for one connection, to a
+//! member whose CA the token names.
 //!
-//! The node's key is written to disk before the request is sent. So a lost answer does no harm: the
-//! same command sends a request for the same key again.
+//! The node's key is written to disk before the request is sent. So a lost response does no harm:
+//! the same command sends a request for the same key again.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs;
@@ -31,7 +31,7 @@ use crate::support::os::decode_text;
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 /// Time between two rounds of requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of members to ask in one round, including those that other members named.
+/// Maximum number of members to contact in one round, including those that other members named.
 const MEMBERS_ASKED_MAX: usize = 32;
 
 /// The command line options of `quorumd join`.
@@ -162,7 +162,7 @@ fn load_or_create_key(files: &NodeFiles, path: &Path) -> anyhow::Result<KeyReque
     }
 }
 
-/// Asks members until one of them issues a certificate or refuses to.
+/// Contacts members until one of them issues a certificate or refuses to.
 struct JoinAttempt<'a> {
     token: &'a JoinToken,
     order: JoinWithToken,
@@ -172,7 +172,7 @@ struct JoinAttempt<'a> {
 /// The result of a request to one member.
 enum MemberReply {
     Admitted(Admission),
-    /// This member has no key of the authority, but named members that may have it.
+    /// This member does not have the CA key, but named members that may have it.
     Others(Vec<String>),
     /// This member cannot decide now. Contains the reason.
     Later(String),
@@ -200,7 +200,7 @@ impl JoinAttempt<'_> {
                 show_once(format!("Asking {address} for a certificate"));
                 match self.ask(&address).await? {
                     MemberReply::Admitted(admission) => return Ok(admission),
-                    // These members probably have the key of the authority, so ask them first.
+                    // These members probably have the CA key, so contact them first.
                     MemberReply::Others(others) => {
                         signers.extend(others.clone());
                         others.into_iter().rev().for_each(|other| queue.push_front(other));
@@ -267,7 +267,7 @@ impl JoinAttempt<'_> {
     }
 }
 
-/// Checks that the answer matches the request. It comes from a member, because nobody else can
+/// Checks that the response matches the request. It comes from a member, because nobody else can
 /// write to this connection.
 fn check(
     token: &JoinToken,

@@ -7,7 +7,7 @@
 //! - `check` does the checks of a start, and starts nothing.
 //! - `reload` reads the files of a running daemon again, and applies the settings that may change.
 //! - `init` and `join` create the files of a node (`node_files`), and start nothing.
-//! - `new_authority` replaces a lost key of the certificate authority.
+//! - `new_authority` replaces a lost CA key.
 //! - `recover` works on the files of a stopped node, and starts nothing.
 //! - `dev` starts several ordinary daemons, each as its own process. `dev_files` creates their
 //!   files from a plan that is written only once. Such a daemon differs from others only in that it

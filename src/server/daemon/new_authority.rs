@@ -1,7 +1,7 @@
-//! `quorumd new-authority`: creates an authority that stands in for one whose key is lost.
+//! `quorumd new-authority`: creates a CA to replace one whose key is lost.
 //!
-//! Members accept a new authority from the cluster only with a signature of the old one, so root
-//! has to add this one on each host. An ordinary rotation then ends the trust in the lost one.
+//! Members accept a new CA from the cluster only with a signature from the old CA, so root has to
+//! add the new CA on each host. An ordinary rotation then ends the trust in the lost CA.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -16,10 +16,10 @@ use crate::server::config::{self, Config};
 use crate::server::pki::{Authority, read_pem, replace_file};
 use crate::support::os::create_directories;
 
-/// What is added to a configuration that names no authority.
+/// What is added to a configuration that names no CA.
 const SECTION: &str = "\nca: {dir: ca}\n";
 
-/// Creates the authority on this host, lets the host trust it, and prints the next steps.
+/// Creates the CA on this host, lets the host trust it, and prints the next steps.
 pub fn new_authority(path: &Path) -> ExitCode {
     report_result(check::read(path).and_then(|(config, _)| Ok(create(&config, path)?)))
 }

@@ -3,10 +3,10 @@
 //! ```text
 //! CONFIG_DIR/quorumd.yaml    written last, so the node is complete if this file exists
 //! CONFIG_DIR/tls/node.pem    certificate and key in one file, so that a renewal replaces both
-//! CONFIG_DIR/tls/ca.pem      the certificates of the trusted authorities
+//! CONFIG_DIR/tls/ca.pem      the certificates of the trusted CAs
 //! CONFIG_DIR/tls/NAME.member the cluster of this host; see `enroll/member_file.rs`
 //! CONFIG_DIR/tls/join.key    the key of a `quorumd join` that has no certificate yet
-//! CONFIG_DIR/ca/             the certificate authority; only on the host of `quorumd init`
+//! CONFIG_DIR/ca/             the CA; only on the host of `quorumd init`
 //! ```
 
 use std::net::SocketAddr;
@@ -133,7 +133,7 @@ impl NodeFiles {
         self.tls.join("node.pem")
     }
 
-    /// Returns the path of the file with the trusted authorities.
+    /// Returns the path of the file with the trusted CAs.
     pub(super) fn roots(&self) -> PathBuf {
         self.tls.join("ca.pem")
     }

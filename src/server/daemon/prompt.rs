@@ -1,4 +1,4 @@
-//! Asks for a secret on the terminal, without showing it.
+//! Prompts for a secret on the terminal, without showing it.
 
 use std::io::{self, BufRead, Write as _};
 

@@ -394,7 +394,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<&'static str> {
 /// Returns `old` with all settings of `new` that may change while the daemon runs.
 fn with_reloadable_settings(old: &Config, new: &Config) -> Config {
     let mut config = old.clone();
-    // `members` count only at the first boot, so a changed list is no mistake.
+    // `members` is used only at the first boot, so a changed list is not an error.
     config.members.clone_from(&new.members);
     config.tls.clone_from(&new.tls);
     config.authority.clone_from(&new.authority);

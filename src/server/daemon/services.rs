@@ -12,8 +12,8 @@ use crate::server::peer::JoinRequests;
 /// Largest number of queued requests for a reload.
 const RELOADS_MAX: usize = 16;
 
-/// Starts the services, and answers other hosts with them. Also returns the queue of callers that
-/// request a reload.
+/// Starts the services, and uses them to respond to other hosts. Also returns the queue of callers
+/// that request a reload.
 pub(super) fn start(
     node: Node,
     reloader: &Reloader,

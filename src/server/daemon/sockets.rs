@@ -54,7 +54,7 @@ impl LocalSocket {
         Ok(Self { listener, is_own: false })
     }
 
-    /// Returns the socket to remove after the last caller was answered.
+    /// Returns the socket to remove after the last caller has got its response.
     pub fn cleanup(&self, socket: &config::Socket) -> SocketCleanup {
         SocketCleanup(self.is_own.then(|| socket.path.clone()))
     }

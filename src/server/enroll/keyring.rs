@@ -1,12 +1,12 @@
-//! Reads the authority's key on this host, and during a rotation the next authority's key.
+//! Reads the CA key on this host, and during a rotation the next CA's key.
 //!
 //! ```text
-//! DIR/ca.pem  ca.key         the authority
-//! DIR/next/ca.pem  ca.key    the next authority
-//! DIR/next/active            exists if the next authority signs already
+//! DIR/ca.pem  ca.key         the CA
+//! DIR/next/ca.pem  ca.key    the next CA
+//! DIR/next/active            exists if the next CA signs already
 //! ```
 //!
-//! `rotation.rs` decides when the next authority takes over.
+//! `rotation.rs` decides when the next CA takes over.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{Authority, CheckedRequest, Pin, PkiError, Validity, replace_file};
 use crate::support::os::{create_directories, sync_name};
 
-/// The key of an authority, loaded into memory.
+/// The key of a CA, loaded into memory.
 pub(super) struct Signer {
     authority: Authority,
     life: Duration,
@@ -31,18 +31,18 @@ impl Signer {
         self.authority.sign(request, name, Validity::for_node_certificate(self.life))
     }
 
-    /// Signs the certificate of the authority that will replace this one.
+    /// Signs the certificate of the CA that will replace this one.
     pub(super) fn sign_successor(&self, successor_pem: &str) -> Result<String, PkiError> {
         self.authority.sign_successor(successor_pem)
     }
 
-    /// Returns the pin of the authority's key.
+    /// Returns the pin of the CA key.
     pub(super) fn pin(&self) -> Pin {
         self.authority.pin()
     }
 
-    /// Returns true if this is the key of a former authority. One that was added to the trusted
-    /// roots after the authority in force stands in for its lost key (`quorumd new-authority`).
+    /// Returns true if this is the key of a former CA. One that was added to the trusted roots
+    /// after the current CA stands in for its lost key (`quorumd new-authority`).
     pub(super) fn is_outdated(&self, node: &Node) -> bool {
         let (own, in_force) = (self.pin(), pin_in_force(node).and_then(|pin| Pin::parse(&pin)));
         in_force.is_some_and(|pin| pin != own && !node.tls().credentials().trusts_after(own, pin))
@@ -76,7 +76,7 @@ impl Keyring {
     }
 
     /// Returns the key if this node may sign now. Only voters may sign, because learners run on
-    /// many hosts, which are less protected. The key must be the one of the current authority.
+    /// many hosts, which are less protected. The key must be the one of the current CA.
     pub(super) fn signer(&self, node: &Node, status: &NodeStatus) -> Option<Signer> {
         let signer = self.load().ok()??;
         let own = status.replica.node;
@@ -85,8 +85,8 @@ impl Keyring {
         (votes && is_ours && !signer.is_outdated(node)).then_some(signer)
     }
 
-    /// Creates the next authority in its directory, or finds the one that an earlier attempt
-    /// created. Returns its pin and certificate.
+    /// Creates the next CA in its directory, or finds the one that an earlier attempt created.
+    /// Returns its pin and certificate.
     pub(super) fn prepare(&self, cluster: &str) -> Result<(Pin, String), String> {
         let (options, next) = self.directories()?;
         let present = Authority::load(&options.directory).map_err(|error| error.to_string())?;
@@ -105,14 +105,14 @@ impl Keyring {
         Ok((made.pin(), made.certificate_pem().to_owned()))
     }
 
-    /// Signs with the next authority from now on.
+    /// Signs with the next CA from now on.
     pub(super) fn activate(&self) -> Result<(), String> {
         let (options, next) = self.directories()?;
         signer(&options, &next).map_err(|error| error.to_string())?;
         replace_file(&next.join("active"), 0o600, "").map_err(|error| error.to_string())
     }
 
-    /// Replaces the former authority's files with those of the next one. After a crash this can be
+    /// Replaces the former CA's files with those of the next one. After a crash this can be
     /// repeated: while the file `active` exists, the files in `next` are used.
     pub(super) fn promote(&self) -> Result<(), String> {
         let (options, next) = self.directories()?;
@@ -182,7 +182,7 @@ mod tests {
         assert!(!path.join("next").exists());
         assert_eq!(pin(), new);
         assert_eq!(Authority::load(&path).unwrap().pin(), new);
-        // Files that an earlier rotation left behind must not be used as the next authority.
+        // Files that an earlier rotation left behind must not be used as the next CA.
         fs::create_dir(path.join("next")).unwrap();
         for file in ["ca.pem", "ca.key"] {
             fs::copy(path.join(file), path.join("next").join(file)).unwrap();

@@ -1,6 +1,6 @@
-//! Asks another member for its status.
+//! Requests the status of another member.
 //!
-//! `issuer.rs` answers such requests. `api/cluster.rs` knows what a status contains.
+//! `issuer.rs` handles such requests. `api/cluster.rs` knows what a status contains.
 
 use bytes::Bytes;
 

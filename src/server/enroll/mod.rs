@@ -5,14 +5,14 @@
 //! 1. An administrator creates a *token* through any member ([`create_token`]). The store keeps the
 //!    public half of its secret under `_tokens/<id>`, with the token's expiry, its role, and the
 //!    name it is for.
-//! 2. The host dials a member on the peer port. The member shows a certificate of the authority
-//!    that the token pins. The host sends a request for a certificate, with a proof that it knows
-//!    the secret.
-//! 3. A voter that holds the authority's key (a *signer*; `_ca/signers/<name>`) checks the request
+//! 2. The host dials a member on the peer port. The member shows a certificate of the CA that the
+//!    token pins. The host sends a request for a certificate, with a proof that it knows the
+//!    secret.
+//! 3. A voter that holds the CA key (a *signer*; `_ca/signers/<name>`) checks the request
 //!    (`issuer.rs`). One transaction marks the token as used and writes `_joins/<name>`. If two
-//!    members are asked at the same time, only one transaction succeeds. The certificate is signed
-//!    after that. If the answer was lost, the host can repeat the request with the same key until
-//!    the token expires.
+//!    members receive the request at the same time, only one transaction succeeds. The certificate
+//!    is signed after that. If the response was lost, the host can repeat the request with the same
+//!    key until the token expires.
 //! 4. The host starts with an empty data directory, and waits to be added. The leader reads
 //!    `_joins/<name>`, dials the host, and adds it as a learner (`add_members.rs`). If requested,
 //!    the host becomes a voter when it has caught up.
@@ -26,8 +26,8 @@
 //!
 //! # Status of other members
 //!
-//! A member uses the same protocol to ask any other member for its status (`member_status.rs`).
-//! Learners have no links with each other, and a node may answer although its links are down.
+//! A member uses the same protocol to request the status of any other member (`member_status.rs`).
+//! Learners have no links with each other, and a node may respond even if its links are down.
 //!
 //! # Time
 //!
@@ -43,7 +43,7 @@
 //! - *add_members* adds hosts while this node leads.
 //! - *member_file* records this node's cluster outside of its data directory.
 //! - *signer* announces in the store whether this node can sign.
-//! - *rotation* does this node's part when the authority is replaced (`rotation.rs`).
+//! - *rotation* does this node's part when the CA is replaced (`rotation.rs`).
 //! - *split* blocks a new node that another cluster takes for its member.
 //! - *renewal* renews this node's certificate, unless certificates are issued by hand.
 //!

@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 pub(super) const TOKENS: &str = "_tokens/";
 /// Prefix of the records of hosts that have a certificate but are not members yet, by name.
 pub(super) const JOINS: &str = "_joins/";
-/// Prefix of the records of members that hold the authority's key, by name.
+/// Prefix of the records of members that hold the CA key, by name.
 pub(super) const SIGNERS: &str = "_ca/signers/";
 
-/// The key of the current authority's record, which exists once the authority was replaced.
+/// The key of the current CA's record, which exists once the CA was replaced.
 pub(super) const AUTHORITY: &str = "_ca/authority";
 /// The key of the current rotation's record.
 pub(super) const ROTATION: &str = "_ca/rotation";
-/// Prefix of the records about each member's certificate and trusted authorities, by name.
+/// Prefix of the records about each member's certificate and trusted CAs, by name.
 pub(super) const NODES: &str = "_ca/nodes/";
 
 /// The role that a host can have in the cluster.
@@ -104,19 +104,19 @@ pub(super) struct JoinRecord {
 /// The record of a member that can sign, `_ca/signers/<name>`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SignerRecord {
-    /// The pin of the authority whose key the member holds.
+    /// The pin of the CA whose key the member holds.
     pub pin: String,
 }
 
-/// The phase of a rotation of the authority.
+/// The phase of a rotation of the CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// Every member gets a certificate from the new authority.
+    /// Every member gets a certificate from the new CA.
     Issue,
-    /// Every member stops trusting the old authority.
+    /// Every member stops trusting the old CA.
     Retire,
-    /// Every member starts trusting the new authority too.
+    /// Every member starts trusting the new CA too.
     Trust,
 }
 
@@ -125,9 +125,9 @@ pub enum Phase {
 pub(super) struct RotationRecord {
     pub old_pin: String,
     pub new_pin: String,
-    /// The new authority's certificate.
+    /// The new CA's certificate.
     pub new_pem: String,
-    /// The old authority's signature of the new certificate.
+    /// The old CA's signature of the new certificate.
     pub signature: String,
     pub phase: Phase,
     /// The name of the member that holds the new key.
@@ -151,9 +151,9 @@ impl RotationRecord {
 /// The record about a member's certificates, `_ca/nodes/<name>`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NodeRecord {
-    /// The pins of the authorities that the member trusts, in ascending order.
+    /// The pins of the CAs that the member trusts, in ascending order.
     pub trusts: Vec<String>,
-    /// The pin of the authority that signed the member's certificate.
+    /// The pin of the CA that signed the member's certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer: Option<String>,
     /// When the member's certificate expires, in milliseconds since 1970.

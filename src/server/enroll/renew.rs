@@ -1,9 +1,9 @@
 //! Renews this node's own certificate long before it expires.
 //!
 //! A node renews its certificate after about two thirds of the certificate's life, each node at a
-//! slightly different time. It creates a new key and asks a voter with the authority's key to sign
-//! the certificate, or signs it itself if it is such a voter. The node authenticates with its
-//! current certificate.
+//! slightly different time. It creates a new key and asks a voter with the CA key to sign the
+//! certificate, or signs it itself if it is such a voter. The node authenticates with its current
+//! certificate.
 //!
 //! Key and certificate are in one file, which is replaced in one step. So a crash leaves either the
 //! old pair or the new one.
@@ -35,7 +35,7 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// that there is always time for more attempts.
 const RETRY_PART: u32 = 20;
 
-/// Renews the certificate whenever it is due and the configuration asks for that. Never returns.
+/// Renews the certificate whenever it is due and the configuration requests that. Never returns.
 pub(super) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions) {
     let mut has_failed = false;
     loop {
@@ -125,7 +125,7 @@ pub(super) async fn renew(
     Ok(())
 }
 
-/// Asks the voters that can sign, one after the other, and returns the first certificate.
+/// Contacts the voters that can sign, one after the other, and returns the first certificate.
 async fn ask(node: &Node, status: &NodeStatus, key: &KeyRequest) -> Result<String, String> {
     let request = JoinRequest::Renew { request: Bytes::copy_from_slice(key.der()) };
     let signers = list::<SignerRecord>(node, SIGNERS);

@@ -1,5 +1,5 @@
-//! Blocks a new cluster of one node that takes the place of another cluster's member, as after
-//! `quorumd init` on a reinstalled host. Both clusters would run every service.
+//! Blocks a new cluster of one node that replaces another cluster's member, as after `quorumd init`
+//! on a reinstalled host. Both clusters would run every service.
 //!
 //! The dialers' certificates cannot be verified, so any host could pretend to be one. Only a node
 //! that is minutes old and has always been alone is therefore blocked. All others just report them.

@@ -129,8 +129,8 @@ pub async fn create_token(
     Ok((token.reveal(), token_info))
 }
 
-/// Returns the pin of the current authority, and the addresses for the token: signers first, then
-/// other voters.
+/// Returns the pin of the current CA, and the addresses for the token: signers first, then other
+/// voters.
 fn signers(
     node: &Node,
     status: &NodeStatus,
@@ -149,8 +149,8 @@ fn signers(
                 .to_owned(),
         ));
     };
-    // A token for the old authority would be revoked in a moment. But the first phase may wait for
-    // a lost host, and goes on waiting until its replacement has joined.
+    // A token for the old CA would be revoked in a moment. But the first phase may wait for a lost
+    // host, and goes on waiting until its replacement has joined.
     let is_leaving =
         find::<RotationRecord>(node, ROTATION).is_some_and(|Stored { record, .. }| {
             record.old_pin == pin.to_string() && !(order.replace && record.phase == Phase::Trust)
@@ -202,8 +202,8 @@ pub async fn revoke_token(node: &Node, id: &str) -> Result<TokenInfo, EnrollErro
     }
 }
 
-/// Revokes the open tokens from before the revision at which a new authority began to sign. They
-/// name the old one, so no host could use them.
+/// Revokes the open tokens from before the revision at which a new CA began to sign. They name the
+/// old one, so no host could use them.
 pub(super) async fn revoke_before(node: &Node, revision: Revision) -> Result<(), EnrollError> {
     for (id, found) in list::<TokenRecord>(node, TOKENS) {
         if found.record.state == TokenState::Open && found.revision < revision {

@@ -72,7 +72,7 @@ pub enum RequiredRight {
     Lease,
     /// Acquiring or releasing the lock with this name.
     Lock(Bytes),
-    /// Reading these keys, or the queue whose places they are.
+    /// Reading these keys, or the queue whose entries they are.
     Read(KeyRange),
     /// Writing or deleting these keys.
     Write(KeyRange),

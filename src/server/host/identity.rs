@@ -80,7 +80,7 @@ impl ProcessIdentity {
         self.mark != Mark::Unreadable && self.kernel != UNKNOWN_KERNEL
     }
 
-    /// Returns true if the process belongs to the present boot of the kernel. `None` if this is
+    /// Returns true if the process belongs to the current boot of the kernel. `None` if this is
     /// unknown.
     pub(super) fn is_of_this_kernel(&self) -> Option<bool> {
         let kernel = &HostContext::now().kernel;

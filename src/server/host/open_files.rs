@@ -1,5 +1,5 @@
 //! Divides the limit on open files between the callers and the daemon itself, which must always be
-//! able to open its data, reach its peers and answer with a refusal.
+//! able to open its data, reach its peers and respond with a refusal.
 
 use std::os::fd::{AsFd, AsRawFd};
 

@@ -51,7 +51,7 @@ pub(super) fn start_ticks(pid: u32) -> io::Result<u64> {
     started.and_then(|ticks| ticks.parse().ok()).ok_or_else(unexpected)
 }
 
-/// Returns the present time on the clock of [`start_ticks`].
+/// Returns the current time on the clock of [`start_ticks`].
 pub(super) fn ticks_now() -> io::Result<u64> {
     let now = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(now.tv_sec).map_err(|_| unexpected())?;

@@ -14,9 +14,9 @@ use crate::base::{DRAINED_KEY, KeyRange, MOVE_PREFIX, PAUSE_PREFIX};
 pub(super) enum Resource {
     /// Keys of applications.
     Keys(KeyRange),
-    /// Places of locks and barriers with these names.
+    /// Queue entries of locks and barriers with these names.
     Locks(KeyRange),
-    /// Places of elections with these names.
+    /// Queue entries of elections with these names.
     Elections(KeyRange),
     /// Pauses and moves of the services under locks and elections with these names.
     Pauses(KeyRange),

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use rustix::net::netlink::{SOCK_DIAG, SocketAddrNetlink};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
 
-/// `SOCK_DIAG_BY_FAMILY`: the type of the request and of its answer.
+/// `SOCK_DIAG_BY_FAMILY`: the type of the request and of its response.
 const BY_FAMILY: u16 = 20;
 /// `NLM_F_REQUEST`.
 const REQUEST: u16 = 1;
@@ -16,7 +16,7 @@ const PROTOCOL_TCP: u8 = 6;
 const NO_COOKIE: [u8; 8] = [0xff; 8];
 const ESTABLISHED: u8 = 1;
 
-/// The length of a message's head, and the places of the fields in the kernel's answer
+/// The length of a message's head, and the offsets of the fields in the kernel's response
 /// (`struct inet_diag_msg` in linux/inet_diag.h).
 const HEAD_BYTES: usize = 16;
 const STATE: usize = HEAD_BYTES + 1;

@@ -1,7 +1,7 @@
-//! Finds the cluster of a blank node: asks the listed members until one of them provides the
+//! Finds the cluster of a blank node: queries the listed members until one of them provides the
 //! cluster's identity.
 //!
-//! `replica::Bootstrap` decides what the answers mean.
+//! `replica::Bootstrap` decides what the responses mean.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -22,21 +22,21 @@ use crate::support::os::Backoff;
 
 /// The pauses between two rounds. They grow while nothing changes.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
-/// How long a node with an unknown past listens before it founds a cluster alone. Members dial a
-/// lost peer at least once a second, and give up an attempt after two.
+/// How long a node with an unknown past listens before it bootstraps a cluster alone. Members dial
+/// a lost peer at least once a second, and give up an attempt after two.
 const LISTEN: Span = Span::from_secs(4);
 
 /// What a host knows about earlier clusters without its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Past {
-    /// It has been a member, and takes no part in the founding of another cluster.
+    /// It has been a member, and takes no part in the bootstrap of another cluster.
     Member {
         /// The file that says so.
         file: PathBuf,
         /// The members that it knew last.
         members: BTreeMap<String, Seed>,
     },
-    /// It may take part in the founding of a cluster.
+    /// It may take part in the bootstrap of a cluster.
     New,
     /// It lists only itself, and could not have recorded a membership.
     Unknown,
@@ -61,8 +61,8 @@ pub(super) struct BlankNode<'a> {
 /// The result of one round of questions.
 #[derive(Debug, Default)]
 struct Round {
-    /// Set if a running cluster does not have this node as a member: whether it has another
-    /// member with this node's name, and the name of the member that answered.
+    /// Set if a running cluster does not have this node as a member: whether it has another member
+    /// with this node's name, and the name of the member that responded.
     unlisted: Option<(bool, String)>,
     /// Set if another blank node rejected this one: its name and the reason.
     refused: Option<(String, HelloRefusal)>,
@@ -77,7 +77,8 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     let mut bootstrap = Bootstrap::new(newcomer.name.clone(), &own, seeds, wall, rng);
     match newcomer.starting.past {
         Past::Member { .. } => bootstrap.forbid_founding(),
-        // Nobody can be asked, but the members of a cluster that this node has founded dial it.
+        // There is no node to query, but the members of a cluster that this node has bootstrapped
+        // dial it.
         Past::Unknown | Past::Unrecorded { .. } => {
             newcomer.starting.waits(StartPhase::Listening);
             let dialed = newcomer.peer_auth.hellos_changed.notified();
@@ -108,7 +109,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     }
 }
 
-/// Asks all nodes at the same time, so that hosts that are gone do not delay the others.
+/// Queries all nodes at the same time, so that hosts that are gone do not delay the others.
 async fn greet_all(
     newcomer: &BlankNode<'_>,
     bootstrap: &mut Bootstrap,

@@ -1,12 +1,12 @@
-//! Hands answers to their callers. It is a task on their runtime, so that the replica thread wakes
-//! another thread once for all answers of a poll, and not for each.
+//! Delivers responses to their callers. This task runs on the callers' runtime, so that the replica
+//! thread wakes another thread once for all responses of a poll, rather than once for each.
 
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::oneshot;
 
 use super::mailbox::RequestResult;
 
-/// The answers of one poll of the replica, with the callers that wait for them.
+/// The responses of one poll of the replica, with the callers that wait for them.
 pub(super) type Responses = Vec<(oneshot::Sender<RequestResult>, RequestResult)>;
 
 /// Runs until the replica thread has ended. `answers` needs no bound, because each caller has one.

@@ -46,7 +46,7 @@ pub enum StartError {
     /// Another node rejected this one.
     #[error("{by} rejected this node: {refusal}")]
     Refused {
-        /// The name of the node that answered.
+        /// The name of the node that responded.
         by: String,
         /// The reason.
         refusal: HelloRefusal,
@@ -72,7 +72,7 @@ pub enum Ended {
     /// Other members no longer accept this node.
     #[error("{by} rejected this node: {refusal}")]
     Refused {
-        /// The name of the member that answered.
+        /// The name of the member that responded.
         by: String,
         /// The reason.
         refusal: HelloRefusal,
@@ -89,7 +89,7 @@ pub enum Ended {
          and check the disk if this happens again"
     )]
     Storage(#[source] StorageError),
-    /// One of the node's threads panicked, because of a mistake in this program.
+    /// One of the node's threads panicked, because of a bug in this program.
     #[error("the {0} thread panicked: please report this, with the log")]
     Thread(&'static str),
 }

@@ -29,7 +29,7 @@ impl fmt::Debug for Introducer {
     }
 }
 
-/// The node that answered.
+/// The node that responded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Introduced {
     /// Its incarnation.
@@ -40,7 +40,7 @@ pub struct Introduced {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IntroductionError {
-    /// The node sent an answer that is invalid here.
+    /// The node sent a response that is invalid here.
     #[error("it did not report its identity: compare the versions of both nodes")]
     Odd,
     /// The node could not be reached, or is another one than expected.
@@ -82,7 +82,7 @@ impl Node {
     }
 
     /// Sends a request to the member at `address`, whose certificate must carry `name`, and returns
-    /// the answer. This node authenticates with its current certificate. Takes some seconds at
+    /// the response. This node authenticates with its current certificate. Takes some seconds at
     /// most.
     pub async fn ask_member(
         &self,

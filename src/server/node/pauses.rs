@@ -1,5 +1,5 @@
 //! Measures for how long the replica thread is busy without taking events. Meanwhile the node
-//! answers nobody, and sends no heartbeats.
+//! responds to no request, and sends no heartbeats.
 
 use crate::base::{Instant, Span};
 

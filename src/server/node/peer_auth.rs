@@ -27,7 +27,8 @@ pub(super) struct NodePeerAuth {
     /// The last rejection by each peer that has not accepted this node since. Contains only reasons
     /// that must be repeated before they count.
     refusals: Mutex<BTreeMap<String, HelloRefusal>>,
-    /// The voters in the log at the start, to which the data directory gave its last promises.
+    /// The voters in the log at the start, which received the last votes and acknowledgements of
+    /// this data directory.
     voters_before: BTreeSet<String>,
     reports: mpsc::UnboundedSender<PeerReport>,
 }
@@ -76,7 +77,7 @@ impl NodePeerAuth {
         lock(&self.hellos).clone()
     }
 
-    /// Returns the answer of this node while it is blank, and notes who has asked.
+    /// Returns the response of this node while it is blank, and notes who sent the hello.
     fn answer_as_blank(&self, hello: &Hello, answer: HelloAnswer) -> HelloAnswer {
         let from_member = matches!(hello.claim.state, ClaimedState::Member { .. });
         let not_ready = HelloAnswer::Refused(HelloRefusal::NotReady);
@@ -104,14 +105,14 @@ impl NodePeerAuth {
     /// Decides what to do after a rejection of this node. Only rejections by voters count, because
     /// this node gave its votes and acknowledgements to voters.
     ///
-    /// `RolledBack` ends the process when the same voter answers so twice in a row. One voter must
-    /// be enough: only the leader that received an acknowledgement remembers it. The second answer
+    /// `RolledBack` ends the process when the same voter sends it twice in a row. One voter must be
+    /// enough: only the leader that received an acknowledgement remembers it. The second response
     /// refers to a new claim of this node, so an outdated claim does not end the process. After a
     /// false alarm, the supervisor restarts the process and the node continues. A node whose disk
     /// was rolled back is rejected again.
     ///
-    /// `Removed` and `ClusterIdentity` count when so many voters answer so that the others are no
-    /// quorum. A single voter may lag or belong to another cluster. Nodes of another cluster that
+    /// `Removed` and `ClusterIdentity` count when so many voters send them that the others are not
+    /// a quorum. A single voter may lag or belong to another cluster. Nodes of another cluster that
     /// dial this one count too, because the members that this node knows may be unreachable.
     ///
     /// `ClusterIdentity` ends the process for good, and therefore also needs two voters: one voter

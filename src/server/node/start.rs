@@ -165,7 +165,8 @@ fn voters(log: &RecoveredLog) -> BTreeSet<String> {
 
 fn first_known_peers(options: &Options, past: &Past, log: &RecoveredLog) -> KnownPeers {
     let members_digest = match past {
-        // No configuration has an empty list, so no founder counts this node as one of its own.
+        // No configuration has an empty list, so no bootstrapping node counts this node as one of
+        // its own.
         Past::Member { .. } => Bootstrap::members_digest(&BTreeMap::new()),
         Past::New | Past::Unknown | Past::Unrecorded { .. } => {
             Bootstrap::members_digest(&options.seeds)

@@ -30,30 +30,31 @@ pub struct StartStatus {
 /// The phase of a node's start, with what the node waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartPhase {
-    /// A member of a running cluster dials the blank node, which has no address to ask it.
+    /// A member of a running cluster dials the blank node, which has no address to contact that
+    /// member.
     AddressMissing {
         /// The name of that member.
         by: String,
     },
-    /// The host has been a member, but its data directory is empty, and no member answers.
+    /// The host has been a member, but its data directory is empty, and no member responds.
     DataLost {
         /// The name of this node.
         name: String,
         /// The file in which the host remembers its cluster.
         file: PathBuf,
     },
-    /// The first boot of a cluster waits for members that have not answered yet.
+    /// The first boot of a cluster waits for members that have not responded yet.
     FirstBoot {
         /// The names of the missing members.
         waiting_for: Vec<String>,
     },
-    /// The node listens for members of an earlier cluster before it founds one.
+    /// The node listens for members of an earlier cluster before it bootstraps one.
     Listening,
     /// The node loads its files.
     Loading,
     /// A running cluster does not know the node: an operator has to add it.
     WaitingToBeAdded {
-        /// The name of the member that answered.
+        /// The name of the member that responded.
         by: String,
         /// True if the cluster has another member with this name. Then the node can only replace
         /// that member.

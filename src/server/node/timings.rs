@@ -28,7 +28,7 @@ pub struct Timings {
     pub commit: Histogram,
     /// One write to `raft.log`, including its sync.
     pub log_write: Histogram,
-    /// On the leader: from a heartbeat until the member has answered.
+    /// On the leader: from a heartbeat until the member has responded.
     pub peer_round_trip: PeerHistograms,
     /// From applying a change until the connection of a watcher has taken it.
     pub watch_delay: Histogram,
@@ -70,7 +70,7 @@ impl Timings {
     }
 
     /// Notes that a watcher has received the changes of `revision`. The delay does not begin before
-    /// `opened`, because a new watcher may ask for old revisions.
+    /// `opened`, because a new watcher may request old revisions.
     pub fn delivered(&self, revision: Revision, opened: Instant) {
         let at = {
             let published = self.published_revisions();
@@ -89,7 +89,7 @@ impl Timings {
     }
 }
 
-/// Measures the time from a heartbeat until its answer, for each member.
+/// Measures the time from a heartbeat until its response, for each member.
 #[derive(Debug, Default)]
 pub(super) struct RoundTrips {
     peers: BTreeMap<NodeId, RoundTrip>,
@@ -99,7 +99,7 @@ pub(super) struct RoundTrips {
 struct RoundTrip {
     name: String,
     histogram: Histogram,
-    /// When the oldest heartbeat without an answer was sent.
+    /// When the oldest heartbeat without a response was sent.
     sent: Option<Instant>,
 }
 
@@ -143,8 +143,8 @@ impl RoundTrips {
         }
     }
 
-    /// Notes that the connection to a member has ended or begun: the answer to an earlier heartbeat
-    /// may be lost.
+    /// Notes that the connection to a member has ended or begun: the response to an earlier
+    /// heartbeat may be lost.
     pub(super) fn reconnected(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.sent = None;

@@ -51,7 +51,7 @@ pub(super) async fn receive(shared: &LinkContext, peer: &Peer, accepted: Accepte
     if !peer.is_linked() {
         return;
     }
-    // Nothing is sent but the answer to the hello, and receipts.
+    // Nothing is sent but the response to the hello, and receipts.
     let empty = Outbox::new(0);
     tokio::select! {
         // The dialer reports why the connection ended.

@@ -60,7 +60,7 @@ struct Flow {
 
 impl Connection {
     /// Creates a connection with `node`. `format` is the newest one that both nodes can read.
-    /// `received` are the bytes after the hello or its answer, and `unsent` is written before
+    /// `received` are the bytes after the hello or its response, and `unsent` is written before
     /// anything else.
     pub(super) fn new(
         node: NodeId,
@@ -151,7 +151,7 @@ impl Receiving {
     /// after the node has stopped, so that its last messages can still be written.
     async fn run(&mut self, flow: &Flow, inbound: &mpsc::Sender<Inbound>) -> Result<(), PeerError> {
         loop {
-            // The place is reserved first, so that no decoded message can be lost.
+            // The slot is reserved first, so that no decoded message can be lost.
             let place = inbound.reserve().await.ok();
             match self.decoder.next(&mut self.received).map_err(PeerFault::Frame)? {
                 Some(LinkFrame::Message(message)) => {

@@ -30,7 +30,7 @@ pub enum PeerError {
     /// The peer refuses this node.
     #[error("the peer refuses this node: {0}")]
     Refused(HelloRefusal),
-    /// The peer did not answer before the timeout.
+    /// The peer did not respond before the timeout.
     #[error("the peer did not respond in time; check the address, the network and the peer's load")]
     TimedOut,
     /// The TCP connection could not be opened.
@@ -60,7 +60,7 @@ pub enum PeerFault {
         one for that node"
     )]
     CertificateInvalid,
-    /// The peer's certificate is signed by an authority that this node does not trust.
+    /// The peer's certificate is signed by a CA that this node does not trust.
     #[error(
         "the peer's certificate is not signed by a trusted authority: issue one with this \
          cluster's CA; if that host was reinstalled and ran `quorumd init`, it is a second cluster \
@@ -79,7 +79,7 @@ pub enum PeerFault {
     /// The peer sent a frame that cannot be decoded.
     #[error("the peer sent an unreadable frame ({0}): compare the versions of both nodes")]
     Frame(WireError),
-    /// The peer's hello, or its answer to this node's hello, cannot be decoded.
+    /// The peer's hello, or its response to this node's hello, cannot be decoded.
     #[error("the peer's hello is unreadable ({0}): compare the versions of both nodes")]
     Hello(WireError),
     /// The peer's certificate does not name a node.

@@ -1,4 +1,4 @@
-//! The handshake of a connection, on both sides: TLS, then one hello and its answer.
+//! The handshake of a connection, on both sides: TLS, then one hello and its response.
 //!
 //! This file compares the certificate with the names, the names with the configuration, and the
 //! protocol versions. [`PeerAuth`] decides whether a node with a proven name is a member. A
@@ -28,7 +28,7 @@ use crate::engine::wire::{
 };
 use crate::server::pki::{ALPN, ALPN_JOIN, Identity, TlsConfigs, TlsFollower, peer_identity};
 
-/// Timeout of the handshake with hello and answer, on both sides.
+/// Timeout of the handshake with hello and response, on both sides.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = limits::HANDSHAKE_TIMEOUT.as_duration();
 /// Timeout for closing the connection of an introduction.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ impl<E: Into<PeerError>> From<E> for Rejected {
     }
 }
 
-/// Dials an address, sends one hello, returns the answer, and closes the connection. Used to find
+/// Dials an address, sends one hello, returns the response, and closes the connection. Used to find
 /// out the cluster's identity, or who a new node is.
 ///
 /// `hello` contains the link class, this node, and the node to dial. The certificate of that node
@@ -96,7 +96,7 @@ pub async fn introduce(
     };
     let (answer, mut stream) =
         timeout(HANDSHAKE_TIMEOUT, asking).await.map_err(|_| PeerError::TimedOut)??;
-    // The answer has been received, so an error while closing does not matter.
+    // The response has been received, so an error while closing does not matter.
     let _ = timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
     Ok(answer)
 }
@@ -116,7 +116,7 @@ pub(super) async fn open_connection(
     Ok(OpenedConnection { verified: VerifiedChain { chain: chain(&stream), tls }, stream })
 }
 
-/// The second half of dialing: exchanges hello and answer. Fails if one side refuses the other.
+/// The second half of dialing: exchanges hello and response. Fails if one side refuses the other.
 pub(super) async fn exchange_hello(
     shared: &LinkContext,
     peer: &Peer,
@@ -136,7 +136,7 @@ pub(super) async fn exchange_hello(
     let (response, received) = response.await.map_err(|_| PeerError::TimedOut)??;
     let node = match &response {
         // The link has proved that the peer is a member. Its acknowledgements there may overtake
-        // this answer, so the claim in the answer says nothing.
+        // this response, so the claim in the response says nothing.
         HelloAnswer::Accepted { claim, .. } if class == LinkClass::Bulk => claim.node,
         response => {
             let verdict = shared.peer_auth.accept_answer(&peer.name, response);
@@ -192,7 +192,7 @@ async fn tls_handshake(
     Ok(stream)
 }
 
-/// The dialer's side: sends the hello and returns the answer, and the bytes after it.
+/// The dialer's side: sends the hello and returns the response, and the bytes after it.
 async fn ask(
     stream: &mut TlsStream<TcpStream>,
     hello: &Hello,
@@ -206,8 +206,8 @@ async fn ask(
 
 /// The listener's side: performs the TLS handshake, and checks the dialer's identity and hello.
 ///
-/// The answer to an accepted link is the first frame in its write buffer. Returns `None` if the
-/// connection ended with the answer: the dialer asked for nothing more, or is not a member yet.
+/// The response to an accepted link is the first frame in its write buffer. Returns `None` if the
+/// connection ended with the response: the dialer requested nothing more, or is not a member yet.
 pub(super) async fn receive(
     shared: &LinkContext,
     socket: TcpStream,

@@ -1,7 +1,7 @@
-//! The connection on which a host asks for a certificate, or a member for the status of this node:
-//! one request, one answer.
+//! The connection on which a host requests a certificate, or a member requests the status of this
+//! node: one request, one response.
 //!
-//! `join_queue.rs` fetches the answer from the daemon.
+//! `join_queue.rs` fetches the response from the daemon.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -24,7 +24,7 @@ use crate::engine::wire::{
 };
 use crate::server::pki::{ALPN_JOIN, Identity, not_after, peer_identity};
 
-/// How long a member may take to answer. It may have to ask the leader first.
+/// How long a member may take to respond. It may have to ask the leader first.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for closing a connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,8 +39,8 @@ pub struct JoinCall {
 }
 
 impl JoinCall {
-    /// Dials a member. `client` determines which authority must have signed the member's
-    /// certificate. The caller checks which node the certificate names. Takes at most some seconds.
+    /// Dials a member. `client` determines which CA must have signed the member's certificate. The
+    /// caller checks which node the certificate names. Takes at most some seconds.
     pub async fn dial(client: Arc<ClientConfig>, address: &str) -> Result<Self, PeerError> {
         let socket = socket::connect(address).await?;
         let unused = DnsName::try_from("quorumd.invalid").expect("a constant that is a DNS name");
@@ -63,8 +63,8 @@ impl JoinCall {
         &self.exporter
     }
 
-    /// Sends the request and returns the answer. After an error it is unknown whether the member
-    /// processed the request; asking again is safe.
+    /// Sends the request and returns the response. After an error it is unknown whether the member
+    /// processed the request; a retry is safe.
     pub async fn ask(mut self, request: &JoinRequest) -> Result<JoinAnswer, PeerError> {
         let conversation = async {
             self.stream.write_all(&encode_join_request(request)).await?;
@@ -73,7 +73,7 @@ impl JoinCall {
         };
         let limit = HANDSHAKE_TIMEOUT + ANSWER_TIMEOUT;
         let response = timeout(limit, conversation).await.map_err(|_| PeerError::TimedOut)??;
-        // The answer has been received, so an error while closing does not matter.
+        // The response has been received, so an error while closing does not matter.
         let _ = timeout(CLOSE_TIMEOUT, self.stream.shutdown()).await;
         Ok(response)
     }
@@ -103,8 +103,8 @@ pub(super) async fn receive(
     Ok(ReceivedJoinRequest { stream, requester, request })
 }
 
-/// Passes the request to the daemon and sends the answer. The handshake has ended, so its
-/// place is free for other connections. At most [`AT_ONCE_MAX`] requests are answered at once.
+/// Passes the request to the daemon and sends the response. The handshake has ended, so its slot is
+/// free for other connections. At most [`AT_ONCE_MAX`] requests are handled at once.
 pub(super) async fn answer(
     shared: &LinkContext,
     received_request: ReceivedJoinRequest,
@@ -155,5 +155,5 @@ fn exporter(stream: &TlsStream<TcpStream>) -> Result<[u8; 32], PeerError> {
     exported.map_err(|error| PeerError::from(&error))
 }
 
-/// Requests for certificates that are answered at once.
+/// Requests for certificates that are handled at once.
 pub(super) const AT_ONCE_MAX: usize = limits::JOINS_AT_ONCE_MAX;

@@ -12,8 +12,8 @@ use crate::server::pki::Identity;
 /// The host that sent a request for a certificate.
 #[derive(Clone, Debug)]
 pub struct JoinRequester {
-    /// The node that the host's certificate names. The certificate is signed by a trusted authority
-    /// and is for this cluster. `None` if the host presented no certificate.
+    /// The node that the host's certificate names. The certificate is signed by a trusted CA and is
+    /// for this cluster. `None` if the host presented no certificate.
     pub identity: Option<Identity>,
     /// The end of that certificate, if it has expired.
     pub expired: Option<SystemTime>,
@@ -36,7 +36,7 @@ pub fn join_queue() -> (JoinSender, JoinRequests) {
 }
 
 impl JoinSender {
-    /// Returns the daemon's answer, or `None` if the daemon is starting or has stopped.
+    /// Returns the daemon's response, or `None` if the daemon is starting or has stopped.
     pub(super) async fn ask(
         &self,
         from: JoinRequester,
@@ -55,8 +55,8 @@ impl JoinRequests {
         std::future::pending().await
     }
 
-    /// Answers each request in a task of its own, until the links have stopped. The future of
-    /// `answer` is dropped when its time is up, and the host then asks again.
+    /// Handles each request in a task of its own, until the links have stopped. The future of
+    /// `answer` is dropped when its time is up, and the host then retries.
     pub async fn serve<F>(mut self, answer: impl Fn(JoinRequester, JoinRequest) -> F)
     where
         F: Future<Output = JoinAnswer> + Send + 'static,

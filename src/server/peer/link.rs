@@ -102,7 +102,7 @@ async fn open_after(
 /// first one in `accepted`.
 ///
 /// The caller sends and receives nothing else meanwhile. So no acknowledgement overtakes the hello
-/// or its answer, which would make a node look rolled back.
+/// or its response, which would make a node look rolled back.
 async fn exchange_hello(
     shared: &LinkContext,
     peer: &Peer,

@@ -145,7 +145,7 @@ pub(super) struct LinkContext {
     /// The addresses of all unfinished handshakes.
     pub(super) handshakes: Mutex<Vec<IpAddr>>,
     pub(super) join_queue: JoinSender,
-    /// Limits how many requests for certificates are answered at once.
+    /// Limits how many requests for certificates are handled at once.
     pub(super) joins: Semaphore,
     /// The targets, and other nodes that have dialed this node.
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
@@ -234,7 +234,7 @@ impl Links {
     /// must not contain this node itself. Must be called on the runtime of the links.
     ///
     /// For a removed target, the queued messages are still written, and then the link is closed. If
-    /// an address has changed, it is dialed when the present link ends. Links with nodes that were
+    /// an address has changed, it is dialed when the current link ends. Links with nodes that were
     /// never a target stay.
     pub fn set_targets(&self, targets: Vec<Target>) {
         let targets: BTreeMap<NodeId, Target> =

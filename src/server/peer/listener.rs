@@ -23,7 +23,7 @@ pub(super) async fn run(shared: Arc<LinkContext>, listener: TcpListener) {
     let mut connections = JoinSet::new();
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     loop {
-        // While all places are in use, no connection is accepted. New connections wait in the
+        // While all slots are in use, no connection is accepted. New connections wait in the
         // kernel's backlog, at most for the duration of one handshake.
         let permit = Arc::clone(&handshakes)
             .acquire_owned()
@@ -103,7 +103,7 @@ fn refuse(shared: &LinkContext, from: SocketAddr, fault: PeerFault) {
     reject(shared, from, &Rejected::from(PeerError::from(fault)));
 }
 
-/// The place of one unfinished handshake. Dropping it frees the place.
+/// The slot of one unfinished handshake. Dropping it frees the slot.
 struct ConnectionSlot {
     shared: Arc<LinkContext>,
     address: IpAddr,

@@ -34,7 +34,7 @@
 //! before it demands a certificate. The limits of a handshake apply to such a connection until the
 //! request has been received. The daemon takes it from [`JoinRequests`].
 //!
-//! A member asks any other member for its status in the same way, also if they have no link.
+//! A member requests the status of any other member in the same way, even if they have no link.
 //!
 //! # Delivery
 //!
@@ -75,7 +75,7 @@
 //!
 //! Nothing is reported, since nothing was lost. If the new connection cannot be made, the old one
 //! stays in use. But if its certificate is no longer trusted, it ends after `distrusted_age_max`.
-//! This limit makes the removal of an authority effective, and leaves the peer time to get its new
+//! This limit makes the removal of a CA effective, and leaves the peer time to get its new
 //! certificate.
 //!
 //! # Tasks
@@ -83,7 +83,7 @@
 //! All tasks belong to [`Links`], and end with it.
 //!
 //! - **Listener**, one: accepts connections, and owns the tasks of those that are in their
-//!   handshake (at most `HANDSHAKES_MAX`), that ask for a certificate (at most
+//!   handshake (at most `HANDSHAKES_MAX`), that request a certificate (at most
 //!   `JOINS_AT_ONCE_MAX`), or that carry a snapshot.
 //! - **Link**, one for each peer (`link.rs`): dials, reads and writes. When its outbox is closed,
 //!   it writes the queued messages, and ends. It also ends when a peer that is no target

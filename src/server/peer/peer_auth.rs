@@ -8,18 +8,18 @@ use crate::engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal};
 /// Decides about peers by the cluster's membership.
 ///
 /// This is a trait because there are two implementations. `node/` asks the replica's `KnownPeers`,
-/// which this folder may not import. Tests answer from a list.
+/// which this folder may not import. Tests respond from a list.
 ///
 /// The methods are called from the tasks of links, so they must not block.
 pub trait PeerAuth: Send + Sync {
     /// Returns what this node claims about itself in its next hello.
     fn claim(&self) -> Claim;
 
-    /// Returns the answer to a hello whose certificate, names and versions are correct.
+    /// Returns the response to a hello whose certificate, names and versions are correct.
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer;
 
-    /// Checks the answer to this node's own hello, and returns the incarnation that answered.
-    /// Consensus messages are sent only if this succeeds. The answering node has proved that its
+    /// Checks the response to this node's own hello, and returns the incarnation that responded.
+    /// Consensus messages are sent only if this succeeds. The responding node has proved that its
     /// name is `peer_name`.
     ///
     /// Receives refusals too, because they can show that it is this node whose data was lost.

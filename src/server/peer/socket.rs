@@ -67,7 +67,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Resolves `address` ("host:port") and connects to the first IP address that answers.
+/// Resolves `address` ("host:port") and connects to the first IP address that responds.
 pub(super) async fn connect(address: &str) -> Result<TcpStream, PeerError> {
     let addresses = reach(RESOLVE_TIMEOUT, lookup_host(address)).await?;
     let socket = connect_to_any(addresses.collect()).await?;

@@ -1,8 +1,8 @@
-//! A small private certificate authority for nodes. Used by `quorumd dev`, by tests, and by
+//! A small private certificate authority (CA) for nodes. Used by `quorumd dev`, by tests, and by
 //! clusters without a PKI of their own.
 //!
-//! The authority keeps no list of issued certificates, and cannot revoke them. The cluster's
-//! membership decides who is a member.
+//! The CA keeps no list of issued certificates, and cannot revoke them. The cluster's membership
+//! decides who is a member.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -23,20 +23,20 @@ use super::identity::single_uri;
 use super::{CheckedRequest, Identity, Pin, PkiError, files};
 use crate::support::os::since_1970;
 
-/// File name of the authority's certificate, which is public and copied to every node.
+/// File name of the CA's certificate, which is public and copied to every node.
 const CERTIFICATE_FILE: &str = "ca.pem";
-/// File name of the authority's private key. With this key one can impersonate any node.
+/// File name of the CA's private key. With this key one can impersonate any node.
 const KEY_FILE: &str = "ca.key";
-/// Prefix of each text in which an authority signs its successor, so that the signature cannot be
-/// used for anything else.
+/// Prefix of each text in which a CA signs its successor, so that the signature cannot be used for
+/// anything else.
 const SUCCESSOR: &str = "quorumd next authority 1\n";
-/// How long an authority's own certificate is valid: ten years.
+/// How long a CA's own certificate is valid: ten years.
 const AUTHORITY_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 /// How far in the past a certificate's validity begins, so that hosts whose clocks are behind
 /// accept it too.
 const CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 
-/// A private authority of one cluster: its root certificate and key.
+/// A private CA of one cluster: its root certificate and key.
 pub struct Authority {
     cluster: String,
     certificate_pem: String,
@@ -81,7 +81,7 @@ impl Validity {
 }
 
 impl Authority {
-    /// Creates an authority for `cluster`, valid for ten years, with a new P-256 key.
+    /// Creates a CA for `cluster`, valid for ten years, with a new P-256 key.
     pub fn create(cluster: &str) -> Result<Authority, PkiError> {
         let creation_error = |source| PkiError::Creation { subject: cluster.to_owned(), source };
         let params = authority_params(cluster, Validity::from_now(AUTHORITY_VALIDITY))?;
@@ -94,7 +94,7 @@ impl Authority {
         })
     }
 
-    /// Reads an authority that [`Authority::save`] wrote.
+    /// Reads a CA that [`Authority::save`] wrote.
     pub fn load(directory: &Path) -> Result<Authority, PkiError> {
         let (certificate_path, key_path) =
             (directory.join(CERTIFICATE_FILE), directory.join(KEY_FILE));
@@ -119,14 +119,14 @@ impl Authority {
     }
 
     /// Writes `ca.pem` and `ca.key` (mode 0600) into an existing directory. Existing files are
-    /// never overwritten, because a lost authority cannot be restored.
+    /// never overwritten, because a lost CA key cannot be recreated.
     pub fn save(&self, directory: &Path) -> Result<(), PkiError> {
         let key_pem = self.issuer.key().serialize_pem();
         files::write_new(&directory.join(KEY_FILE), 0o600, &key_pem)?;
         files::write_new(&directory.join(CERTIFICATE_FILE), 0o644, &self.certificate_pem)
     }
 
-    /// The cluster for whose nodes this authority signs certificates.
+    /// The cluster for whose nodes this CA signs certificates.
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
@@ -155,12 +155,12 @@ impl Authority {
         self.certify(name, &request.parsed.public_key, validity)
     }
 
-    /// Returns the pin of the authority's key.
+    /// Returns the pin of the CA key.
     pub fn pin(&self) -> Pin {
         Pin::of_key(&self.issuer.key().subject_public_key_info())
     }
 
-    /// Signs the certificate of the authority that will replace this one.
+    /// Signs the certificate of the CA that will replace this one.
     pub fn sign_successor(&self, successor_pem: &str) -> Result<String, PkiError> {
         let signed = self.issuer.key().sign(format!("{SUCCESSOR}{successor_pem}").as_bytes());
         let signature = signed
@@ -197,8 +197,8 @@ impl Issued {
     }
 }
 
-/// Returns true if one of the authorities in `trusted_pem` has signed this certificate of its
-/// successor with [`Authority::sign_successor`].
+/// Returns true if one of the CAs in `trusted_pem` has signed this certificate of its successor
+/// with [`Authority::sign_successor`].
 pub fn is_signed_successor(trusted_pem: &str, successor_pem: &str, signature: &str) -> bool {
     let Ok(signature) = URL_SAFE_NO_PAD.decode(signature) else { return false };
     let signed = format!("{SUCCESSOR}{successor_pem}");

@@ -219,7 +219,7 @@ fn roots(certificates: &[CertificateDer<'static>], path: &Path) -> Result<RootCe
     Ok(store)
 }
 
-/// Verifies the node's own chain in the way every peer will, so that a mistake is reported here,
+/// Verifies the node's own chain in the way every peer will, so that an error is reported here,
 /// with a file name.
 fn check_chain(
     sources: &Sources,

@@ -1,5 +1,4 @@
-//! Errors of certificates: mistakes of the operator on this host, and separately the faults of a
-//! peer.
+//! Certificate errors: configuration errors on this host and, separately, the faults of a peer.
 //!
 //! Each message of [`PkiError`] says what is wrong, in which file, and what to do next.
 
@@ -41,7 +40,7 @@ pub enum PkiError {
     /// A file is not PEM, or has a damaged block.
     #[error("{}: {why}", path.display())]
     Form {
-        /// The file with the mistake.
+        /// The file with the error.
         path: PathBuf,
         /// The cause and its line.
         why: String,

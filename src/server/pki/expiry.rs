@@ -51,7 +51,7 @@ pub struct Expiry {
     pub subject: String,
     /// The last moment at which the certificate is valid.
     pub not_after: SystemTime,
-    /// How the certificate is renewed. Authorities are always renewed by hand.
+    /// How the certificate is renewed. CAs are always renewed manually.
     pub renewal: Renewal,
 }
 

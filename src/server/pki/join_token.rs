@@ -1,5 +1,5 @@
-//! Join tokens: one line of text with the cluster's name, the pin of its authority, and a secret.
-//! The secret never leaves the host on which the token is used.
+//! Join tokens: one line of text with the cluster's name, the pin of its CA, and a secret. The
+//! secret never leaves the host on which the token is used.
 //!
 //! ```text
 //! qd1.<cluster>.<pin>.<addresses>.<id>.<secret>.<checksum>
@@ -40,7 +40,7 @@ const SECRET_BYTES: usize = 16;
 pub struct JoinToken {
     /// The name of the cluster.
     pub cluster: String,
-    /// The pin of the authority that signs the members' certificates.
+    /// The pin of the CA that signs the members' certificates.
     pub pin: Pin,
     /// Addresses of members, in the order in which they should be tried.
     pub addresses: Vec<String>,

@@ -1,9 +1,9 @@
 //! Certificates, private keys, and the TLS settings made from them.
 //!
 //! The certificate of a node carries one URI name, `spiffe://<cluster>/node/<name>`. TLS proves
-//! that the peer holds a certificate signed by the cluster's authority. TLS does *not* prove which
-//! node the peer is, because the same authority signs the certificates of all nodes. So there are
-//! two separate checks:
+//! that the peer holds a certificate signed by the cluster's CA. TLS does *not* prove which node
+//! the peer is, because the same CA signs the certificates of all nodes. So there are two separate
+//! checks:
 //!
 //! - The **chain** (signatures, dates, purpose) is checked here, by rustls and webpki, on both
 //!   sides.
@@ -21,13 +21,12 @@
 //! - [`LiveTls`]: the current TLS settings of a running node. They are replaced as a whole or not
 //!   at all.
 //! - [`Expiry`]: when a certificate expires, and how urgent the warning is.
-//! - [`Authority`]: a small private authority, which signs the certificates that `enroll/` has
-//!   approved.
+//! - [`Authority`]: a small private CA, which signs the certificates that `enroll/` has approved.
 //! - [`JoinToken`], [`Pin`], [`KeyRequest`]: used by a host without a certificate to request one.
 //!
 //! There are no revocation lists. To exclude a node, remove it from the membership; its certificate
 //! expires soon. Revocation lists have caused several denials of service in webpki
-//! (RUSTSEC-2026-0049, -0104). Name constraints of an authority are not relied on either
+//! (RUSTSEC-2026-0049, -0104). Name constraints of a CA are not relied on either
 //! (RUSTSEC-2026-0098): `peer/` compares the name itself.
 
 mod authority;

@@ -11,7 +11,7 @@ const DASHES: &str = "-----";
 /// The length of a full line of base64.
 const COLUMNS: usize = 64;
 
-/// Returns all blocks of a file in the strict form, or the cause and the line of a mistake. Text
+/// Returns all blocks of a file in the strict form, or the cause and the line of an error. Text
 /// between blocks and lines that begin with `#` are comments.
 pub(super) fn strict(bytes: &[u8]) -> Result<String, String> {
     let text = without_comments(bytes)?;

@@ -1,6 +1,6 @@
-//! [`Pin`]: the fingerprint of an authority's public key, by which a host recognises the authority.
+//! [`Pin`]: the fingerprint of a CA's public key, by which a host recognises the CA.
 //!
-//! The pin does not change when the authority gets a new certificate for the same key.
+//! The pin does not change when the CA gets a new certificate for the same key.
 
 use std::fmt;
 

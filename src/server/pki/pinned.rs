@@ -1,8 +1,8 @@
-//! TLS settings for a host that has no certificate yet, and knows only the pin of the authority.
+//! TLS settings for a host that has no certificate yet, and knows only the pin of the CA.
 //!
-//! The member that it dials sends the authority's certificate together with its own chain. That
+//! The member that it dials sends the CA's certificate together with its own chain. That
 //! certificate is accepted as a root only if its key has the pin. An attacker in between has no
-//! certificate of that authority, so the handshake fails before the host sends anything. The caller
+//! certificate of that CA, so the handshake fails before the host sends anything. The caller
 //! compares the cluster and node in the member's certificate.
 
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use super::tls::tls13_signatures;
 use super::{ALPN_JOIN, Pin, PkiError};
 use crate::base::limits;
 
-/// Returns the TLS settings for dialing a member without a certificate. The member's authority must
-/// have `pin`.
+/// Returns the TLS settings for dialing a member without a certificate. The member's CA must have
+/// `pin`.
 pub fn pinned_client(pin: Pin) -> Result<Arc<ClientConfig>, PkiError> {
     let provider = Arc::new(default_provider());
     let algorithms = provider.signature_verification_algorithms;

@@ -1,6 +1,6 @@
 //! Creates a key with a request for a certificate, and checks received requests.
 //!
-//! An authority uses only the public key of a request.
+//! A CA uses only the public key of a request.
 
 use rcgen::{CertificateParams, CertificateSigningRequestParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::CertificateSigningRequestDer;
@@ -28,8 +28,8 @@ impl KeyRequest {
     }
 
     fn of_key(key: KeyPair) -> Result<Self, PkiError> {
-        // The request contains only the key: the authority decides everything else, and would
-        // ignore it here.
+        // The request contains only the key: the CA decides everything else, and would ignore it
+        // here.
         let request =
             CertificateParams::default().serialize_request(&key).map_err(creation_error)?;
         let der = request.der().to_vec();

@@ -112,7 +112,7 @@ fn configs(credentials: &Credentials) -> Result<TlsConfigs, Error> {
 fn join_server(credentials: &Credentials) -> Result<ServerConfig, Error> {
     let clients = OptionalClientAuth(ChainVerifier::new(Arc::clone(&credentials.roots))?);
     let CertifiedKey { cert, key, ocsp } = &*credentials.certified;
-    // Only this root, because members that ask for a renewal refuse a long chain.
+    // Only this root, because members that request a renewal refuse a long chain.
     let issuer = credentials.issuer();
     let root = credentials.authorities.iter().find(|root| Pin::of(root) == issuer);
     let chain = cert.iter().chain(root).cloned().collect();
@@ -268,8 +268,8 @@ impl ServerCertVerifier for ChainVerifier {
 }
 
 impl ClientCertVerifier for ChainVerifier {
-    /// Returns no names, so that strangers do not learn which authorities this node trusts. A peer
-    /// needs no hint, because it has only one certificate.
+    /// Returns no names, so that strangers do not learn which CAs this node trusts. A peer needs no
+    /// hint, because it has only one certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

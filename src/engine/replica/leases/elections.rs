@@ -137,7 +137,7 @@ impl Replica {
         }
     }
 
-    /// Records what a voter knows about the leases, also if that arrives after the election.
+    /// Records what a voter knows about the leases, even if that arrives after the election.
     pub(crate) fn receive_vote(
         &mut self,
         vote: &Message,

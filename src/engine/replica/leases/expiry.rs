@@ -1,7 +1,7 @@
 //! The leader's table of leases: decides which ones are overdue.
 //!
 //! Only a leader that has applied an entry of its own term has this table. It counts each lease
-//! from its last renewal, also if an earlier leader confirmed that one (`renewal_times.rs`). A
+//! from its last renewal, even if an earlier leader confirmed that one (`renewal_times.rs`). A
 //! lease is renewed only by a keepalive that a quorum confirmed after the keepalive arrived. A
 //! lease whose expiry is under way is not renewed any more. The expiry itself is a log entry
 //! (`state::Operation::ExpireLeases`), and `state/` decides what that entry does.

@@ -43,7 +43,7 @@ impl Creates {
     pub fn guarded(self, outcome: &Outcome, view: &View) -> Option<Guarded> {
         match (self, outcome) {
             // A retry under an idempotency key may name a lease of another node or boot. Its first
-            // caller may rely on it, and this node has no promise for it.
+            // caller may rely on it, and this node has no lease deadline for it.
             (Self::Lease, Outcome::Acquired { lease, .. } | Outcome::Granted { lease, .. }) => {
                 view.promises.promise(*lease, Instant::ZERO).map(|_| Guarded::Lease(*lease))
             }

@@ -29,7 +29,7 @@ pub(crate) struct Keepalives {
     host: Option<LeaseId>,
     host_due: Option<Instant>,
     last_heartbeat: Option<Instant>,
-    /// When this node last asked for the ages of all leases.
+    /// When this node last requested the ages of all leases.
     ages_asked: Option<Instant>,
     queued: Vec<(Ticket, LeaseId)>,
     /// Callers whose lease waits for an entry, or was lost while they waited.
@@ -71,7 +71,7 @@ pub(crate) struct Answered {
     pub(crate) gone: Vec<(Ticket, LeaseId)>,
     /// The leases that have begun to wait for an entry.
     pub(crate) fell_behind: Vec<LeaseId>,
-    /// True if the keepalive asked for the ages of all leases.
+    /// True if the keepalive requested the ages of all leases.
     pub(crate) has_ages: bool,
 }
 
@@ -86,12 +86,12 @@ pub(crate) enum SenderState {
     WantsAges(Index),
 }
 
-/// The time after which a voter asks for the ages of all leases again.
+/// The time after which a voter requests the ages of all leases again.
 const AGES_INTERVAL: Span = Span::from_millis(500);
 /// Number of keepalives within the shortest time to live that depends on them. What has passed
 /// since the last one is missing during an election: see `docs/failover.md`.
 const KEEPALIVES_PER_TTL: u64 = 10;
-/// The time without an answer after which a keepalive counts as lost and is forgotten.
+/// The time without a response after which a keepalive counts as lost and is forgotten.
 const FORGET_AFTER: Span = Span::from_secs(30);
 
 impl Keepalives {
@@ -122,7 +122,7 @@ impl Keepalives {
         }
     }
 
-    /// Sends the host's keepalive with the answer to this heartbeat, if it is due well before the
+    /// Sends the host's keepalive with the response to this heartbeat, if it is due well before the
     /// next one. The leader then reads both at once, and one round confirms those of many hosts.
     pub(crate) fn heartbeat_arrived(&mut self, now: Instant) {
         let gap = now.since(self.last_heartbeat.replace(now).unwrap_or(now));
@@ -150,14 +150,14 @@ impl Keepalives {
         }
     }
 
-    /// Sends the host's next keepalive at once, and ignores late answers to earlier ones. Called
+    /// Sends the host's next keepalive at once, and ignores late responses to earlier ones. Called
     /// when the leader changed or can be reached again, after [`resend`](Self::resend).
     pub(crate) fn restart(&mut self, now: Instant) {
         self.unanswered.clear();
         self.host_due = self.host.map(|_| now);
     }
 
-    /// Queues the callers again whose keepalive was sent before `sent_before` and never answered,
+    /// Queues the callers again whose keepalive was sent before `sent_before` and got no response,
     /// and forgets the callers that have left.
     pub(crate) fn resend(&mut self, sent_before: Instant, callers: &Callers) {
         for way in self.unanswered.values_mut().filter(|way| way.sent < sent_before) {
@@ -224,7 +224,7 @@ impl Keepalives {
     /// twice. [`take_renewals`](Self::take_renewals) returns what it has renewed.
     ///
     /// Before format 3, a response does not name the grant of a lease that this node does not know
-    /// yet. The next [`resend`](Self::resend) then asks for that lease again.
+    /// yet. The next [`resend`](Self::resend) then requests that lease again.
     pub(crate) fn answered(
         &mut self,
         answer: &KeepaliveAnswer,

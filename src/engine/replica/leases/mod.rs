@@ -247,15 +247,15 @@ impl Replica {
         }
     }
 
-    /// Extends the promises of the renewals whose entries this node has applied, and responds to
-    /// their callers.
+    /// Extends the lease deadlines for the renewals whose entries this node has applied, and
+    /// responds to their callers.
     pub(super) fn extend_promises(&mut self, now: Instant) {
         let applied = self.view().machine.applied_index();
         let renewals = self.keepalives.take_renewals(applied);
         if renewals.is_empty() {
             return;
         }
-        // A promise that has run out must be lost before a renewal can revive it.
+        // A lease whose deadline has passed must be marked as lost before a renewal can revive it.
         self.advance_promises(now);
         let shared = self.shared_view();
         let View { machine, promises, .. } = &mut *Self::view_mut(&shared);
@@ -274,9 +274,9 @@ impl Replica {
         }
     }
 
-    /// Updates the state of all promises to `now`.
+    /// Updates the state of all lease deadlines to `now`.
     pub(super) fn advance_promises(&mut self, now: Instant) {
-        // The view is locked for writing only if a promise changes, because the lock blocks
+        // The view is locked for writing only if a lease deadline changes, because the lock blocks
         // readers.
         if self.view().promises.next_deadline().is_none_or(|due| due > now) {
             return;

@@ -1,8 +1,9 @@
 //! Computes what this node may tell holders about their leases: active, at risk or lost, and for
 //! how long they are valid.
 //!
-//! A *promise* says until when a holder may rely on its lease. It ends before the lease can expire
-//! on any leader's clock. The two clocks need not be compared:
+//! A `Promise` is a lease deadline: the time until which a holder may rely on its lease. The
+//! deadline passes before the lease can expire on any leader's clock. The two clocks need not be
+//! compared:
 //!
 //! - The leader counts the full time to live from when it received a keepalive.
 //! - This node counts from *before* it sent that keepalive, on a clock that also runs during
@@ -11,7 +12,7 @@
 //!
 //! A bound lease is renewed by each confirmed keepalive of the host lease. A confirmation counts
 //! only if this node knew the bound lease before. If the bound lease is overdue when the
-//! confirmation arrives, its promise is lost first, and stays lost. Otherwise a grant that this
+//! confirmation arrives, it is marked as lost first, and stays lost. Otherwise a grant that this
 //! node applies late could revive a lease that has already expired in the cluster. The host's
 //! keepalives leave a lost lease out, so that it expires.
 //!
@@ -25,42 +26,42 @@ use crate::base::limits::promise_margin;
 use crate::base::{Instant, LeaseId, Span};
 use crate::engine::state::{Bind, Lease};
 
-/// The promise that a holder gets for its lease.
+/// The lease deadline that is reported to a holder, with the state of the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promise {
-    /// The state of the promise.
+    /// The state of the lease.
     pub state: PromiseState,
     /// Time from now during which nobody else can acquire what the lease protects. Zero if lost.
     pub valid_for: Span,
 }
 
-/// The state of a promise.
+/// The state of a lease, judged by its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PromiseState {
     /// A keepalive was confirmed recently.
     Active,
-    /// A confirmation is overdue. The promise still holds for its remaining time.
+    /// A confirmation is overdue. The holder may still rely on the lease until the deadline.
     AtRisk,
-    /// The promise has ended. For a bound lease, this state is final.
+    /// The deadline has passed. For a bound lease, this state is final.
     Lost,
 }
 
-/// The promises of one node.
+/// The lease deadlines of one node.
 ///
 /// Invariants:
-/// - A promise is made only for a lease that was granted to this node, or whose keepalive was
+/// - A deadline is set only for a lease that was granted to this node, or whose keepalive was
 ///   confirmed to it.
-/// - The time from which a promise counts never moves back.
-/// - A lost promise of a bound lease stays lost: its holder was informed, and may have stopped.
+/// - The time from which a deadline counts never moves back.
+/// - A lost bound lease stays lost: its holder was informed, and may have stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Promises {
     promised: BTreeMap<LeaseId, PromisedLease>,
     /// For each host lease: when its last confirmed keepalive was sent, measured before sending.
     hosts: BTreeMap<LeaseId, Instant>,
-    /// For each promise that is not lost, a time at or before its next change of state.
+    /// For each lease that is not lost, a time at or before its next change of state.
     due: BTreeSet<(Instant, LeaseId)>,
-    /// The promises at risk, each after the lease by which it is renewed: its host lease if it has
-    /// one, otherwise itself. A late renewal finds what it renews without a look at all others.
+    /// The leases at risk, each after the lease by which it is renewed: its host lease if it has
+    /// one, otherwise itself. A late renewal finds what it renews without scanning all others.
     at_risk: BTreeSet<(LeaseId, LeaseId)>,
     /// The bound leases whose holders were told, or may have been told, that they are lost.
     lost: BTreeSet<LeaseId>,
@@ -76,11 +77,11 @@ struct PromisedLease {
     parent: Option<LeaseId>,
     base: Instant,
     /// The last confirmation of the host lease that does not renew this lease: it left the lease
-    /// out, or came before the promise began. The lease may have expired by then, and this node may
-    /// not have applied the expiry yet.
+    /// out, or came before the first deadline was set. The lease may have expired by then, and this
+    /// node may not have applied the expiry yet.
     host_before: Option<Instant>,
     last_state: PromiseState,
-    /// The time of this promise in `due`.
+    /// The time of this lease in `due`.
     due: Instant,
 }
 
@@ -89,7 +90,7 @@ impl PromisedLease {
         self.bind != Bind::None
     }
 
-    /// Returns the lease whose keepalives renew the promise of `id`: its host lease, or itself.
+    /// Returns the lease whose keepalives renew the deadline of `id`: its host lease, or itself.
     fn renewed_by(&self, id: LeaseId) -> LeaseId {
         self.parent.unwrap_or(id)
     }
@@ -108,7 +109,7 @@ fn promised_part(ttl: Span) -> Span {
 }
 
 impl Promises {
-    /// Returns the promise for a lease at `now`, or `None` if this node has no promise for it.
+    /// Returns the deadline of a lease at `now`, or `None` if this node has no deadline for it.
     pub fn promise(&self, lease: LeaseId, now: Instant) -> Option<Promise> {
         let promised = self.promised.get(&lease)?;
         let base = self.base(promised);
@@ -122,17 +123,17 @@ impl Promises {
         Some(Promise { state, valid_for: lost_from.since(now) })
     }
 
-    /// Returns the number of promises.
+    /// Returns the number of lease deadlines.
     pub fn len(&self) -> usize {
         self.promised.len()
     }
 
-    /// Returns true if there are no promises.
+    /// Returns true if there are no lease deadlines.
     pub fn is_empty(&self) -> bool {
         self.promised.is_empty()
     }
 
-    /// Starts the promise for a lease, or renews it. Its grant or keepalive was sent at `since` or
+    /// Sets or extends the deadline of a lease. Its grant or keepalive was sent at `since` or
     /// later. Returns the lease if it is no longer at risk.
     pub(crate) fn keep(&mut self, lease: &Lease, since: Instant) -> Vec<LeaseId> {
         assert!(lease.bind != Bind::Node, "host lease {} must not have a promise", lease.id);
@@ -157,7 +158,7 @@ impl Promises {
         Vec::new()
     }
 
-    /// Extends the promises that a renewal covers. Returns the leases that are no longer at risk.
+    /// Extends the deadlines that a renewal covers. Returns the leases that are no longer at risk.
     /// The caller has [advanced](Self::advance) to the current time.
     pub(crate) fn renew(&mut self, lease: &Lease, renewal: &Renewal) -> Vec<LeaseId> {
         match lease.bind {
@@ -169,7 +170,7 @@ impl Promises {
         }
     }
 
-    /// Renews the promises of a host lease's children, except those in the list.
+    /// Extends the deadlines of a host lease's children, except those in the list.
     fn confirm_host(&mut self, host: LeaseId, except: &[LeaseId], sent: Instant) -> Vec<LeaseId> {
         for &child in except {
             self.leave_out(child, sent);
@@ -179,15 +180,15 @@ impl Promises {
         self.recover(host, sent)
     }
 
-    /// Keeps the confirmations of the host lease up to `sent` from extending a promise further.
+    /// Keeps the confirmations of the host lease up to `sent` from extending a deadline further.
     fn leave_out(&mut self, lease: LeaseId, sent: Instant) {
         let Some(&promised) = self.promised.get(&lease) else { return };
         let (base, host_before) = (self.base(&promised), promised.host_before.max(Some(sent)));
         self.promised.insert(lease, PromisedLease { base, host_before, ..promised });
     }
 
-    /// Makes the promise of a bound lease lost, before its time. What was reported stays true,
-    /// because the lease only expires. Returns false if nothing has changed.
+    /// Marks a bound lease as lost before its deadline. What was reported stays true, because the
+    /// lease only expires. Returns false if nothing has changed.
     pub(crate) fn abandon(&mut self, lease: LeaseId) -> bool {
         if !self.promised.get(&lease).is_some_and(PromisedLease::is_bound) {
             return false;
@@ -213,7 +214,7 @@ impl Promises {
         self.lost.contains(&lease) && self.promised[&lease].last_state == PromiseState::Lost
     }
 
-    /// Renews the promise of one lease, after a keepalive was confirmed that was sent at `sent`.
+    /// Extends the deadline of one lease, after a keepalive was confirmed that was sent at `sent`.
     fn confirm(&mut self, lease: LeaseId, sent: Instant) -> Vec<LeaseId> {
         let Some(promised) = self.promised.get_mut(&lease).filter(|_| !self.lost.contains(&lease))
         else {
@@ -228,7 +229,7 @@ impl Promises {
         self.recover(lease, sent)
     }
 
-    /// Makes the promises active again that a keepalive of `lease` has taken out of risk.
+    /// Marks the leases as active again that are no longer at risk after a keepalive of `lease`.
     fn recover(&mut self, lease: LeaseId, sent: Instant) -> Vec<LeaseId> {
         let mut recovered = self.at_risk_below(lease);
         recovered.retain(|&id| {
@@ -244,14 +245,13 @@ impl Promises {
         recovered
     }
 
-    /// Lets an existing promise last as long as one that is made at `since` for a lease of `ttl`.
+    /// Extends an existing deadline to the one that would be set at `since` for a lease of `ttl`.
     pub(crate) fn prolong(&mut self, lease: LeaseId, since: Instant, ttl: Span) {
         let more = promised_part(ttl).less(promised_part(self.promised[&lease].ttl));
         self.confirm(lease, since + more);
     }
 
-    /// Returns the promises at risk that a keepalive of `lease` renews: its own, and those of its
-    /// children.
+    /// Returns the leases at risk that a keepalive of `lease` renews: that lease and its children.
     fn at_risk_below(&self, lease: LeaseId) -> Vec<LeaseId> {
         let of_own = |promised: &PromisedLease| (promised.renewed_by(lease), lease);
         let own = self.promised.get(&lease).map(of_own).filter(|own| self.at_risk.contains(own));
@@ -260,7 +260,8 @@ impl Promises {
         own.iter().chain(children).map(|&(_, id)| id).collect()
     }
 
-    /// Ends the promise for a lease that has ended in the cluster. Returns true if there was one.
+    /// Removes the deadline of a lease that has ended in the cluster. Returns true if there was
+    /// one.
     pub(crate) fn end(&mut self, lease: LeaseId) -> bool {
         self.hosts.remove(&lease);
         let Some(promised) = self.promised.remove(&lease) else { return false };
@@ -277,7 +278,7 @@ impl Promises {
         true
     }
 
-    /// Updates the state of all promises to `now`. Returns the leases whose state changed.
+    /// Updates the state of all leases to `now`. Returns the leases whose state changed.
     pub(crate) fn advance(&mut self, now: Instant) -> Vec<LeaseId> {
         let mut changed = Vec::new();
         while let Some(&(at, id)) = self.due.first() {
@@ -328,7 +329,7 @@ impl Promises {
         };
     }
 
-    /// Sets when the promise may change its state next.
+    /// Sets when the lease may change its state next.
     fn schedule(&mut self, id: LeaseId, at: Instant) {
         let promised = self.promised.get_mut(&id).expect("only promises change their state");
         self.due.remove(&(promised.due, id));
@@ -393,8 +394,8 @@ mod tests {
 
     #[test]
     fn earlier_confirmation_does_not_renew_a_promise() {
-        // A host is cut off while its lock is granted, and the lock expires. When the host is back,
-        // its host lease is confirmed before the host has applied the grant.
+        // A host is partitioned while its lock is granted, and the lock expires. When the host is
+        // back, its host lease is confirmed before the host has applied the grant.
         let mut promises = Promises::default();
         promises.confirm_host(LeaseId(1), &[], at(9_000));
         promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));

@@ -1,14 +1,15 @@
 //! Remembers when each lease was last renewed, so that an election does not restart the count.
 //!
-//! A keepalive is confirmed only after a majority of the voters has answered a heartbeat, and that
-//! heartbeat names the leases. Each vote carries the ages that its voter knows. The two majorities
-//! have a voter in common, so the latest time among the votes is no earlier than the last renewal.
+//! A keepalive is confirmed only after a majority of the voters has responded to a heartbeat, and
+//! that heartbeat names the leases. Each vote carries the ages that its voter knows. The two
+//! majorities have a voter in common, so the latest time among the votes is no earlier than the
+//! last renewal.
 //!
 //! Every time here may be too late, but never earlier than a renewal that this node has
 //! acknowledged. A node that may have missed renewals, for example before its start, assumes that
-//! all leases were renewed then. It asks the leader for the true ages afterwards, and a new leader
-//! takes the majority that knows best. A voter that cannot apply entries also learns the new leases
-//! in this way, because that majority may need it.
+//! all leases were renewed then. It requests the true ages from the leader afterwards, and a new
+//! leader uses the majority with the most accurate times. A voter that cannot apply entries also
+//! learns the new leases in this way, because that majority may need it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +101,7 @@ impl RenewalTimes {
 
     /// Follows the leases in the leader's ages whose grants this node has not applied, and forgets
     /// those that the leader no longer names. A new one counts from `now`, because this node has
-    /// not noted its renewals since it asked.
+    /// not noted its renewals since its request.
     pub(crate) fn follow_unapplied(&mut self, ages: &[LeaseAge], now: Instant) {
         // Without its host lease, the renewals of a child would go unnoticed.
         let named: BTreeSet<LeaseId> = ages.iter().map(|it| it.lease).collect();

@@ -1,8 +1,9 @@
 //! Announces that this daemon stops, so that short leases outlast its restart.
 //!
 //! The announcement is a lease that nobody renews (`Bind::Restart`). Until it expires, no leader
-//! ends the short leases of this node, which can therefore promise their holders the time of the
-//! announcement. The next start cannot withdraw it, because the holders rely on that promise.
+//! ends the short leases of this node, which can therefore guarantee their holders the time of the
+//! announcement. The next start cannot withdraw it, because the holders rely on the extended lease
+//! deadlines.
 
 use crate::base::{Instant, LeaseId, NodeId, Span, limits};
 use crate::engine::replica::{PromiseState, Replica, View};
@@ -13,11 +14,11 @@ use crate::engine::state::{Bind, Lease, NewLease, Operation};
 pub struct RestartNotice {
     /// The operation to submit.
     pub operation: Operation,
-    /// How long to serve afterwards, until each holder has asked for its new promise.
+    /// How long to serve afterwards, until each holder has fetched its new lease deadline.
     pub linger: Span,
 }
 
-/// Our clients ask at least eight times within a time to live.
+/// Our clients poll at least eight times within a time to live.
 const LINGER_PART_OF_TTL: u64 = 5;
 
 impl View {
@@ -59,7 +60,7 @@ impl View {
 }
 
 impl Replica {
-    /// Prolongs the promises for short leases. The announcement was submitted at `since`.
+    /// Extends the deadlines of short leases. The announcement was submitted at `since`.
     pub(crate) fn restart_announced(&mut self, view: &mut View, since: Instant, now: Instant) {
         let leases: Vec<LeaseId> = view.short_leases(self.node, now).map(|it| it.id).collect();
         for &lease in &leases {

@@ -1,6 +1,8 @@
-//! Asks the leader how long a lease still lives, because only it sees the keepalives of all hosts.
+//! Requests the remaining time of a lease from the leader, because only the leader sees the
+//! keepalives of all hosts.
 //!
-//! No quorum confirms the answer, so it is for people and not a promise (`promises.rs`).
+//! No quorum confirms the response, so it is only informational, and not a lease deadline
+//! (`promises.rs`).
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use crate::engine::replica::{Replica, Ticket};
 use crate::engine::state::{Outcome, Refusal};
 use crate::engine::wire::PeerMessage;
 
-/// The questions of this node's callers that have no answer yet.
+/// The queries from this node's callers that have no response yet.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTimes {
     /// By their contexts, which stay the same when they are sent again.
@@ -50,7 +52,7 @@ impl Replica {
         }
     }
 
-    /// Answers a question, if this node counts the time of leases.
+    /// Responds to a query, if this node counts the time of leases.
     pub(crate) fn send_lease_time(&mut self, now: Instant, to: NodeId, context: u64, id: LeaseId) {
         let Some(expiry) = &self.expiry else { return };
         let times = &self.leases.times;

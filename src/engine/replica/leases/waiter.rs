@@ -1,4 +1,4 @@
-//! Decides what a caller that has asked for a lock, an election or a barrier is told.
+//! Decides what is reported to a caller that waits for a lock, an election or a barrier.
 //!
 //! `guards.rs` decides what becomes of its lease or queue entry when its request ends.
 
@@ -6,7 +6,7 @@ use crate::base::{Instant, LeaseId, Revision, Span, Token};
 use crate::engine::replica::{Promise, PromiseState, View};
 use crate::engine::state::{Bind, QueueName};
 
-/// A holder is informed this long before its promise ends, so that the message arrives in time.
+/// A holder is informed this long before its lease deadline, so that the message arrives in time.
 pub const LOST_MESSAGE_MARGIN: Span = Span::from_millis(25);
 
 /// A request that has an entry in a queue.

@@ -7,13 +7,13 @@
 //!
 //! A member that loses its data directory comes back with a new incarnation, which the identity
 //! does not contain. So it cannot vote a second time in the same term, not even during the first
-//! boot. Such a node keeps asking until an operator replaces the member. A node that the cluster
-//! does not know keeps asking until an operator adds it.
+//! boot. Such a node keeps retrying until an operator replaces the member. A node that the cluster
+//! does not know keeps retrying until an operator adds it.
 //!
-//! A cluster is founded once. A node creates no identity if its host has been a member before, or
-//! if a member of a running cluster has dialed it.
+//! A cluster is bootstrapped only once. A node creates no identity if its host has been a member
+//! before, or if a member of a running cluster has dialed it.
 //!
-//! `node/` asks the other nodes. This file decides what their answers mean.
+//! `node/` queries the other nodes. This file decides what their responses mean.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,22 +36,21 @@ pub struct Seed {
 pub enum BootstrapStep {
     /// Make this durable, then start as a member.
     Adopt(Genesis),
-    /// Give up: asking again would get the same answer.
+    /// Give up: a retry would get the same response.
     Refused {
         /// The name of the node that refused.
         by: String,
         /// The reason for the refusal.
         refusal: HelloRefusal,
     },
-    /// The cluster runs and this node is not in it: an operator has to add it. Ask again in a
-    /// moment.
+    /// The cluster runs and this node is not in it: an operator has to add it. Retry in a moment.
     Unlisted {
-        /// The name of the node that answered.
+        /// The name of the node that responded.
         by: String,
         /// True if the cluster has a member of this name with another data directory.
         replaces: bool,
     },
-    /// Ask the members in `waiting_for` again in a moment.
+    /// Query the members in `waiting_for` again in a moment.
     Wait,
 }
 
@@ -110,9 +109,9 @@ impl Bootstrap {
         hash
     }
 
-    /// Returns the other nodes to ask next: those that have not been seen, and those that may have
-    /// the identity. A voter that was blank may have adopted it since, from a creator that then
-    /// died. A learner that has it need not be polled, because it dials the voters.
+    /// Returns the other nodes to query next: those that have not been seen, and those that may
+    /// have the identity. A voter that was blank may have adopted it since, from a creator that
+    /// then died. A learner that has it need not be polled, because it dials the voters.
     pub fn waiting_for(&self) -> Vec<String> {
         mutant!(FoundersAskOnlyFirst, return self.missing());
         let listed = self.seeds.iter();
@@ -137,12 +136,12 @@ impl Bootstrap {
             .collect()
     }
 
-    /// Returns the step before a round of questions. A cluster of one needs no answer.
+    /// Returns the step before a round of queries. A cluster of one needs no response.
     pub fn begin(&mut self) -> BootstrapStep {
         self.step()
     }
 
-    /// Handles a member's answer to a bootstrap hello. Returns the next step.
+    /// Handles a member's response to a bootstrap hello. Returns the next step.
     pub fn answered(&mut self, peer: &str, answer: &HelloAnswer) -> BootstrapStep {
         match answer {
             HelloAnswer::Genesis(genesis) => {
@@ -166,7 +165,7 @@ impl Bootstrap {
         }
     }
 
-    /// Notes a node that sent a hello or an answer. Returns the next step.
+    /// Notes a node that sent a hello or a response. Returns the next step.
     pub fn seen(&mut self, peer: &str, claim: &Claim) -> BootstrapStep {
         if matches!(claim.state, ClaimedState::Member { .. }) {
             self.running.insert(peer.to_owned());

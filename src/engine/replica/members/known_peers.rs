@@ -1,4 +1,5 @@
-//! Decides who may connect, by the membership and by what the sender of a hello promised before.
+//! Decides who may connect, based on the membership and on what the sender of a hello has
+//! acknowledged before.
 //!
 //! `peer/` checks certificates. It asks this file only after the names in the certificate, in the
 //! hello and in the configuration agree.
@@ -16,7 +17,7 @@ use crate::engine::wire::{
 /// an old copy of its data directory is then still refused.
 const REMOVED_MARKS_MAX: usize = 32;
 
-/// The knowledge about this node and its peers that is needed to answer a hello.
+/// The knowledge about this node and its peers that is needed to respond to a hello.
 ///
 /// A *mark* is the highest boot, term and last entry that a peer has shown to this node.
 ///
@@ -118,8 +119,8 @@ impl KnownPeers {
         self.committed.voter_names()
     }
 
-    /// Returns the answer to a hello. The caller has compared it with the certificate, and checked
-    /// the names in it.
+    /// Returns the response to a hello. The caller has compared it with the certificate, and
+    /// checked the names in it.
     pub fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
         if hello.claim.format < self.format {
             return HelloAnswer::Refused(HelloRefusal::Format);
@@ -144,7 +145,7 @@ impl KnownPeers {
         }
     }
 
-    /// Returns the node that answered this node's hello, or why its answer is not accepted.
+    /// Returns the node that responded to this node's hello, or why its response is not accepted.
     pub fn accept_answer(
         &self,
         peer_name: &str,
@@ -174,8 +175,8 @@ impl KnownPeers {
         }
     }
 
-    /// Answers a blank node that looks for its cluster. The node receives the configuration that
-    /// contains it, but only once that is committed: an uncommitted one may still be replaced.
+    /// Responds to a blank node that looks for its cluster. The node receives the configuration
+    /// that contains it, but only once that is committed: an uncommitted one may still be replaced.
     fn answer_added_node(&self, genesis: &Genesis, hello: &Hello) -> HelloAnswer {
         match self.committed.members().get(&hello.claim.node) {
             Some(member) if member.name == hello.name => HelloAnswer::Genesis(Genesis {
@@ -286,7 +287,7 @@ impl KnownPeers {
     }
 
     /// Remembers which format an accepted member can read, and raises its mark to the boot and term
-    /// that it claims. The last entry that it claims is no promise, because a leader of the same
+    /// that it claims. The last entry that it claims is not binding, because a leader of the same
     /// term may still replace that entry.
     pub fn mark_claim(&mut self, claim: &Claim) {
         self.readable.insert(claim.node, claim.format);
@@ -375,8 +376,9 @@ mod tests {
     #[test]
     fn shorter_log_in_a_later_term_is_no_rollback() {
         // In term 3, the member acknowledged an entry that was never committed. The leader of term
-        // 4 has entries of term 2 in that place, and only a part of them has arrived. For a while,
-        // the member's last entry is therefore of an older term than the one that was replaced.
+        // 4 has entries of term 2 at that position, and only a part of them has arrived. For a
+        // while, the member's last entry is therefore of an older term than the one that was
+        // replaced.
         let mut known_peers = known_peers();
         assert_eq!(check_answer(&mut known_peers, claim(2, 1, 3, (2, 50))), Ok(NodeId(2)));
         known_peers.mark_promise(NodeId(2), Term(3), (Term(3), Index(60)));

@@ -1,15 +1,15 @@
-//! Changes the members of the cluster: sends an operator's order to the leader, and carries it out
-//! there.
+//! Changes the members of the cluster: sends an operator's request to the leader, and carries it
+//! out there.
 //!
 //! `raft/` decides how one configuration follows another in the log. `own_membership.rs` handles
 //! the removal of this node.
 //!
 //! # Steps of a change
 //!
-//! 1. An order names the whole wanted set of members, and the configuration that the operator has
-//!    seen. The leader accepts the order if that configuration is still in force, no other change
-//!    is under way, and a majority of the wanted voters responds. An operator can override the last
-//!    condition by force.
+//! 1. A request names the complete target set of members, and the configuration that the operator
+//!    has seen. The leader accepts the request if that configuration is still current, no other
+//!    change is in progress, and a majority of the target voters responds. An operator can override
+//!    the last condition by force.
 //! 2. If the change adds voters, the leader first appends a configuration in which the new ones are
 //!    learners, with the wanted set as its *goal*. The goal is in the log, so a new leader
 //!    continues the change.
@@ -17,8 +17,9 @@
 //!    more than one vote differs, the core makes this a joint configuration, and leaves it
 //!    automatically.
 //!
-//! A lost answer is harmless: repeating an order for the same set changes nothing. An order that
-//! arrives late is rejected, because the configuration that it was based on is no longer in force.
+//! A lost response is harmless: repeating a request for the same set changes nothing. A request
+//! that arrives late is rejected, because the configuration that it was based on is no longer
+//! current.
 //!
 //! # Catching up
 //!
@@ -51,7 +52,7 @@ use crate::engine::wire::{
     Newcomer, PeerMessage, WantedMembers,
 };
 
-/// Orders from this node's callers, and the progress of a change that this node leads.
+/// Membership requests from this node's callers, and the progress of a change that this node leads.
 ///
 /// Invariants:
 /// - A context is never reused, not even by another boot.
@@ -72,10 +73,10 @@ pub(super) struct Members {
 struct PendingChange {
     ticket: Ticket,
     order: MembersAction,
-    /// When the order was last sent to the leader. `None` if it has to be sent now.
+    /// When the request was last sent to the leader. `None` if it has to be sent now.
     sent: Option<Instant>,
     was_sent: bool,
-    /// The leader at the time when the order was first sent.
+    /// The leader at the time when the request was first sent.
     leader: Option<NodeId>,
 }
 
@@ -93,23 +94,23 @@ impl Members {
         Self { contexts_used: first_number(boot), ..Self::default() }
     }
 
-    /// Adds an order from a caller on this node.
+    /// Adds a request from a caller on this node.
     pub(super) fn queue(&mut self, ticket: Ticket, order: MembersAction) {
         self.contexts_used += 1;
         let ask = PendingChange { ticket, order, sent: None, was_sent: false, leader: None };
         self.pending_changes.insert(self.contexts_used, ask);
     }
 
-    /// Marks the orders that were sent before `sent_before` to be sent again.
+    /// Marks the requests that were sent before `sent_before` to be sent again.
     pub(super) fn resend(&mut self, sent_before: Instant) {
         for ask in self.pending_changes.values_mut() {
             ask.sent = ask.sent.filter(|&sent| sent >= sent_before);
         }
     }
 
-    /// Removes the order of a caller that gets no reply. Returns the error for the caller:
-    /// `OutcomeUnknown` if the order may still be carried out, otherwise `error`. Without `error`,
-    /// the order has timed out.
+    /// Removes the request of a caller that gets no reply. Returns the error for the caller:
+    /// `OutcomeUnknown` if the request may still be carried out, otherwise `error`. Without
+    /// `error`, the request has timed out.
     pub(super) fn give_up(
         &mut self,
         ticket: Ticket,
@@ -132,9 +133,9 @@ impl Members {
 }
 
 impl Replica {
-    /// Returns the number by which orders name the configuration in force, which is the same on all
-    /// members. The core alone cannot tell it: after a restart or a snapshot it knows only that the
-    /// configuration is not newer than the start of the log.
+    /// Returns the number by which requests name the current configuration, which is the same on
+    /// all members. The core alone cannot tell it: after a restart or a snapshot it knows only that
+    /// the configuration is not newer than the start of the log.
     pub fn members_index(&self) -> Index {
         let (in_log, view) = (self.raft.membership_index(), self.view());
         let is_applied = in_log <= view.machine.applied_index();
@@ -142,7 +143,7 @@ impl Replica {
         view.machine.members_index().filter(|_| is_applied).unwrap_or(in_log)
     }
 
-    /// Sends the orders of this node's callers to the leader.
+    /// Sends the requests of this node's callers to the leader.
     pub(super) fn route_members(&mut self, now: Instant) {
         let Some(leader) = self.leadership.leader else { return };
         let due = self.members.pending_changes.iter().filter(|(_, ask)| ask.sent.is_none());
@@ -170,19 +171,19 @@ impl Replica {
         }
     }
 
-    /// Handles an order that a peer forwarded for one of its callers.
+    /// Handles a request that a peer forwarded for one of its callers.
     pub(super) fn receive_change(&mut self, now: Instant, from: NodeId, request: &MembersRequest) {
         let reply = self.execute_change(now, from, &request.order);
         let answer = MembersAnswer { context: request.context, reply };
         self.send(from, PeerMessage::MembersAnswer(answer));
     }
 
-    /// Handles the leader's reply to an order of this node.
+    /// Handles the leader's reply to a request from this node.
     pub(super) fn receive_change_reply(&mut self, context: u64, reply: MembersReply) {
         let Some(ask) = self.members.pending_changes.get(&context) else { return };
         let again = matches!(
             (&ask.order, &reply),
-            // The transfer has only begun. The caller gets its answer when the leader changes.
+            // The transfer has only begun. The caller gets its response when the leader changes.
             (MembersAction::Transfer { .. }, MembersReply::Report(_))
                 | (_, MembersReply::Refused(MembersRefusal::Busy | MembersRefusal::NotLeader))
         );
@@ -292,7 +293,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Checks that an order is based on the current configuration, and that this configuration is
+    /// Checks that a request is based on the current configuration, and that this configuration is
     /// committed.
     fn check_base(&self, base: Index) -> Result<(), MembersRefusal> {
         if base != self.members_index() {
@@ -445,7 +446,7 @@ fn with_new_voters_as_learners(
         .expect("every voter and learner of the merged configuration is a member")
 }
 
-/// Returns the configuration that an order requests.
+/// Returns the configuration that a request specifies.
 fn wanted_membership(wanted: &WantedMembers) -> Result<Membership, MembersRefusal> {
     if wanted.voters.is_empty() {
         return Err(MembersRefusal::NoVoter);

@@ -5,20 +5,20 @@
 //!
 //! # A removed node
 //!
-//! A removed node answers its callers that it was removed, and sends no keepalives. It continues to
+//! A removed node tells its callers that it was removed, and sends no keepalives. It continues to
 //! run, because it may be added again. Its data directory is intact, so it can return as the same
 //! incarnation: it still knows all votes and acknowledgements that it ever gave.
 //!
 //! # The leases of a removed host
 //!
-//! Holders on a removed host have a promise: until a known time, nobody else can acquire what they
-//! hold. They may learn of the removal too late, so no lease is revoked early:
+//! Holders on a removed host have a lease deadline: until that time, nobody else can acquire what
+//! they hold. They may learn of the removal too late, so no lease is revoked early:
 //!
 //! - The leader no longer confirms the host's keepalives.
 //! - Each bound lease expires when its own time to live has passed since the last confirmed
 //!   keepalive, as if the host had crashed.
 //! - The host lease expires together with the last of them, not after its own longer time to live
-//!   (`expiry.rs`). Nobody has a promise about the host lease.
+//!   (`expiry.rs`). No holder relies on a deadline of the host lease.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -112,8 +112,8 @@ impl Replica {
         self.own_membership.reported_removed = removed;
     }
 
-    /// Updates the view and answers all callers when this node was removed. Makes the node catch up
-    /// when it was added again.
+    /// Updates the view and responds to all callers when this node was removed. Makes the node
+    /// catch up when it was added again.
     pub(crate) fn publish_own_membership(&mut self) {
         let removal = self.own_membership.removal();
         if removal == self.view().removed {
@@ -127,11 +127,12 @@ impl Replica {
             return;
         };
         self.caught_up = false;
-        // The ticket `CAUGHT_UP` is used again if the node returns. An old read must not answer it.
+        // The ticket `CAUGHT_UP` is used again if the node returns. An old read must not complete
+        // it.
         self.reads = Reads::default();
         let error = RequestError::Unavailable(UnavailableReason::Removed(removal));
         for ticket in self.callers.overdue(NEVER) {
-            // The answer to a sent request is "unknown": this node may never receive its entry.
+            // The response to a sent request is "unknown": this node may never receive its entry.
             self.give_up(ticket, Some(error));
         }
     }

@@ -21,7 +21,7 @@ pub(crate) struct Format {
     pub(crate) proposed: u32,
 }
 
-/// Returns true if a member that knows only format 1 could not read what a caller asks for, or
+/// Returns true if a member that knows only format 1 could not read what a caller requests, or
 /// would take one of its keys for reserved.
 pub(crate) fn exceeds_format_1(operation: &Operation) -> bool {
     match operation {
@@ -91,9 +91,9 @@ impl Replica {
         }
     }
 
-    /// Returns true if all other members have the entries of this term and have answered within an
-    /// election timeout. A member that does not answer may be down because its operator installs an
-    /// older version.
+    /// Returns true if all other members have the entries of this term and have responded within an
+    /// election timeout. A member that does not respond may be down because its operator installs
+    /// an older version.
     fn all_members_answer(&self) -> bool {
         let progress = self.raft.status().progress;
         let answers = |progress: &Progress| progress.recent_active && progress.matched > Index(0);

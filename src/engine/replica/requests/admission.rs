@@ -124,7 +124,7 @@ impl Admission {
             return Err(ForwardRefusal::Forbidden);
         }
         let now = self.clock.steady(machine.wall(), pressure.now);
-        // A backup replaces the present keys, so each of the two has the whole quota. It gets an
+        // A backup replaces the current keys, so each of the two has the whole quota. It gets an
         // eighth more, because the last writes to a full store have exceeded the quota.
         let stored_bytes = match command.operation {
             Operation::RestoreKeys { .. } => machine.staged_bytes(now) / 9 * 8,

@@ -1,8 +1,8 @@
-//! Keeps the callers of this node that wait for an answer, and the time at which each one times
+//! Tracks the callers of this node that wait for a response, and the time at which each one times
 //! out.
 //!
-//! All requests, reads, keepalives and orders are in this one table. So a caller is answered at
-//! most once, and other tables may still name a caller that has left.
+//! All requests, reads, keepalives and membership changes are in this one table. So a caller gets
+//! at most one response, and other tables may still name a caller that has left.
 
 use std::collections::{BTreeMap, BTreeSet};
 

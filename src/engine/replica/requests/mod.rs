@@ -69,7 +69,7 @@ struct Pending {
 
 /// Returns the number before the first one that a boot gives to its requests, reads and keepalives.
 /// Each boot has its own range of numbers. `peer/` keeps a few messages for a node that is down, so
-/// this boot may receive answers that were meant for the previous one.
+/// this boot may receive responses that were meant for the previous one.
 pub(super) fn first_number(boot: Boot) -> u64 {
     boot.get() << 32
 }
@@ -228,8 +228,8 @@ impl PendingRequests {
         self.queue.make_contiguous().sort_unstable();
     }
 
-    /// Handles the rejection of one attempt, of which nothing was appended. Returns the answer for
-    /// the caller if the request is certainly not applied and will not be retried. A repeated
+    /// Handles the rejection of one attempt, of which nothing was appended. Returns the response
+    /// for the caller if the request is certainly not applied and will not be retried. A repeated
     /// rejection is ignored.
     pub(super) fn refused(
         &mut self,

@@ -2,7 +2,7 @@
 //! for a revision.
 //!
 //! All linearizable reads that wait share one read index request to the leader, which a quorum
-//! confirms (`raft/`). A read is answered once its read index is applied. Its caller then reads the
+//! confirms (`raft/`). A read completes once its read index is applied. Its caller then reads the
 //! view.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use super::callers::Callers;
 use crate::base::{Index, Instant, ReadContext, Revision};
 use crate::engine::replica::Ticket;
 
-/// Reads that are not answered yet. Some of their callers may have left.
+/// Reads that have not completed yet. Some of their callers may have left.
 ///
 /// Invariants:
 /// - A context is never used twice within a boot.
@@ -46,7 +46,7 @@ impl Reads {
         assert!(earlier.is_none(), "read context {context} was used twice");
     }
 
-    /// Notes that the leader confirmed `context`: its reads are answered once `index` is applied.
+    /// Notes that the leader confirmed `context`: its reads complete once `index` is applied.
     pub(crate) fn confirmed(&mut self, context: ReadContext, index: Index) {
         if let Some((_, tickets)) = self.requested.remove(&context) {
             self.confirmed.entry(index).or_default().extend(tickets);
@@ -79,7 +79,7 @@ impl Reads {
         self.confirmed.range(index.next()..).flat_map(|(_, tickets)| tickets).copied()
     }
 
-    /// Removes and returns the reads that can be answered, given what the view now holds.
+    /// Removes and returns the reads that can complete, given what the view now holds.
     pub(crate) fn take_served(&mut self, applied: Index, revision: Revision) -> Vec<Ticket> {
         mutant!(ReadBeforeApplied, let applied = Index(u64::MAX));
         mutant!(RevisionWaitIgnored, let revision = Revision(u64::MAX));

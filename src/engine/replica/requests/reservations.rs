@@ -3,7 +3,7 @@
 //!
 //! Three rules hold without any reservation:
 //!
-//! - Only the state machine writes the keys of places in queues.
+//! - Only the state machine writes the keys of queue entries.
 //! - Only voters administer the cluster. Learners run on many hosts that are less protected.
 //! - Each node may report on its own certificate and its own services.
 //!
@@ -26,7 +26,7 @@ use crate::engine::state::{
 
 /// The prefix of the keys that hold reservations.
 pub(crate) const PREFIX: &[u8] = b"_access/";
-/// Prefixes of the keys of places in queues. Only the state machine writes these keys.
+/// Prefixes of the keys of queue entries. Only the state machine writes these keys.
 const PLACES: [&[u8]; 3] = [b"_barriers/", b"_elections/", b"_locks/"];
 /// Prefixes under which each node writes one key with its own name (`enroll/records.rs`).
 const REPORTS: [&[u8]; 2] = [b"_ca/nodes/", b"_ca/signers/"];
@@ -239,8 +239,8 @@ fn written(txn: &Txn) -> Vec<Permission> {
     txn.then.iter().chain(&txn.or_else).flat_map(of_one).collect()
 }
 
-/// Returns the permission for a deletion. Deleting the key of one place is the same as releasing
-/// the place.
+/// Returns the permission for a deletion. Deleting the key of a queue entry is the same as
+/// releasing that entry.
 fn delete(selection: &Selection) -> Permission {
     match selection {
         Selection::Key(key) => ended(key),
@@ -255,7 +255,7 @@ fn queue(queue: &QueueName) -> Permission {
     }
 }
 
-/// Returns the permission to delete one key or place, directly or by ending its lease.
+/// Returns the permission to delete one key or queue entry, directly or by ending its lease.
 fn ended(key: &Bytes) -> Permission {
     match parse_queue_key(key) {
         Some((name, ..)) => queue(&name),

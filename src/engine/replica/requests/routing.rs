@@ -57,14 +57,14 @@ impl Replica {
         self.view().machine.applied_term() == self.raft.term()
     }
 
-    /// Sends everything again that has no answer. It may be lost with the previous leader or
+    /// Sends everything again that has no response. It may be lost with the previous leader or
     /// connection.
     pub(crate) fn resend_all(&mut self, now: Instant) {
         self.resend(NEVER);
         self.keepalives.restart(now);
     }
 
-    /// Sends everything again that was sent before `sent_before` and has no answer. Requests keep
+    /// Sends everything again that was sent before `sent_before` and has no response. Requests keep
     /// their numbers.
     pub(crate) fn resend(&mut self, sent_before: Instant) {
         self.requests.resend(sent_before);
@@ -199,7 +199,7 @@ impl Replica {
             Err(error) => {
                 let reason = match error {
                     ProposeError::TooMuchUncommitted { .. } => ForwardRefusal::Overloaded,
-                    // The node asks the next leader, or this one again a little later.
+                    // The node retries with the next leader, or this one again a little later.
                     _ => ForwardRefusal::NotLeader,
                 };
                 for (node, sequence, attempt) in self.admission.reject_accepted() {
@@ -251,7 +251,7 @@ impl Replica {
         mutant!(KeepaliveWithoutQuorum, self.keepalives_confirmed(context, Index(0)));
     }
 
-    /// Answers the reads whose index or revision is now in the view. Refuses the reads and
+    /// Completes the reads whose index or revision is now in the view. Refuses the reads and
     /// keepalives that wait for entries which this node cannot store.
     pub(crate) fn serve_reads(&mut self) {
         let (applied, revision) = {

@@ -277,7 +277,7 @@ impl Replica {
                 }
             } else if is_own && former.lease(lease.id).is_some_and(|it| it.boot != lease.boot) {
                 // An entry that this node never applied has adopted this lease. Adopt it again, so
-                // that there is a time from which its promise counts.
+                // that there is a time from which its deadline counts.
                 adopted.push(lease.id);
             }
         }
@@ -298,7 +298,7 @@ impl Replica {
         }
     }
 
-    /// Answers this node's requests that were applied by entries which it never received. Their
+    /// Responds to this node's requests that were applied by entries which it never received. Their
     /// effects are in the state. Their outcomes are known only for requests with an idempotency
     /// key. This node had applied the log up to `applied` before the snapshot.
     fn complete_skipped_requests(&mut self, applied: Index) {
@@ -314,7 +314,7 @@ impl Replica {
             let skipped = self.requests.finish_skipped(is_finished);
             let outcome = |command: &bytes::Bytes| {
                 let outcome = view.machine.repeated_outcome(&decode_command(command).ok()?)?;
-                // A granted lease is revoked instead, because its promise was never made.
+                // A granted lease is revoked instead, because no lease deadline was set for it.
                 let grants = matches!(outcome, Outcome::Acquired { .. } | Outcome::Granted { .. });
                 (!grants).then_some(outcome)
             };

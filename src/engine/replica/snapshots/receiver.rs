@@ -1,5 +1,5 @@
-//! The receiver's side of snapshots: checks the chunks, passes them on to the disk, and answers the
-//! leader.
+//! The receiver's side of snapshots: checks the chunks, passes them on to the disk, and responds to
+//! the leader.
 //!
 //! This file does no I/O. `snapshots/mod.rs` passes in the core's term and commit index. The owner
 //! of `state.redb` writes the rows and restores the state from them. A chunk is acknowledged only
@@ -62,7 +62,7 @@ pub(crate) struct OfferContext {
 }
 
 impl Receiver {
-    /// Handles a leader's offer and returns the answer. Returns `None` if the leader shall repeat
+    /// Handles a leader's offer and returns the response. Returns `None` if the leader shall repeat
     /// its offer, because this node does not know the sender as the leader yet, or is saving its
     /// own state.
     pub(crate) fn offer(
@@ -113,8 +113,8 @@ impl Receiver {
         Some(SnapshotMessage::Progress { id, next: 0, done: false })
     }
 
-    /// Checks a chunk. Returns the job that writes the rows, or an answer for the leader if this is
-    /// not the expected chunk.
+    /// Checks a chunk. Returns the job that writes the rows, or a response for the leader if this
+    /// is not the expected chunk.
     pub(crate) fn chunk(
         &mut self,
         from: NodeId,
@@ -149,8 +149,8 @@ impl Receiver {
         }
     }
 
-    /// Handles the result of writing a chunk. Returns the answer for the leader. Ignores results of
-    /// a transfer that was discarded.
+    /// Handles the result of writing a chunk. Returns the response for the leader. Ignores results
+    /// of a transfer that was discarded.
     pub(crate) fn chunk_written(
         &mut self,
         id: u64,
@@ -207,7 +207,7 @@ impl Receiver {
         Some((incoming.from, incoming.offer))
     }
 
-    /// Rejects a snapshot: remembers the reason for the status, and returns the answer.
+    /// Rejects a snapshot: remembers the reason for the status, and returns the response.
     pub(crate) fn refused(
         &mut self,
         from: NodeId,

@@ -15,8 +15,8 @@ use crate::engine::replica::requests::first_number;
 use crate::engine::replica::{SnapshotJob, SnapshotPhase, SnapshotStatus};
 use crate::engine::wire::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal};
 
-/// Time without a message after which the offer is repeated. The answer to it tells which chunk the
-/// member needs next.
+/// Time without a message after which the offer is repeated. The response to it tells which chunk
+/// the member needs next.
 const OFFER_INTERVAL: Span = Span::from_secs(1);
 /// Time without progress after which the chunks under way count as lost.
 const RESEND_AFTER: Span = Span::from_secs(2);
@@ -63,7 +63,7 @@ struct Outgoing {
     held: Option<HeldOffer>,
     /// `None` until the snapshot is open and confirmed.
     offer: Option<SnapshotOffer>,
-    /// True if the member has answered the offer.
+    /// True if the member has responded to the offer.
     accepted: bool,
     after: Option<Bytes>,
     /// Number of chunks read.

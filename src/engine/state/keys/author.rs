@@ -21,7 +21,7 @@ pub struct Author {
 /// The reason why a key has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Its lease was revoked, or has ended with its process, connection or place.
+    /// Its lease was revoked, or has ended with its process, connection or queue entry.
     LeaseEnded,
     /// Nobody has kept its lease alive. The author's node is the leader that noticed it.
     LeaseExpired,

@@ -1,11 +1,11 @@
 //! Compacts the history: removes old versions when the oldest readable revision moves up.
 //!
-//! The leader decides in `replica/` when to compact; operators may also ask for it.
+//! The leader decides in `replica/` when to compact; operators may also request a compaction.
 //!
 //! After a compaction at `C`, a reader at `C` or later sees the same as before. Every change of a
 //! revision above `C` is still there with its previous value, including tombstones. So a watch that
 //! resumes at `C + 1` misses nothing (etcd#18089, etcd#19179). A tombstone at `C` or below is
-//! removed, because no watch can ask for it any more. `trail.rs` keeps some of what is removed.
+//! removed, because no watch can request it any more. `trail.rs` keeps some of what is removed.
 //!
 //! The size of the store does not matter, because only keys that changed in the revisions that
 //! become unreadable can have versions to remove. One entry compacts whole revisions up to a limit

@@ -23,7 +23,7 @@ pub struct RangeQuery {
     pub limit: usize,
     /// The maximum number of bytes of keys and values in the page. The first record always fits.
     pub bytes_max: usize,
-    /// The past revision to read at, or `None` for the present state.
+    /// The past revision to read at, or `None` for the current state.
     pub at: Option<Revision>,
     /// The content of the page.
     pub content: RangeContent,
@@ -208,7 +208,7 @@ impl StateMachine {
         self.leases.count()
     }
 
-    /// Returns the names of all queues that have places.
+    /// Returns the names of all queues that have entries.
     pub fn queue_names(&self) -> impl Iterator<Item = &crate::engine::state::QueueName> {
         self.queues.keys()
     }

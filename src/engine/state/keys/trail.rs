@@ -1,14 +1,15 @@
 //! Keeps the last versions of a key beyond their compaction, so that people can see who changed the
 //! key, and what it was before.
 //!
-//! A compaction moves versions from the history of a key to its *trail*. They keep their rows and
-//! their share of the digest, so that nothing is written twice and a put does no work for the
-//! trail. No read, transaction or watch sees a trail.
+//! A compaction moves versions from the history of a key to its `Trail`, the retained versions of
+//! the key. These versions keep their rows and their share of the digest, so that nothing is
+//! written twice and a put does no extra work for them. No read, transaction or watch sees retained
+//! versions.
 //!
-//! Trails are outside of the quota, because deleting and compacting must always free a full store.
-//! They have fixed budgets instead, one for each [`Pool`], so that neither short-lived keys nor
-//! large values push out the past of an ordinary setting. A full pool drops the trail that has not
-//! grown for the longest time.
+//! Retained versions do not count against the quota, because deleting and compacting must always
+//! free a full store. They have fixed budgets instead, one for each [`Pool`], so that neither
+//! short-lived keys nor large values push out the history of an ordinary setting. A full pool drops
+//! the retained versions of the key that has gone longest without a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,9 +34,9 @@ pub struct KeyChange {
     pub author: Option<Author>,
 }
 
-/// The trails of all keys.
+/// The retained versions of all keys.
 ///
-/// - The history of a key continues its trail without a gap.
+/// - The history of a key continues its retained versions without a gap.
 /// - Each trail is in exactly one pool, which follows from its versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Trails {
@@ -97,7 +98,7 @@ impl Trails {
         self.map.iter().flat_map(|(key, trail)| trail.versions.iter().map(move |it| (key, it)))
     }
 
-    /// Continues the trail of a key, and drops its oldest versions if it has too many.
+    /// Adds to the retained versions of a key, and drops the oldest if there are too many.
     pub(crate) fn extend(&mut self, key: &Bytes, next: Trimmed, unsaved: &mut UnsavedRows) {
         let trail = self.map.entry(key.clone()).and_modify(|trail| self.pools.leave(key, trail));
         let trail = trail.or_default();
@@ -124,14 +125,14 @@ impl Trails {
         }
     }
 
-    /// Drops trails until all pools are within their budgets.
+    /// Drops retained versions until all pools are within their budgets.
     pub(crate) fn shrink(&mut self, unsaved: &mut UnsavedRows) {
         while let Some(key) = self.pools.excess() {
             self.remove(&key, unsaved);
         }
     }
 
-    /// Drops all trails.
+    /// Drops all retained versions.
     pub(crate) fn clear(&mut self, unsaved: &mut UnsavedRows) {
         for (key, version) in std::mem::take(self).versions() {
             unsaved.drop_version(key, version.revision);
@@ -139,8 +140,8 @@ impl Trails {
     }
 }
 
-/// Returns true if the compacted versions of a key are kept. Most reserved keys are places, whose
-/// past is in `queue/history.rs`.
+/// Returns true if the compacted versions of a key are kept. Most reserved keys are queue entries,
+/// whose history is in `queue/history.rs`.
 pub(crate) fn leaves_trail(format: u32, key: &[u8]) -> bool {
     format >= 2 && !is_reserved(key)
 }

@@ -1,20 +1,20 @@
-//! Encodes and decodes the keys of places in queues.
+//! Encodes and decodes the keys of queue entries.
 //!
-//! The key, its value and its create revision are all that is stored about a place. `queue.rs` and
-//! `barrier.rs` derive everything else from them.
+//! The key, its value and its create revision are all that is stored about a queue entry.
+//! `queue.rs` and `barrier.rs` derive everything else from them.
 
 use bytes::Bytes;
 
 use crate::base::LeaseId;
 use crate::engine::state::{Mode, QueueKind, QueueName};
 
-/// The end of the key of a shared place.
+/// The end of the key of a shared queue entry.
 const SHARED: &str = ".shared";
 
-/// Returns the key of a lease's place in a queue: `_locks/<name>/<lease>`,
-/// `_elections/<name>/<lease>` or `_barriers/<name>/<lease>`. The lease is in hexadecimal. In the
-/// name, every byte but `A-Za-z0-9._~-` is written as `%XX`, so that the places of `a` and `a/b`
-/// never mix. The key of a shared place in a lock is `_locks/<name>/<lease>.shared`.
+/// Returns the key of a lease's queue entry: `_locks/<name>/<lease>`, `_elections/<name>/<lease>`
+/// or `_barriers/<name>/<lease>`. The lease is in hexadecimal. In the name, every byte but
+/// `A-Za-z0-9._~-` is written as `%XX`, so that the queue entries of `a` and `a/b` never mix. The
+/// key of a shared queue entry in a lock is `_locks/<name>/<lease>.shared`.
 pub fn queue_key(queue: &QueueName, lease: LeaseId, mode: Mode) -> Bytes {
     let mut key = prefix_with_room(queue);
     key.extend_from_slice(lease.to_string().as_bytes());
@@ -24,7 +24,7 @@ pub fn queue_key(queue: &QueueName, lease: LeaseId, mode: Mode) -> Bytes {
     key.into()
 }
 
-/// Returns the prefix of the keys of all places in a queue.
+/// Returns the prefix of the keys of all entries in a queue.
 pub fn queue_prefix(queue: &QueueName) -> Bytes {
     prefix_with_room(queue).into()
 }
@@ -45,7 +45,7 @@ fn prefix_with_room(queue: &QueueName) -> Vec<u8> {
 }
 
 /// Returns the queue, the lease and the mode that a key names. `None` if `queue_key` would write
-/// another key for them. Only locks have shared places.
+/// another key for them. Only locks have shared queue entries.
 pub fn parse_queue_key(key: &[u8]) -> Option<(QueueName, LeaseId, Mode)> {
     let kinds = [QueueKind::Barrier, QueueKind::Election, QueueKind::Lock];
     let kind = kinds.into_iter().find(|kind| key.starts_with(kind_prefix(*kind)))?;
@@ -58,12 +58,13 @@ pub fn parse_queue_key(key: &[u8]) -> Option<(QueueName, LeaseId, Mode)> {
     };
     let lease = LeaseId(u64::from_str_radix(lease, 16).ok()?);
     let queue = QueueName { kind, name: decode(&rest[..slash])?.into() };
-    // Another spelling of the same name and lease is no place: one place would have two keys.
+    // Another spelling of the same name and lease is not a queue entry, because one entry would
+    // have two keys.
     let exact = lease != LeaseId(0) && queue_key(&queue, lease, mode) == key;
     exact.then_some((queue, lease, mode))
 }
 
-/// Returns the prefix of the keys of all places in queues of a kind.
+/// Returns the prefix of the keys of all entries in queues of a kind.
 pub fn kind_prefix(kind: QueueKind) -> &'static [u8] {
     match kind {
         QueueKind::Barrier => b"_barriers/",

@@ -1,8 +1,8 @@
 //! Remembers who has held each lock and led each election, since when, and why not any more.
 //!
-//! `queue.rs` reports when a place begins to hold and when it leaves. Only exclusive places are
-//! remembered: thousands of shared ones can begin to hold in a single entry. Barriers have no
-//! holders.
+//! `queue.rs` reports when a queue entry becomes a holder and when it leaves. Only exclusive
+//! holders are recorded, because a single log entry can grant a lock to thousands of shared ones.
+//! Barriers have no holders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +11,14 @@ use crate::engine::state::digest::hold_hash;
 use crate::engine::state::machine::Effects;
 use crate::engine::state::{Bind, Command, Lease, Operation, QueueName, Row, RowKey, StateMachine};
 
-/// The time in which one place held a lock or led an election.
+/// A holder record: the period during which one queue entry held a lock or led an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
-    /// The token of the place.
+    /// The token of the queue entry.
     pub token: Token,
     /// The lock or election.
     pub queue: QueueName,
-    /// The node whose API created the lease of the place.
+    /// The node whose API created the lease of the queue entry.
     pub node: NodeId,
     /// The process of the lease.
     pub pid: Option<u32>,
@@ -26,30 +26,30 @@ pub struct Hold {
     pub uid: u32,
     /// The free text of the lease.
     pub info: String,
-    /// The stamp of the entry with which the place began to hold.
+    /// The stamp of the log entry that granted the lock.
     pub since: WallMillis,
-    /// The end. `None` while the place holds.
+    /// The end. `None` while the lock is held.
     pub end: Option<HoldEnd>,
     /// Why the holder has released it, in the holder's words. Format 3.
     pub cause: String,
 }
 
-/// The end of a hold.
+/// The end of a holder record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HoldEnd {
-    /// The stamp of the entry that removed the place.
+    /// The stamp of the log entry that removed the queue entry.
     pub at: WallMillis,
     /// The reason.
     pub reason: EndReason,
-    /// The clock of the log at that moment, if it differs from `at`. It orders the past holds,
-    /// because a wall clock can be wrong.
+    /// The clock of the log at that moment, if it differs from `at`. It orders the past holder
+    /// records, because a wall clock can be wrong.
     pub log_time: Option<WallMillis>,
 }
 
-/// The reason why a place holds no longer.
+/// The reason why a holder has lost or released the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndReason {
-    /// Another user, or a user on another node, has ended the lease or released the place.
+    /// Another user, or a user on another node, has ended the lease or released the queue entry.
     Revoked {
         /// The node that received the request.
         node: NodeId,
@@ -60,13 +60,13 @@ pub enum EndReason {
     Exited,
     /// The caller has not sent keepalives for its lease.
     Expired,
-    /// The holder has released the place because its work has failed. Format 3.
+    /// The holder has released the queue entry because its work has failed. Format 3.
     Failed,
     /// The node of the holder has not kept its leases alive: it was down or disconnected.
     NodeLost,
     /// The daemon was restarted, and the lease was bound to a connection.
     NodeRestarted,
-    /// The user of the lease has released the place, on the same node.
+    /// The user of the lease has released the queue entry, on the same node.
     Released,
 }
 
@@ -111,12 +111,12 @@ impl EndCause {
     }
 }
 
-/// The present and the past holds.
+/// The records of current and past holders.
 ///
-/// - `all` has the exclusive places that hold a lock or lead an election, and the past holds that
+/// - `all` has the exclusive holders of locks, the leaders of elections, and the past holders that
 ///   are not forgotten.
-/// - `past` has exactly the holds with an end, at most [`PAST_HOLDS_MAX`](limits::PAST_HOLDS_MAX).
-///   The first one ended first.
+/// - `past` has exactly the records with an end, at most
+///   [`PAST_HOLDS_MAX`](limits::PAST_HOLDS_MAX). The first one ended first.
 /// - `past_of_queue` has the same, at most
 ///   [`PAST_HOLDS_OF_QUEUE_MAX`](limits::PAST_HOLDS_OF_QUEUE_MAX) of each queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -136,8 +136,8 @@ impl Holds {
         self.all.insert(hold.token, hold);
     }
 
-    /// Removes the oldest past hold of this queue if it has too many, or else the oldest one of all
-    /// if there are too many.
+    /// Removes the oldest past holder record of this queue if it has too many, or else the oldest
+    /// one of all if there are too many.
     fn forget_oldest(&mut self, queue: &QueueName) -> Option<Hold> {
         let of_queue = self.past_of_queue.get(queue)?;
         let oldest = if of_queue.len() > limits::PAST_HOLDS_OF_QUEUE_MAX {
@@ -159,19 +159,19 @@ impl Holds {
 }
 
 impl StateMachine {
-    /// Returns the present hold of the place with this token. `None` if the place does not hold, or
-    /// is shared.
+    /// Returns the open holder record of the queue entry with this token. `None` if the entry is
+    /// not a holder, or is shared.
     pub fn hold(&self, token: Token) -> Option<&Hold> {
         self.holds.all.get(&token).filter(|hold| hold.end.is_none())
     }
 
-    /// Returns the holds of a lock or an election that have ended, the newest first.
+    /// Returns the records of the past holders of a lock or an election, the newest first.
     pub fn past_holds(&self, queue: &QueueName) -> impl Iterator<Item = &Hold> {
         let past = self.holds.past_of_queue.get(queue).into_iter().flatten();
         past.rev().filter_map(|(_, token)| self.holds.all.get(token))
     }
 
-    /// Notes that a place holds from now on, unless that is known already.
+    /// Notes that a queue entry has become a holder, unless that is known already.
     pub(crate) fn hold_began(
         &mut self,
         queue: &QueueName,
@@ -198,7 +198,7 @@ impl StateMachine {
         self.store_hold(hold);
     }
 
-    /// Notes that a place has left its queue, if it held.
+    /// Notes that an entry has left its queue, if it was a holder.
     pub(crate) fn hold_ended(&mut self, token: Token, lease: LeaseId, effects: &Effects) {
         if self.hold(token).is_none() {
             return;
@@ -206,8 +206,8 @@ impl StateMachine {
         let Some(mut hold) = self.holds.all.remove(&token) else { return };
         self.digest.subtract(hold_hash(&hold));
         if effects.holds.contains(&token) {
-            // One entry ends several leases of a host. The next place in the queue may be one of
-            // them, and has never held.
+            // One log entry ends several leases of a host. The next waiter may belong to one of
+            // them, and has never held the lock.
             self.unsaved.remove(RowKey::Hold(token));
             return;
         }

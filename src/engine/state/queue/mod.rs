@@ -1,15 +1,16 @@
-//! Maintains the queues of locks, semaphores and elections, and decides which places hold.
+//! Maintains the queues of locks, semaphores and elections, and decides who the holders are.
 //!
-//! A place is a key `_locks/<name>/<lease>` or `_elections/<name>/<lease>` that is attached to the
-//! lease in its name. Its create revision is its rank and its fencing token. The first `slots`
-//! places hold. In a lock with one slot, all shared places before the first exclusive one hold
-//! together. When a holder leaves, the next place holds without a further write.
+//! A queue entry is a key `_locks/<name>/<lease>` or `_elections/<name>/<lease>` that is attached
+//! to the lease in its name. Its create revision is its rank and its fencing token. The first
+//! `slots` queue entries are the holders. In a lock with one slot, all shared entries before the
+//! first exclusive one hold the lock together. When a holder leaves, the next waiter acquires the
+//! lock without a further write.
 //!
-//! A place ends with its lease, so that a waiter whose lease has ended never gets the lock
+//! A queue entry ends with its lease, so that a waiter whose lease has ended never gets the lock
 //! (etcd#11456).
 //!
-//! `barrier.rs` decides when the places of a barrier are released, `entry_key.rs` how the keys of
-//! places are named, and `replica/leases/promises.rs` until when a holder may rely on its lease.
+//! `barrier.rs` decides when the participants of a barrier are released, `entry_key.rs` names the
+//! keys of queue entries, and `replica/leases/promises.rs` computes the lease deadlines.
 
 pub(super) mod barrier;
 pub(super) mod entry_key;
@@ -30,61 +31,62 @@ use crate::engine::state::{
     Refusal, Row, RowKey, StateMachine, WaitPolicy, parse_queue_key, queue_key,
 };
 
-/// A lock, election or barrier that has places.
+/// A lock, election or barrier that has queue entries.
 ///
-/// - There is at least one place, except while the first one is being added.
-/// - Places are in order of token.
-/// - `shared_at_head` is the number of shared places at the head.
-/// - `released` is the number of places that the barrier has released.
+/// - There is at least one queue entry, except while the first one is being added.
+/// - Queue entries are in order of token.
+/// - `shared_at_head` is the number of shared queue entries at the head.
+/// - `released` is the number of queue entries that the barrier has released.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Queue {
     kind: QueueKind,
-    /// How many places may hold, or how many complete a barrier; at least 1.
+    /// How many holders there may be, or how many participants complete a barrier; at least 1.
     pub(super) slots: u32,
     places: VecDeque<EntryRecord>,
     shared_at_head: usize,
     released: usize,
 }
 
-/// A place as the queue stores it. The value is stored only in the key.
+/// An entry as the queue stores it. The value is stored only in the key.
 ///
-/// Places are ordered by token. Lease and key only order places with the same token. `Acquire`
-/// never makes such places; a transaction on reserved keys would, but the API refuses it.
+/// Queue entries are ordered by token. Lease and key only order entries with the same token.
+/// `Acquire` never creates such entries; a transaction on reserved keys would, but the API refuses
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EntryRecord {
     token: Token,
     pub(super) lease: LeaseId,
     pub(super) key: Bytes,
     mode: Mode,
-    /// The revision in which the barrier released the place. `None` while it waits, and in other
-    /// queues.
+    /// The revision in which the barrier released the queue entry. `None` while it waits, and in
+    /// other queues.
     pub(super) released: Option<Revision>,
 }
 
 impl Queue {
-    /// Returns a queue without places.
+    /// Returns an empty queue.
     pub(super) fn new(kind: QueueKind, slots: u32) -> Self {
         assert!(slots > 0, "a queue has at least one slot");
         Self { kind, slots, places: VecDeque::new(), shared_at_head: 0, released: 0 }
     }
 
-    /// Returns the number of places.
+    /// Returns the number of queue entries.
     pub(super) fn len(&self) -> usize {
         self.places.len()
     }
 
-    /// Adds a place in order of its token.
+    /// Adds a queue entry in order of its token.
     pub(super) fn enter(&mut self, place: EntryRecord) {
         self.released += usize::from(place.released.is_some());
         match self.places.binary_search(&place) {
             Ok(_) => panic!("{place:?} is already in the queue"),
-            // Nearly always the end. A restore adds places in order of their leases.
+            // Nearly always the end. A restore adds queue entries in order of their leases.
             Err(rank) => self.places.insert(rank, place),
         }
         self.count_shared_at_head();
     }
 
-    /// Replaces a place by its next version, which has the same rank.
+    /// Replaces a queue entry by its next version, which has the same rank.
     fn update(&mut self, before: &EntryRecord, after: EntryRecord) {
         let rank = self.rank_of(before);
         self.released -= usize::from(before.released.is_some());
@@ -97,7 +99,7 @@ impl Queue {
         self.places.binary_search(place).expect("callers pass a place of this queue")
     }
 
-    /// Removes a place. Returns the leases of the places that hold because of that.
+    /// Removes a queue entry. Returns the leases of the waiters that become holders as a result.
     fn leave(&mut self, place: &EntryRecord) -> impl Iterator<Item = LeaseId> {
         let (rank, holders) = (self.rank_of(place), self.holder_count());
         self.places.remove(rank);
@@ -107,7 +109,7 @@ impl Queue {
         self.places.iter().take(self.holder_count()).skip(stayed).map(|place| place.lease)
     }
 
-    /// Returns the number of places that hold a lock or lead an election.
+    /// Returns the number of queue entries that hold a lock or lead an election.
     fn holder_count(&self) -> usize {
         match self.kind {
             QueueKind::Barrier => 0,
@@ -121,14 +123,14 @@ impl Queue {
         self.shared_at_head = shared.count();
     }
 
-    /// Returns the number of places before the place with this token, if there is such a place.
+    /// Returns the number of entries before the entry with this token, if that entry exists.
     fn rank(&self, token: Token) -> Option<usize> {
         let rank = self.places.partition_point(|place| place.token < token);
         self.places.get(rank).filter(|place| place.token == token).map(|_| rank)
     }
 
-    /// Returns how many places must leave before the place of this rank holds. For a barrier: how
-    /// many more must enter before it releases the place.
+    /// Returns how many queue entries must leave before the entry of this rank is granted. For a
+    /// barrier: how many more must enter before it releases the queue entry.
     fn ahead(&self, rank: usize) -> u64 {
         let place = &self.places[rank];
         match self.kind {
@@ -138,7 +140,7 @@ impl Queue {
         }
     }
 
-    /// Returns the result of `ahead` for a new place at the end.
+    /// Returns the result of `ahead` for a new queue entry at the end.
     fn ahead_of_next(&self, mode: Mode) -> u64 {
         match self.kind {
             QueueKind::Barrier => self.missing(1),
@@ -152,8 +154,8 @@ impl Queue {
             if rank <= self.shared_at_head {
                 return 0;
             }
-            // A shared place waits for all places up to the last exclusive one before it, so that
-            // writers do not starve.
+            // A shared queue entry waits for all entries up to the last exclusive one before it, so
+            // that writers do not starve.
             let mut before = self.places.range(..rank);
             let last = before.rposition(|place| place.mode == Mode::Exclusive);
             return last.map_or(0, |last| last as u64 + 1);
@@ -162,18 +164,18 @@ impl Queue {
         (rank as u64 + 1).saturating_sub(u64::from(self.slots))
     }
 
-    /// Returns how many places a barrier still lacks after `more` further ones have entered.
+    /// Returns how many queue entries a barrier still lacks after `more` further ones have entered.
     pub(super) fn missing(&self, more: usize) -> u64 {
         u64::from(self.slots).saturating_sub((self.len() - self.released + more) as u64)
     }
 
-    /// Returns the places that the barrier has not released.
+    /// Returns the queue entries that the barrier has not released.
     pub(super) fn unreleased(&self) -> impl Iterator<Item = &EntryRecord> {
         self.places.iter().filter(|place| place.released.is_none())
     }
 
-    /// Returns the exclusive place that has begun to hold last. After a place has entered or left,
-    /// only this one can be a new holder.
+    /// Returns the exclusive queue entry that was granted last. After a queue entry has entered or
+    /// left, only this one can be a new holder.
     fn last_holder(&self) -> Option<&EntryRecord> {
         let rank = self.len().min(self.slots as usize).checked_sub(1)?;
         let is_holder =
@@ -202,15 +204,15 @@ impl Queue {
     }
 }
 
-/// The position of a place in its queue.
+/// The position of an entry in its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueuePosition {
-    /// How many places must leave before this one holds, or must enter before the barrier releases
-    /// it. Zero if the place holds or was released.
+    /// How many queue entries must leave before this one is granted, or must arrive before the
+    /// barrier releases it. Zero if it was granted or released.
     pub ahead: u64,
-    /// The lease of the place.
+    /// The lease of the queue entry.
     pub lease: LeaseId,
-    /// The revision in which the barrier released the place.
+    /// The revision in which the barrier released the queue entry.
     pub released: Option<Revision>,
 }
 
@@ -248,8 +250,9 @@ impl StateMachine {
                 if let Err(refusal) = check_bind(new) {
                     return refusal.into();
                 }
-                // The API refuses writes to the keys of places. If such a key exists nevertheless,
-                // its older create revision must not become the token of the new place.
+                // The API refuses writes to the keys of queue entries. If such a key exists
+                // nevertheless, its older create revision must not become the token of the new
+                // queue entry.
                 let key = queue_key(&acquire.queue, self.next_lease_id(request, new), acquire.mode);
                 if let Some((mod_revision, _)) = self.keys.content(&key) {
                     return Refusal::PreconditionFailed { mod_revision }.into();
@@ -277,14 +280,14 @@ impl StateMachine {
         if matches!(&acquire.holder, Holder::New(new) if new.process.is_some())
             && matches!(outcome, Outcome::Acquired { ahead, .. } if ahead > 0)
         {
-            // The caller receives no answer before the place holds. If the daemon ends first, the
-            // place must leave the queue.
+            // The caller receives no response before the request is granted. If the daemon ends
+            // first, the entry must leave the queue.
             self.unbind(lease);
         }
         outcome
     }
 
-    /// Returns the token of the lease's existing place. Refuses a request for the other mode.
+    /// Returns the token of the lease's existing queue entry. Refuses a request for the other mode.
     fn existing_place(&self, acquire: &Acquire, lease: LeaseId) -> Result<Option<Token>, Refusal> {
         let modes = match acquire.queue.kind {
             QueueKind::Barrier | QueueKind::Election => &[Mode::Exclusive][..],
@@ -298,8 +301,8 @@ impl StateMachine {
             match (is_place, mode == acquire.mode) {
                 (true, true) => return Ok(Some(token)),
                 (true, false) => return Err(Refusal::OtherMode { token }),
-                // The key was not written by an `Acquire`. As a place it would have a token that is
-                // older than the tokens of the present holders.
+                // The key was not written by an `Acquire`. As a queue entry it would have a token
+                // that is older than the tokens of the current holders.
                 (false, true) => return Err(Refusal::PreconditionFailed { mod_revision }),
                 (false, false) => {}
             }
@@ -393,7 +396,7 @@ impl StateMachine {
         Outcome::Put { revision: self.revision_after(effects), create_revision, version }
     }
 
-    /// Updates the queues after a key has changed. No other code adds or removes a place.
+    /// Updates the queues after a key has changed. No other code adds or removes a queue entry.
     pub(super) fn update_queues(
         &mut self,
         record: &Record,
@@ -408,8 +411,8 @@ impl StateMachine {
         };
         let Some((name, _)) = before.as_ref().or(after.as_ref()) else { return };
         let name = name.clone();
-        // `acquire` has opened the queue with its slots before. A place that was written by a plain
-        // put, which the API refuses, opens a queue with one slot.
+        // `acquire` has opened the queue with its slots before. A queue entry that was written by a
+        // plain put, which the API refuses, opens a queue with one slot.
         self.open_queue(&name, 1);
         let queue = self.queues.get_mut(&name).expect("the queue was opened above");
         let mut left = None;
@@ -459,8 +462,9 @@ impl StateMachine {
         queue.rank(token).map(|rank| &queue.places[rank])
     }
 
-    /// Returns true if there is a place with this token, and it neither holds nor was released.
-    /// Costs only a binary search, while [`place`](Self::place) walks over shared places.
+    /// Returns true if there is a queue entry with this token, and it was neither granted nor
+    /// released. Costs only a binary search, while [`place`](Self::place) walks over shared queue
+    /// entries.
     pub fn is_waiting(&self, name: &QueueName, token: Token) -> bool {
         let Some(queue) = self.queues.get(name) else { return false };
         queue.rank(token).is_some_and(|rank| match queue.places[rank].mode {
@@ -469,7 +473,7 @@ impl StateMachine {
         })
     }
 
-    /// Returns the position of the place with this token, if there is one.
+    /// Returns the position of the queue entry with this token, if there is one.
     pub fn place(&self, name: &QueueName, token: Token) -> Option<QueuePosition> {
         let queue = self.queues.get(name)?;
         let rank = queue.rank(token)?;
@@ -477,12 +481,13 @@ impl StateMachine {
         Some(QueuePosition { ahead: queue.ahead(rank), lease, released })
     }
 
-    /// Returns the number of places in a lock, election or barrier: holders and waiters together.
+    /// Returns the number of queue entries in a lock, election or barrier: holders and waiters
+    /// together.
     pub fn queue_length(&self, name: &QueueName) -> usize {
         self.queues.get(name).map_or(0, |queue| queue.places.len())
     }
 
-    /// Returns the holders and waiters of a lock, election or barrier. `None` if it has no places.
+    /// Returns the holders and waiters of a lock, election or barrier. `None` if it has no entries.
     pub fn queue(&self, name: &QueueName) -> Option<QueueView> {
         let queue = self.queues.get(name)?;
         let holders = self.entries(&queue.holders());
@@ -490,13 +495,13 @@ impl StateMachine {
         Some(QueueView { queue: name.clone(), slots: queue.slots, holders, waiters })
     }
 
-    /// Returns the holders of a lock or an election, or the released places of a barrier. Unlike
-    /// [`queue`](Self::queue), this does not look at all that wait.
+    /// Returns the holders of a lock or an election, or the released queue entries of a barrier.
+    /// Unlike [`queue`](Self::queue), this does not look at all that wait.
     pub fn holders(&self, name: &QueueName) -> Vec<QueueEntry> {
         self.queues.get(name).map(|queue| self.entries(&queue.holders())).unwrap_or_default()
     }
 
-    /// Returns the names of all queues of a kind that have places, in byte order.
+    /// Returns the names of all queues of a kind that have entries, in byte order.
     pub fn queues(&self, kind: QueueKind) -> impl Iterator<Item = QueueName> {
         let first = QueueName { kind, name: Bytes::new() };
         let names = self.queues.range(first..).map(|(name, _)| name.clone());
@@ -517,7 +522,8 @@ impl StateMachine {
     }
 }
 
-/// Returns the place that a record represents, and its queue. `None` if the record is no place.
+/// Returns the queue entry that a record represents, and its queue. `None` if the record is not a
+/// queue entry.
 pub(super) fn place_of(record: &Record) -> Option<(QueueName, EntryRecord)> {
     if !is_reserved(&record.key) {
         return None;

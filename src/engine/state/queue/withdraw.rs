@@ -1,6 +1,6 @@
 //! Removes the queue entry of a waiter that has disconnected, unless another request relies on it.
 //!
-//! A caller with a lease of its own may ask for the same lock again, through any node, and finds
+//! A caller with a lease of its own may request the same lock again, through any node, and finds
 //! the same queue entry. The node of its first request may notice the disconnect much later. So the
 //! state remembers the last request that found each entry.
 

@@ -1,5 +1,6 @@
-//! Alarms. One that an administrator raises is a key, and stops writes on the port for etcd of all
-//! nodes. That of a full store is not stored, because it ends by itself.
+//! Alarms of the etcd-compatible API. An alarm that an administrator raises is stored as a key, and
+//! stops writes through that API on all nodes. The alarm for a full store is not stored, because it
+//! clears by itself.
 
 use bytes::Bytes;
 

@@ -42,7 +42,7 @@ struct Frames {
     is_http_1: bool,
     preface_read: usize,
     head: [u8; FRAME_HEAD_BYTES],
-    /// The bytes of the present frame that have passed, including its head.
+    /// The bytes of the current frame that have passed, including its head.
     read: usize,
     padding: usize,
     field: Field,

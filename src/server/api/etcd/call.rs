@@ -66,7 +66,7 @@ impl Client {
     }
 }
 
-/// The protocol in which a request arrives and is answered.
+/// The protocol in which a request arrives and its response is sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Grpc,
@@ -81,7 +81,7 @@ pub(super) struct Call {
     pub(super) protocol: Protocol,
     /// Maximum wait for the cluster.
     pub(super) timeout: Span,
-    /// How long the client waits for the answer, if it has said so.
+    /// How long the client waits for the response, if it has said so.
     pub(super) client_timeout: Option<Span>,
     /// True if the request must fail when there is no leader.
     pub(super) requires_leader: bool,
@@ -149,7 +149,7 @@ impl Call {
         Requester { subject: &self.client.subject, idempotency: None, timeout: self.timeout }
     }
 
-    /// Returns the header of an answer that reflects this revision.
+    /// Returns the header of a response that reflects this revision.
     pub(super) fn header(&self, revision: Revision) -> ResponseHeader {
         let status = self.context.node.status();
         ResponseHeader {
@@ -160,7 +160,7 @@ impl Call {
         }
     }
 
-    /// Returns the header of an answer that reflects the present state.
+    /// Returns the header of a response that reflects the current state.
     pub(super) fn current(&self) -> ResponseHeader {
         let revision = self.context.node.view().machine.revision();
         self.header(revision)
@@ -202,5 +202,5 @@ impl<Q> Requests<Q> {
     }
 }
 
-/// Sends the answers of a stream. Waits while the client does not read.
+/// Sends the responses of a stream. Waits while the client does not read.
 pub(super) type ResponseSender<A> = mpsc::Sender<A>;

@@ -86,7 +86,7 @@ fn free_address(
     if others.any(|member| member.address == address) { Err(URL_EXISTS) } else { Ok(address) }
 }
 
-/// Adds nobody, because etcd answers with the id of a host that has not started, and here the id
+/// Adds nobody, because etcd responds with the id of a host that has not started, and here the id
 /// comes with the data directory. Scripts rely on the error for a host that is a member already.
 pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<MembersResponse, Fault> {
     call.permit(vec![RequiredRight::Admin])?;
@@ -96,7 +96,8 @@ pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<Members
     ))
 }
 
-/// Changes the address of a member. It must answer there, so that a typo cannot cut it off.
+/// Changes the address of a member. It must respond at the new address, so that a typo cannot make
+/// it unreachable.
 pub(super) async fn update(
     call: Call,
     request: MemberUpdateRequest,

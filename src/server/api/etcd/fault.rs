@@ -101,7 +101,7 @@ impl Fault {
         Self { code: Code::FailedPrecondition, text: text.into() }
     }
 
-    /// Returns the answer of the JSON gateway.
+    /// Returns the response of the JSON gateway.
     pub(super) fn into_json(self) -> Response<Body> {
         let (code, message) = (self.code as i32, json!(self.text));
         let text = format!(r#"{{"error":{message},"code":{code},"message":{message}}}"#);

@@ -1,4 +1,4 @@
-//! Answers probes and load balancers: `/health` and its relatives, and `grpc.health.v1`.
+//! Responds to probes and load balancers: `/health` and its relatives, and `grpc.health.v1`.
 
 use http::{Response, StatusCode};
 use serde_json::json;
@@ -16,7 +16,7 @@ const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
 const SERVICE_UNKNOWN: i32 = 3;
 
-/// Answers the paths that clients and probes read with `GET`.
+/// Serves the paths that clients and probes read with `GET`.
 pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
     let no_leader = (!call.has_leader()).then(|| "no leader".to_owned());
     let alarm = || alarm::raised(call).first().map(|it| format!("ALARM {}", alarm::name(it)));

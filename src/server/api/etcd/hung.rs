@@ -1,5 +1,6 @@
-//! Finds members that are connected but do not answer, such as a stopped process, whose kernel
-//! keeps its connections alive. They have to be asked, because followers send each other nothing.
+//! Finds members that are connected but do not respond, such as a stopped process, whose kernel
+//! keeps its connections alive. Such members have to be polled, because followers send each other
+//! nothing.
 
 use std::collections::BTreeSet;
 
@@ -10,15 +11,15 @@ use super::call::Call;
 use crate::base::{NodeId, limits};
 use crate::server::api::shared::context::Context;
 
-/// Time that a member has for its answer.
+/// Time that a member has for its response.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Time for which all callers share a result, because each question costs a handshake of TLS.
 const SHARED_TIME: Duration = Duration::from_secs(2);
 
-/// The members that have not answered yet. It is closed when all have, or their time is over.
+/// The members that have not responded yet. It is closed when all have, or their time is over.
 type Silent = watch::Receiver<BTreeSet<NodeId>>;
 
-/// The last question, and when it was asked.
+/// The last query, and when it was sent.
 static ASKED: Mutex<Option<(Instant, Silent)>> = Mutex::const_new(None);
 
 /// Returns the members that are still silent after their time, or after half of the caller's.

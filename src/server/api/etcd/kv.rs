@@ -70,7 +70,7 @@ pub(super) async fn delete(
 }
 
 /// Lists the keys, and deletes them in transactions, because only those tell which values they have
-/// deleted. The list also fails before anything is deleted if the answer would be too large.
+/// deleted. The list also fails before anything is deleted if the response would be too large.
 async fn delete_by_name(
     call: &Call,
     request: DeleteRangeRequest,

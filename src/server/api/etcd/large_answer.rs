@@ -1,4 +1,4 @@
-//! Keeps large answers from filling the memory, and from delaying other callers.
+//! Keeps large responses from filling the memory, and from delaying other callers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,9 +14,9 @@ use super::fault::{Fault, TIMED_OUT};
 use crate::base::Span;
 use crate::server::api::http::connection::UnreadResponse;
 
-/// The unit in which answers are counted. Smaller ones are not counted.
+/// The unit in which responses are counted. Smaller ones are not counted.
 const UNIT_BYTES: usize = 64 * 1024;
-/// An answer up to this size may be a single value, and never waits behind a larger one.
+/// A response up to this size may be a single value, and never waits behind a larger one.
 const VALUE_ANSWER_BYTES_MAX: usize = 2 << 20;
 /// How long a client without a deadline waits for room. One that has stopped reading loses its room
 /// in half of this time.
@@ -25,13 +25,13 @@ const WAIT_DEFAULT: Span = Span::from_secs(60);
 static VALUES: Lane = Lane::of_mib(64);
 static LISTS: Lane = Lane::of_mib(256);
 
-/// Answers of similar size, which share memory until their clients have read them.
+/// Responses of similar size, which share memory until their clients have read them.
 struct Lane {
     units: u32,
     unread: Semaphore,
-    /// Has a permit for each answer that is being encoded, or is encoded and waits for room.
+    /// Has a permit for each response that is being encoded, or is encoded and waits for room.
     encodings: Semaphore,
-    /// True if the last answer has found no room.
+    /// True if the last response has found no room.
     is_jammed: AtomicBool,
 }
 
@@ -59,18 +59,19 @@ impl Lane {
     }
 }
 
-/// The size of a large answer in gRPC, in bytes.
+/// The size of a large response in gRPC, in bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Large(pub(super) usize);
 
 impl Large {
-    /// Returns `None` for a small answer.
+    /// Returns `None` for a small response.
     pub(super) fn of(answer: &impl Message) -> Option<Self> {
         Some(answer.encoded_len()).filter(|bytes| *bytes >= UNIT_BYTES).map(Self)
     }
 
-    /// Encodes the answer on another thread, because that can take so long that holders on this one
-    /// would lose their locks. Then waits for as much room as `encode` returns beside the answer.
+    /// Encodes the response on another thread, because that can take so long that holders on this
+    /// one would lose their locks. Then waits for as much room as `encode` returns beside the
+    /// response.
     ///
     /// The fault leaves the outcome open, because the request may have written.
     pub(super) async fn encode<T: Send + 'static>(
@@ -93,7 +94,7 @@ impl Large {
     }
 }
 
-/// The room that a large answer occupies until the last clone is dropped.
+/// The room that a large response occupies until the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Room {
     _taken: Arc<(SemaphorePermit<'static>, UnreadResponse)>,

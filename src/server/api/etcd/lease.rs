@@ -58,7 +58,7 @@ pub(super) async fn grant_lease(
     let lease = NewLease { ttl, ..new_lease(&call.client.caller, None, Bind::None, None, None)? };
     let operation = match (chosen, is_upgraded) {
         (Some(id), true) => Operation::GrantChosenLease { id, lease },
-        // Clients may ask for the same id again after its end, which a numbered lease forbids.
+        // Clients may request the same id again after its end, which a numbered lease forbids.
         (None, true) => Operation::GrantChosenLease { id: LeaseId(random_u64() >> 1 | 1), lease },
         (None, false) => Operation::GrantLease(lease),
         (Some(_), false) => {
@@ -103,7 +103,7 @@ async fn own_lease(call: &Call, id: i64) -> Result<LeaseId, Fault> {
     Ok(lease)
 }
 
-/// Renews a lease for each request. A lease that has ended is answered with a TTL of zero.
+/// Renews a lease for each request. For a lease that has ended, the response has a TTL of zero.
 ///
 /// Clients with thousands of leases send their requests together, and the leases would end if they
 /// were renewed one after the other.

@@ -27,14 +27,14 @@ use crate::server::node::{Consistency, Topic};
 /// it, as in etcd.
 const OWN_TTL_SECONDS: i64 = 60;
 
-/// A place that holds.
+/// A queue entry that has been granted.
 struct Held {
     key: Bytes,
     lease: LeaseId,
     token: Token,
 }
 
-/// Takes a place in a queue, and waits until it holds.
+/// Joins a queue, and waits until the request is granted.
 async fn acquire(
     call: &Call,
     kind: QueueKind,
@@ -75,7 +75,7 @@ fn queue_name(kind: QueueKind, name: Bytes) -> Result<QueueName, Fault> {
     }
 }
 
-/// Leaves a queue. Does nothing if there is no such place.
+/// Leaves a queue. Does nothing if there is no such queue entry.
 async fn release(call: &Call, kind: QueueKind, key: &Bytes) -> Result<(), Fault> {
     let Some((queue, ..)) = parse_queue_key(key).filter(|(queue, ..)| queue.kind == kind) else {
         return Err(Fault::invalid("etcdserver: this key was not returned by Lock or Campaign"));
@@ -108,7 +108,7 @@ pub(super) async fn campaign(
     let held = acquire(&call, QueueKind::Election, name.clone(), lease, value.clone()).await?;
     let (rev, lease) = (signed(held.token.get()), held.lease.get().cast_signed());
     let leader = LeaderKey { name, key: held.key, rev, lease };
-    // The lease may have had this place before, with another value.
+    // The lease may have had this queue entry before, with another value.
     let place = call.context.node.view().machine.get(&leader.key, None)?;
     if place.is_some_and(|place| place.value != value) {
         proclaim(call.clone(), ProclaimRequest { leader: Some(leader.clone()), value }).await?;
@@ -146,7 +146,7 @@ pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<ResignR
     Ok(ResignResponse { header: Some(call.current()) })
 }
 
-/// Returns the key of the present leader.
+/// Returns the key of the current leader.
 fn elected(call: &Call, queue: &QueueName) -> Option<Record> {
     let view = call.context.node.view();
     let holder = view.machine.holders(queue).into_iter().next()?;

@@ -308,7 +308,7 @@ messages! {
         5 isLearner: bool,
     }
     MemberListRequest { 1 linearizable: bool, }
-    // Also the answer to changes of the members.
+    // Also the response to changes of the members.
     MembersResponse { 1 header: ResponseHeader, 2 members: several Member, }
     MemberRequest { 1 ID: uint64, }
     MemberAddRequest { 1 peerURLs: several string, }

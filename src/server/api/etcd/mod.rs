@@ -5,11 +5,12 @@
 //! here decides about keys, leases or queues.
 //!
 //! - `server.rs` finds the method of a request, `transport.rs` runs it for both protocols,
-//!   `large_answer.rs` limits what answers cost, and `authority.rs` mends a header of old clients.
+//!   `large_answer.rs` limits the cost of responses, and `authority.rs` repairs a header of old
+//!   clients.
 //! - `range.rs`, `kv.rs`, `txn.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs`, `alarm.rs`,
 //!   `snapshot.rs` and `health.rs` contain the methods, which share `call.rs` and `keys.rs`.
 //! - `watcher.rs` sends the events of one watch, `bolt.rs` writes etcd's database file, and
-//!   `hung.rs` finds members that do not answer.
+//!   `hung.rs` finds members that do not respond.
 //! - `messages.rs` has the messages, `json.rs` their JSON, and `fault.rs` the errors.
 
 mod alarm;

@@ -1,5 +1,5 @@
 //! Reads ranges of keys. Filters, order and limit apply while the pages of the store pass by, so
-//! that only the size of the answer is limited, and not that of the range.
+//! that only the size of the response is limited, and not that of the range.
 
 use std::cmp::Ordering;
 
@@ -15,10 +15,10 @@ use crate::server::api::shared::page::read_page;
 use crate::server::host::RequiredRight;
 use crate::server::node::Consistency;
 
-/// Maximum size of the keys and values in one answer. etcd has no limit, and a client that reads
+/// Maximum size of the keys and values in one response. etcd has no limit, and a client that reads
 /// everything would need as much memory here as the whole store.
 pub(super) const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// How often a read of the present keys begins again because a compaction has overtaken it.
+/// How often a read of the current keys begins again because a compaction has overtaken it.
 const RESTARTS_MAX: usize = 10;
 const DESCENDING: i32 = 2;
 
@@ -45,7 +45,7 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<RangeResp
     }
 }
 
-/// Returns the revision that a request names, or `None` for the present one.
+/// Returns the revision that a request names, or `None` for the current one.
 pub(super) fn past_revision(request: &RangeRequest) -> Option<Revision> {
     (request.revision > 0).then(|| Revision(unsigned(request.revision)))
 }
@@ -86,7 +86,7 @@ pub(super) async fn read<'a>(
     Ok(found)
 }
 
-/// The records of a range that may belong in the answer.
+/// The records of a range that may belong in the response.
 pub(super) struct Found<'a> {
     request: &'a RangeRequest,
     limit: usize,
@@ -123,7 +123,7 @@ impl<'a> Found<'a> {
         record.key.len() + if self.request.keys_only { 0 } else { record.value.len() }
     }
 
-    /// Returns true if there are more records than the answer can have.
+    /// Returns true if there are more records than the response can have.
     fn is_full(&self) -> bool {
         self.more || self.records.len() > self.limit || self.bytes > ANSWER_BYTES_MAX
     }

@@ -144,7 +144,7 @@ pub(crate) async fn serve_connection<S>(
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_headers(limits::HEADERS_MAX).max_buf_size(limits::HEAD_BYTES_MAX);
-    // A copy of a large answer would no longer occupy its room (`large_answer.rs`).
+    // A copy of a large response would no longer occupy its room (`large_answer.rs`).
     builder.http1().writev(true);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
     let io = TokioIo::new(AnyAuthority::new(TokioIo::new(io)));
@@ -153,7 +153,7 @@ pub(crate) async fn serve_connection<S>(
 }
 
 /// Refuses a user who may do nothing at all. Such a connection still counts as unused, so that it
-/// gives way to others when connections run short.
+/// is closed in favour of others when connections run short.
 async fn admit(call: &Call) -> Result<(), Fault> {
     let (rules, subject) = (call.context.services.host.access(), call.client.subject.clone());
     // The database of users may be slow.
@@ -187,7 +187,7 @@ fn call_of(context: Arc<Context>, client: Client, request: &Request<Incoming>) -
 }
 
 fn refuse(call: &Call, request: Request<Incoming>, fault: Fault) -> Response<Body> {
-    // This discards the body, because a client that is still sending would not read the answer.
+    // This discards the body, because a client that is still sending would not read the response.
     drop(RequestBody::new(request.into_body()));
     match call.protocol {
         Protocol::Grpc => Status::from(fault).into_http(),

@@ -1,4 +1,5 @@
-//! Carries the requests of a method and its answers: over gRPC with tonic, and as the JSON gateway.
+//! Carries the requests of a method and its responses: over gRPC with tonic, and as the JSON
+//! gateway.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -43,7 +44,7 @@ where
         .max_encoding_message_size(usize::MAX)
 }
 
-/// Runs a method with one request and one answer.
+/// Runs a method with one request and one response.
 pub(super) async fn unary<Q, A, F>(
     call: Call,
     request: Request<Incoming>,
@@ -82,7 +83,7 @@ where
     text.await.map_or_else(Fault::into_json, |text| json_response(StatusCode::OK, text))
 }
 
-/// Encodes a large answer of gRPC, which tonic does when its body is read.
+/// Encodes a large response of gRPC, which tonic does when its body is read.
 async fn encode_large(
     call: &Call,
     large: Large,
@@ -123,7 +124,7 @@ where
 /// The work of a stream, which ends with an error or without one.
 type Run = Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>>;
 
-/// The answers of a stream, and the future that sends them. If the client disconnects, this is
+/// The responses of a stream, and the future that sends them. If the client disconnects, this is
 /// dropped, and with it everything that belongs to the stream.
 struct ResponseStream<A> {
     run: Option<Run>,
@@ -162,7 +163,7 @@ impl<A> Stream for ResponseStream<A> {
     }
 }
 
-/// Runs a method with a stream of requests and a stream of answers.
+/// Runs a method with a stream of requests and a stream of responses.
 pub(super) async fn stream<Q, A, F>(
     call: Call,
     request: Request<Incoming>,

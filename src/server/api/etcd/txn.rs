@@ -1,7 +1,8 @@
-//! Translates a transaction to one of the store, and runs it. `txn_answer.rs` makes the answer.
+//! Translates an etcd transaction into a transaction of the store, and runs it. `txn_answer.rs`
+//! builds the response.
 //!
 //! Every member executes the entry of a transaction, which therefore reads only a limited number of
-//! present keys. Larger ranges and past revisions are left out of it, and this node alone reads
+//! current keys. Larger ranges and past revisions are left out of it, and this node alone reads
 //! them from the history afterwards.
 
 use std::collections::BTreeMap;
@@ -116,7 +117,7 @@ fn any(request: &TxnRequest, test: fn(&RequestOp) -> bool) -> bool {
     operations.any(|it| test(it) || it.request_txn.as_ref().is_some_and(|txn| any(txn, test)))
 }
 
-/// Returns true for a put that keeps the present value or lease of its key.
+/// Returns true for a put that keeps the current value or lease of its key.
 fn keeps_something(operation: &RequestOp) -> bool {
     operation.request_put.as_ref().is_some_and(|put| put.ignore_value || put.ignore_lease)
 }

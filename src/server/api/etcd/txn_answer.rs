@@ -1,4 +1,5 @@
-//! Makes the answer to a transaction from its results, the events of its revision, and the history.
+//! Builds the response to a transaction from its results, the events of its revision, and the
+//! history.
 //!
 //! A transaction writes each key at most once. What one of its operations has seen is therefore the
 //! state at its revision, without the events that no operation before this one has caused.
@@ -17,7 +18,7 @@ use super::range::{self, ANSWER_BYTES_MAX, Found, past_revision};
 use crate::base::Revision;
 use crate::engine::state::{Event, RevisionEvents, Selection, TxnResult};
 
-/// Where a transaction reads the present keys.
+/// Where a transaction reads the current keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reads {
     /// Together with its writes, where no compaction can come in between.
@@ -69,7 +70,7 @@ fn has_written(result: &TxnResult) -> bool {
     }
 }
 
-/// The history of the watchers keeps a new revision also if the store has compacted it at once.
+/// The history of the watchers keeps a new revision even if the store has compacted it at once.
 fn events_of(call: &Call, revision: Revision) -> Result<Arc<RevisionEvents>, Fault> {
     let view = call.context.node.view();
     let first = match revision > view.history.floor() {

@@ -15,9 +15,9 @@ use super::messages::{Event, WatchCancelRequest, WatchCreateRequest, WatchReques
 use super::watcher::{Halt, Watch, compacted};
 use crate::server::node::Consistency;
 
-/// The id in answers that concern no single watcher.
+/// The id in responses that concern no single watcher.
 const NO_WATCHER: i64 = -1;
-/// Size of the parts in which an answer is sent, if the client accepts parts.
+/// Size of the parts in which a response is sent, if the client accepts parts.
 const FRAGMENT_BYTES: usize = 1024 * 1024;
 
 pub(super) async fn watch(
@@ -29,8 +29,8 @@ pub(super) async fn watch(
     tokio::join!(serve(call, requests, sender), send_in_fragments(whole, answers)).0
 }
 
-/// Passes answers on, and divides those that have `fragment` set. The watchers cannot do that
-/// themselves, because Go's client drops whatever arrives between the fragments of an answer.
+/// Forwards responses, and divides those that have `fragment` set. The watchers cannot do that
+/// themselves, because Go's client drops whatever arrives between the fragments of a response.
 async fn send_in_fragments(
     mut whole: mpsc::Receiver<WatchResponse>,
     answers: ResponseSender<WatchResponse>,
@@ -149,7 +149,7 @@ impl Watchers {
         Ok(())
     }
 
-    /// Sends the present revision: after all events up to it, and before all later ones. Clients
+    /// Sends the current revision: after all events up to it, and before all later ones. Clients
     /// resume every watch from there, so they would miss or repeat events otherwise.
     async fn report_progress(&self) -> Result<(), Fault> {
         let (at, arrivals, _lifts) = {

@@ -17,7 +17,7 @@ use crate::server::api::shared::permit::AccessPermit;
 use crate::server::host::RequiredRight;
 use crate::server::node::Watcher;
 
-/// Interval at which a watcher without events receives its revision, if it asked for that.
+/// Interval at which a watcher without events receives its revision, if it requested that.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// Size up to which the revisions that are ready share a message. Many clients accept only 4 MiB.
 const JOINED_BYTES_MAX: usize = 1024 * 1024;
@@ -193,7 +193,7 @@ impl Watch {
 
     fn answer(&self, events: Vec<Event>, revision: Revision) -> WatchResponse {
         let (header, watch_id) = (Some(self.call.header(revision)), self.request.watch_id);
-        // `watch.rs` takes this as the permission to divide the answer.
+        // `watch.rs` takes this as the permission to divide the response.
         let fragment = self.request.fragment;
         WatchResponse { header, watch_id, events, fragment, ..WatchResponse::default() }
     }

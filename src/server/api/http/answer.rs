@@ -1,4 +1,4 @@
-//! Creates JSON answers, and the headers that name the revision and epoch of an answer.
+//! Creates JSON responses, and the headers that name the revision and epoch of a response.
 
 use http::header::{CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
@@ -9,12 +9,12 @@ use crate::base::{Epoch, Revision};
 use crate::client::messages::write_json_line;
 use crate::engine::replica::View;
 
-/// The header with the store's revision that an answer reflects.
+/// The header with the store's revision that a response reflects.
 pub const REVISION: HeaderName = HeaderName::from_static("quorumd-revision");
 /// The header with the epoch that this revision belongs to.
 pub const EPOCH: HeaderName = HeaderName::from_static("quorumd-epoch");
 
-/// The version of the store that an answer reflects.
+/// The version of the store that a response reflects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreVersion {
     pub revision: Revision,
@@ -23,7 +23,7 @@ pub struct StoreVersion {
 }
 
 impl StoreVersion {
-    /// Returns the version of the present state.
+    /// Returns the version of the current state.
     pub fn of(view: &View) -> Self {
         Self { revision: view.machine.revision(), epoch: view.machine.epoch() }
     }
@@ -35,7 +35,7 @@ pub fn stamp(headers: &mut HeaderMap, stamp: StoreVersion) {
     headers.insert(EPOCH, HeaderValue::from(stamp.epoch.get()));
 }
 
-/// Returns a JSON answer that reflects the version `store_version`.
+/// Returns a JSON response that reflects the version `store_version`.
 pub fn json<T: Serialize>(
     status: StatusCode,
     value: &T,
@@ -57,7 +57,7 @@ pub fn etag(headers: &mut HeaderMap, revision: Revision) {
     headers.insert(ETAG, tag.expect("digits in quotes are a legal header"));
 }
 
-/// Returns an answer with text of this media type.
+/// Returns a response with text of this media type.
 pub fn text(text: impl Into<bytes::Bytes>, media_type: HeaderValue) -> Response<Body> {
     let mut response = Response::new(Body::full(text));
     response.headers_mut().insert(CONTENT_TYPE, media_type);

@@ -15,8 +15,8 @@ use crate::support::os::without_byte_order_mark;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The body of a request. If it is dropped before its end, a task reads and discards the rest,
-/// because many clients read no answer before they have sent everything, and would report a broken
-/// pipe instead of the reason for the refusal.
+/// because many clients read no response before they have sent everything, and would report a
+/// broken pipe instead of the reason for the refusal.
 pub struct RequestBody {
     /// `None` after the end.
     rest: Option<Incoming>,

@@ -18,12 +18,12 @@ use tokio::sync::Notify;
 
 use crate::base::{Span, limits};
 
-/// Longest time for which the peer may take no data from a full socket or of an unread answer.
+/// Longest time for which the peer may take no data from a full socket or of an unread response.
 const WRITE_TIMEOUT: Span = Span::from_secs(30);
 /// A connection that has waited for a request for this long can be closed in favour of a new one.
 const SILENT_AFTER: Span = Span::from_secs(1);
 
-/// The present activity of a connection and its start.
+/// The current activity of a connection and its start.
 ///
 /// The task of the connection writes these fields, with a few relaxed stores for each request. The
 /// server checks them about once a second. So no request needs a timer.
@@ -44,13 +44,13 @@ pub struct Activity {
     wake: Notify,
 }
 
-/// An answer that the peer must go on reading until this is dropped. A full socket does not show
+/// A response that the peer must go on reading until this is dropped. A full socket does not show
 /// that it has stopped, because flow control of HTTP/2 can end the writes before that.
 #[derive(Debug)]
 pub struct UnreadResponse(Arc<Activity>);
 
 impl UnreadResponse {
-    /// Records such an answer on a connection.
+    /// Records such a response on a connection.
     pub fn on(activity: Arc<Activity>) -> Self {
         if !activity.has_unread_response() {
             activity.taken_millis.store(activity.millis(), Ordering::Relaxed);
@@ -250,7 +250,7 @@ impl<S> MonitoredSocket<S> {
         Self { io: TokioIo::new(socket), activity, is_vectored: true }
     }
 
-    /// Makes HTTP/2 copy small messages, so that it sends an answer with one write. Otherwise it
+    /// Makes HTTP/2 copy small messages, so that it sends a response with one write. Otherwise it
     /// sends the trailers of gRPC with a second one.
     pub fn with_copied_messages(self) -> Self {
         Self { is_vectored: false, ..self }

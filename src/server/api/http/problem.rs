@@ -19,7 +19,7 @@ use crate::server::node::StartPhase;
 /// What the handler of a route returns.
 pub type ApiResult = Result<Response<Body>, ApiError>;
 
-/// An error that a request is answered with, or that ends a stream.
+/// An error that is returned for a request, or that ends a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError(Box<Inner>);
 
@@ -83,12 +83,12 @@ impl ApiError {
         Self::new(Code::LeaseNotFound, "there is no such lease: it has ended, or never existed")
     }
 
-    /// 404: no place in the queue has this token.
+    /// 404: no entry in the queue has this token.
     pub fn token_not_held() -> Self {
         Self::not_held("no place has this token: it was released, or its lease has ended")
     }
 
-    /// 404: the caller has no place in the queue, for the reason in `detail`.
+    /// 404: the caller has no entry in the queue, for the reason in `detail`.
     pub fn not_held(detail: impl Into<String>) -> Self {
         Self::new(Code::LockNotHeld, detail)
     }
@@ -120,7 +120,7 @@ impl ApiError {
         failure
     }
 
-    /// 409: the request conflicts with the present state.
+    /// 409: the request conflicts with the current state.
     pub fn conflict(detail: impl Into<String>) -> Self {
         Self::new(Code::Conflict, detail)
     }
@@ -170,7 +170,7 @@ impl ApiError {
         failure
     }
 
-    /// 412: the present state does not allow the request, for the reason in `detail`.
+    /// 412: the current state does not allow the request, for the reason in `detail`.
     pub fn precondition_unmet(detail: impl Into<String>) -> Self {
         Self::new(Code::PreconditionFailed, detail)
     }
@@ -378,8 +378,8 @@ impl From<&StartPhase> for ApiError {
     }
 }
 
-/// Converts a refusal by the state machine. `holders` are the places that hold a lock, as the API
-/// shows them.
+/// Converts a refusal by the state machine. `holders` are the holders of a lock, as the API shows
+/// them.
 impl From<(Refusal, Vec<Place>)> for ApiError {
     fn from((refusal, holders): (Refusal, Vec<Place>)) -> Self {
         match refusal {

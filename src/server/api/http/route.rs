@@ -1,4 +1,4 @@
-//! The table of routes: each method and path with the function that answers it.
+//! The table of routes: each method and path with the function that handles it.
 
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
@@ -26,12 +26,12 @@ pub enum Access {
     Administrator,
     /// Everybody who may connect.
     Anyone,
-    /// Everybody whom the access rules allow to use the names in the request. The handler asks the
-    /// rules, because only the handler knows these names.
+    /// Everybody whom the access rules allow to use the names in the request. The handler checks
+    /// the rules, because only the handler knows these names.
     Rules,
 }
 
-/// The answer that a handler prepares.
+/// The response that a handler prepares.
 type ResponseFuture<'a> = Pin<Box<dyn Future<Output = ApiResult> + Send + 'a>>;
 
 /// One method of one path.
@@ -54,7 +54,7 @@ macro_rules! routes {
     };
 }
 
-/// All routes. Every `GET` route also answers `HEAD`.
+/// All routes. Every `GET` route also serves `HEAD`.
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = routes! {
     GET    "/v1/kv/{*rest}"                Rules         kv::get;
@@ -152,7 +152,7 @@ fn allow(routes: &[&Route]) -> String {
     methods.join(", ")
 }
 
-/// Answers a request.
+/// Handles a request.
 pub async fn answer(context: &Arc<Context>, mut request: ApiRequest) -> Response<Body> {
     let start = Instant::now();
     let route = match find(&request.parts.method, request.parts.uri.path()) {

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `serve` | the listeners | after `stop`, at the latest after the grace period |
 //! | one for each connection | its socket and its current request | with the connection |
-//! | one for each abandoned request (`shared/bound.rs`) | that request | with its answer |
+//! | one for each abandoned request (`shared/bound.rs`) | that request | with its response |
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -97,13 +97,14 @@ impl Entrance {
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Largest number of connections to the port for metrics.
 const METRICS_CONNECTIONS_MAX: usize = 16;
-/// Longest time for answering a connection that exceeds a limit.
+/// Longest time for responding to a connection that exceeds a limit.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Largest number of such connections whose request is awaited. Further ones are answered and
-/// closed at once.
+/// Largest number of such connections whose request is awaited. Further ones get their response and
+/// are closed immediately.
 const REFUSALS_MAX: usize = 64;
 
-/// Returns the answer to a connection that exceeds a limit. `detail` must need no escapes in JSON.
+/// Returns the response to a connection that exceeds a limit. `detail` must need no escapes in
+/// JSON.
 fn refusal(detail: &str) -> String {
     let body = format!(
         "{{\"type\":\"/problems/too_many_requests\",\"title\":\"Too many requests\",\
@@ -117,7 +118,7 @@ fn refusal(detail: &str) -> String {
     )
 }
 
-/// Serves the API until `stop` resolves. Then it ends all streams with a message, answers the
+/// Serves the API until `stop` resolves. Then it ends all streams with a message, completes the
 /// current requests, and closes the remaining connections after the grace period. Fails only if the
 /// loopback listener has no address.
 ///
@@ -232,7 +233,7 @@ fn accept_unix(
     admit(contexts, connections, socket, caller, Entrance::Unix);
 }
 
-/// Starts the task of a connection. If the connection exceeds a limit, answers it with 429 instead.
+/// Starts the task of a connection. If the connection exceeds a limit, responds with 429 instead.
 fn admit<S>(
     contexts: &watch::Sender<Arc<Context>>,
     connections: &Arc<Connections>,
@@ -260,18 +261,18 @@ fn admit<S>(
     });
 }
 
-/// Answers a connection with 429, and closes it.
+/// Responds to a connection with 429, and closes it.
 fn refuse<S>(connections: &Connections, mut socket: S, detail: &'static str)
 where
     S: AsFd + AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let Ok(permit) = connections.refusals.clone().try_acquire_owned() else {
-        // The answer fits in the empty buffer of the socket. A caller that has left needs none.
+        // The response fits in the empty buffer of the socket. A caller that has left needs none.
         let _ = rustix::io::write(&socket, refusal(detail).as_bytes());
         return;
     };
     tokio::spawn(async move {
-        // Wait for the request first: some clients treat an answer before it as an error.
+        // Wait for the request first: some clients treat a response before it as an error.
         let mut head = [0; 1024];
         let send_refusal = async {
             if socket.read(&mut head).await? == 0 {
@@ -279,7 +280,7 @@ where
             }
             socket.write_all(refusal(detail).as_bytes()).await?;
             socket.shutdown().await?;
-            // A client that is still sending reads the answer only afterwards.
+            // A client that is still sending reads the response only afterwards.
             tokio::io::copy(&mut socket, &mut tokio::io::sink()).await.map(drop)
         };
         let _ = tokio::time::timeout(REFUSAL_TIMEOUT, send_refusal).await;

@@ -1,4 +1,4 @@
-//! Answers requests on the local socket while the node is still starting.
+//! Responds to requests on the local socket while the node is still starting.
 //!
 //! A start can take as long as people need: the first boot of a cluster waits until all members are
 //! up, and a new node waits until an operator adds it. Callers and systemd must be able to
@@ -26,15 +26,15 @@ use crate::server::api::status::starting_view;
 use crate::server::node::{StartPhase, StartStatus, Starting};
 use crate::support::accept::next_connection;
 
-/// Largest number of connections that are answered at the same time. Further ones wait in the
-/// backlog of the listener.
+/// Largest number of connections that are served at the same time. Further ones wait in the backlog
+/// of the listener.
 const CONNECTIONS_MAX: usize = 256;
 /// How long callers stay in the backlog while the node loads its files, so that an ordinary restart
 /// only delays them.
 const LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Answers callers of `listener` until this future is dropped, which may happen at any await.
-/// Accepted connections still get their answers. The others stay in the backlog for the next user
+/// Serves callers of `listener` until this future is dropped, which may happen at any await.
+/// Accepted connections still get their responses. The others stay in the backlog for the next user
 /// of the listener.
 pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> Infallible {
     let mut changes = starting.subscribe();
@@ -52,7 +52,7 @@ pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> I
         let (stream, _) = next_connection(|| listener.accept(), warn).await;
         let starting = starting.clone();
         tokio::spawn(async move {
-            // A caller that sends its request too slowly gets no answer, and can try again.
+            // A caller that sends its request too slowly gets no response, and can try again.
             let _ = timeout(limits::HEAD_TIMEOUT.as_duration(), serve(stream, starting)).await;
             drop(permit);
         });

@@ -1,15 +1,15 @@
-//! Ends leases and removes places from queues when the connection that they are bound to closes.
+//! Ends leases and removes queue entries when the connection that they are bound to closes.
 //!
-//! Each such lease or place has a [`ReleaseGuard`], which tells `replica/leases/guards.rs` when it
-//! is dropped.
+//! Each such lease or queue entry has a [`ReleaseGuard`], which tells `replica/leases/guards.rs`
+//! when it is dropped.
 //!
-//! If the caller disconnects during the request that creates a lease or a place, a task waits for
-//! the answer, and then drops the guard. So nothing is left behind.
+//! If the caller disconnects during the request that creates a lease or a queue entry, a task waits
+//! for the response, and then drops the guard. So nothing is left behind.
 //!
 //! `replica/` retries the end of a lease when the leader changes. It also ends a lease whose grant
 //! was reported as unknown and applied later, because no guard exists for it.
 //!
-//! A lease that is bound to a process has a guard only until its caller gets the answer. After
+//! A lease that is bound to a process has a guard only until its caller gets the response. After
 //! that, `host/` ends the lease when the process exits.
 
 use std::pin::Pin;
@@ -24,7 +24,7 @@ use crate::engine::state::{IdempotencyKey, Operation, Outcome};
 use crate::server::api::http::connection::Activity;
 use crate::server::host::Host;
 
-/// Creates the guards for leases and places that are bound to connections.
+/// Creates the guards for leases and queue entries that are bound to connections.
 pub struct ReleaseGuards {
     shared: Arc<BoundInner>,
 }
@@ -34,7 +34,7 @@ struct BoundInner {
     guards: Mutex<Guards>,
 }
 
-/// The guard of a lease or a place, which ends it when dropped.
+/// The guard of a lease or a queue entry, which ends it when dropped.
 pub struct ReleaseGuard {
     shared: Arc<BoundInner>,
     guarded: Option<Guarded>,
@@ -47,8 +47,8 @@ impl ReleaseGuards {
         Self { shared: Arc::new(BoundInner { host, guards: Mutex::default() }) }
     }
 
-    /// Submits an operation that creates a lease or a place. Returns the outcome and the guard. If
-    /// this future is dropped, the guard is dropped as soon as the outcome is known.
+    /// Submits an operation that creates a lease or a queue entry. Returns the outcome and the
+    /// guard. If this future is dropped, the guard is dropped as soon as the outcome is known.
     pub fn submit(
         &self,
         operation: Operation,

@@ -1,4 +1,4 @@
-//! Waking a request that waits for its lease or for its place in a queue.
+//! Wakes a request that waits for its lease or its queue entry.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ pub struct Changes {
 
 /// Why a request must end before its wait is over.
 pub struct Ending {
-    /// The answer to a caller that holds nothing.
+    /// The response to a caller that holds nothing.
     pub failure: ApiError,
-    /// The same in a word, for a caller that holds a lease or a place.
+    /// The same in a word, for a caller that holds a lease or a queue entry.
     pub reason: &'static str,
 }
 
@@ -41,7 +41,7 @@ impl Changes {
         Self { lease, queue: None, must_end: Box::pin(must_end) }
     }
 
-    /// Also follows a queue, or the turn of a place in it.
+    /// Also follows a queue, or the turn of an entry in it.
     pub fn and_queue(mut self, context: &Context, topic: Topic) -> Self {
         self.queue = Some((context.node.follow(topic), context.node.follow(Topic::Status)));
         self

@@ -22,7 +22,7 @@ use crate::server::api::http::problem::ApiError;
 use crate::server::api::http::stream::Body;
 use crate::server::node::{Node, NodeStatus};
 
-/// Limits of the local API. A request beyond a limit is answered with 413 or 429.
+/// Limits of the local API. A request beyond a limit gets 413 or 429.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Largest number of connections at the same time.
@@ -71,7 +71,7 @@ pub struct Context {
     pub node: Node,
     pub options: Options,
     pub metrics: Arc<RequestMetrics>,
-    /// Ends leases and places when their connection closes.
+    /// Ends leases and queue entries when their connection closes.
     pub bound: Arc<ReleaseGuards>,
     /// True when the daemon stops.
     pub stop: watch::Receiver<bool>,
@@ -153,12 +153,12 @@ impl Context {
         Ok(())
     }
 
-    /// Returns the revision and the epoch for the answer to a write.
+    /// Returns the revision and the epoch for the response to a write.
     pub fn stamp(&self, outcome_revision: crate::base::Revision) -> StoreVersion {
         StoreVersion { revision: outcome_revision, epoch: self.node.view().machine.epoch() }
     }
 
-    /// Returns a JSON answer that `observe` creates from the present state. `observe` must not
+    /// Returns a JSON response that `observe` creates from the current state. `observe` must not
     /// block, because it holds the lock of the view.
     pub fn render<T: Serialize>(
         &self,

@@ -20,7 +20,7 @@ const QUEUE_BUCKETS: [f64; 9] = [0.01, 0.1, 1.0, 5.0, 30.0, 300.0, 1_800.0, 7_20
 
 /// One histogram for each value of the labels `L`.
 type Histograms<L> = Family<L, Histogram, fn() -> Histogram>;
-/// The status code of an answer.
+/// The status code of a response.
 type StatusLabel = [(&'static str, u16); 1];
 
 /// The requests and connections of the local API since the daemon started.
@@ -28,9 +28,9 @@ type StatusLabel = [(&'static str, u16); 1];
 pub struct RequestMetrics {
     /// The number of open connections.
     pub connections: Gauge,
-    /// The time until a request was answered, or until its stream began.
+    /// The time until the response to a request was sent, or until its stream began.
     durations: Histograms<RouteLabels>,
-    /// The time that places waited in a queue until they held.
+    /// The time that requests waited in a queue until they were granted.
     queue_waits: Histograms<[(&'static str, &'static str); 1]>,
     requests: Family<(RouteLabels, StatusLabel), Counter>,
 }
@@ -62,7 +62,7 @@ impl EncodeLabelSet for RouteLabels {
 }
 
 impl RequestMetrics {
-    /// Counts an answered request under the method and the path pattern of its route.
+    /// Counts a completed request under the method and the path pattern of its route.
     pub fn answered(
         &self,
         method: &'static str,
@@ -75,12 +75,12 @@ impl RequestMetrics {
         self.requests.get_or_create(&(labels, [("code", status.as_u16())])).inc();
     }
 
-    /// Counts an answered request of an etcd client. `method` is its name in gRPC.
+    /// Counts a completed request of an etcd client. `method` is its name in gRPC.
     pub fn answered_etcd(&self, method: &'static str, status: StatusCode, took: Duration) {
         self.answered("etcd", method, status, took);
     }
 
-    /// Notes that a place in a queue holds after this time. At a barrier, it was released.
+    /// Notes that a queue entry was granted after this time. At a barrier, it was released.
     pub fn held(&self, kind: QueueKind, waited: Duration) {
         let kind = match kind {
             QueueKind::Barrier => "barrier",

@@ -4,9 +4,9 @@
 //! - Every request: `services.rs` comes from the daemon, `context.rs` adds the limits and
 //!   `counters.rs` the metrics. `permit.rs` and `reservation.rs` say what the caller may do.
 //! - Reading: `page.rs` and `views.rs`.
-//! - Holding: `waiter.rs` takes a place in the queue of a lock, election or barrier, and `queue.rs`
-//!   finds and removes one. Its lease comes from `new_lease.rs`, and `bound.rs` ends it with the
-//!   connection. `changes.rs` wakes the stream, and `validity.rs` decides what it reports.
+//! - Acquiring: `waiter.rs` joins the queue of a lock, election or barrier, and `queue.rs` finds
+//!   and removes a queue entry. The entry's lease comes from `new_lease.rs`, and `bound.rs` ends it
+//!   with the connection. `changes.rs` wakes the stream, and `validity.rs` decides what it reports.
 
 pub(super) mod bound;
 pub(super) mod changes;

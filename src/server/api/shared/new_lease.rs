@@ -1,4 +1,4 @@
-//! Describes the lease that a request asks for, and binds it to its process.
+//! Describes the lease that a request specifies, and binds it to its process.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ pub fn follow_process(
     Ok(())
 }
 
-/// Converts `bind` of a request. Refuses values that only answers may have.
+/// Converts `bind` of a request. Refuses values that only responses may have.
 pub fn bind(bind: BindView, pid: Option<u32>) -> Result<Bind, ApiError> {
     match bind {
         BindView::Process => Ok(Bind::Process),

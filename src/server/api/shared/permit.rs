@@ -26,11 +26,11 @@ pub struct AccessPermit {
     wanted: Vec<RequiredRight>,
 }
 
-/// The caller of a request that uses an existing lease or place.
+/// The caller of a request that uses an existing lease or queue entry.
 pub struct Requester<'a> {
     pub subject: &'a Arc<Subject>,
-    /// The idempotency key of the request, if it has one. A repeated request gets the first answer
-    /// again, even if its lease no longer exists.
+    /// The idempotency key of the request, if it has one. A repeated request gets the first
+    /// response again, even if its lease no longer exists.
     pub idempotency: Option<&'a IdempotencyKey>,
     /// Longest time to wait for a state that contains the lease.
     pub timeout: Span,
@@ -56,7 +56,7 @@ pub fn write_prefix(prefix: &Bytes) -> RequiredRight {
     RequiredRight::Write(KeyRange::Prefix(prefix.clone()))
 }
 
-/// Returns the access for showing a queue, which is the same as reading the keys of its places.
+/// Returns the access for showing a queue, which is the same as reading the keys of its entries.
 pub fn read_queue(queue: &QueueName) -> RequiredRight {
     RequiredRight::Read(KeyRange::Prefix(queue_prefix(queue)))
 }
@@ -66,7 +66,7 @@ pub fn read_queues(kind: QueueKind) -> RequiredRight {
     RequiredRight::Read(KeyRange::Prefix(Bytes::from_static(kind_prefix(kind))))
 }
 
-/// Returns the access for acquiring, changing or releasing a place in a queue.
+/// Returns the access for acquiring, changing or releasing a queue entry.
 pub fn use_queue(queue: &QueueName) -> RequiredRight {
     match queue.kind {
         QueueKind::Election => RequiredRight::Campaign(queue.name.clone()),
@@ -74,7 +74,7 @@ pub fn use_queue(queue: &QueueName) -> RequiredRight {
     }
 }
 
-/// Returns the access for removing a key of a lease, which may be a place in a queue.
+/// Returns the access for removing a key of a lease, which may be a queue entry.
 fn remove_key(key: &Bytes) -> RequiredRight {
     parse_queue_key(key).map_or_else(|| write_key(key), |(queue, ..)| use_queue(&queue))
 }
@@ -163,8 +163,8 @@ impl Context {
         lease.keys.iter().filter(is_visible).cloned().collect()
     }
 
-    /// Refuses to end a lease of another user, or one with a key or place that the caller may not
-    /// remove. Processes of one user can have different rights, and rights can be taken away.
+    /// Refuses to end a lease of another user, or one with a key or queue entry that the caller may
+    /// not remove. Processes of one user can have different rights, and rights can be taken away.
     pub async fn check_revocation(
         &self,
         requester: &Requester<'_>,
@@ -180,9 +180,9 @@ impl Context {
         self.permit(requester.subject, wanted).map(drop)
     }
 
-    /// Refuses to release a place of another user, or one whose lease would end with it and take
-    /// along what the caller may not remove. Uses the local state, so that a lock is handed over
-    /// without another round trip.
+    /// Refuses to release a queue entry of another user, or one whose lease would end with it and
+    /// take along what the caller may not remove. Uses the local state, so that a lock is handed
+    /// over without another round trip.
     pub async fn check_release(
         &self,
         requester: &Requester<'_>,
@@ -216,7 +216,7 @@ impl Context {
         Ok(())
     }
 
-    /// Refuses the request if the place belongs to another user's lease, in the same way as
+    /// Refuses the request if the queue entry belongs to another user's lease, in the same way as
     /// `check_lease_owners`.
     pub async fn check_entry_owner(
         &self,

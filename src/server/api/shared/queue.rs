@@ -1,4 +1,4 @@
-//! Finds, lists and removes places, in the same way for locks, elections and barriers.
+//! Finds, lists and removes queue entries, in the same way for locks, elections and barriers.
 
 use http::StatusCode;
 
@@ -44,14 +44,14 @@ pub async fn names(
     Ok((names, more))
 }
 
-/// Releases the place with the requested token, in a lock or an election.
+/// Releases the queue entry with the requested token, in a lock or an election.
 pub async fn release_place(context: &Context, request: ApiRequest, kind: QueueKind) -> ApiResult {
     let (token, revision) = remove_place(context, &request, kind, "token").await?;
     let response = ReleaseAnswer { token: token.get(), revision: revision.get() };
     Ok(json(StatusCode::OK, &response, context.stamp(revision)))
 }
 
-/// Removes a place from its queue. The query contains the place's token in `parameter`. Returns
+/// Removes an entry from its queue. The query contains the entry's token in `parameter`. Returns
 /// this token and the store's revision afterwards.
 pub async fn remove_place(
     context: &Context,

@@ -46,7 +46,7 @@ pub fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
 }
 
 /// Returns false if no caller on this node can use a right, because its name is reserved for the
-/// daemons or for other nodes. Asks the leader's rule about an operation that needs this right.
+/// daemons or for other nodes. Applies the leader's rule to an operation that needs this right.
 pub fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
     let delete = |selection| Operation::Delete { selection, condition: Condition::None };
     let release = |kind, name: &Bytes| {

@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::server::enroll::Enrolment;
 use crate::server::host::Host;
 
-/// A request that the daemon read its files again. The answer names the settings and files that
+/// A request that the daemon read its files again. The response names the settings and files that
 /// have changed, or the reasons why nothing was applied, each on its own line.
 pub type ReloadRequest = oneshot::Sender<Result<Vec<String>, String>>;
 
@@ -21,6 +21,6 @@ pub struct Services {
     /// Takes requests for a reload. Callers wait while it is full, and it closes when the daemon
     /// stops.
     pub reloads: mpsc::Sender<ReloadRequest>,
-    /// The reason why the present files are not in force. `None` if they are.
+    /// The reason why the current files are not in force. `None` if they are.
     pub reload_refused: watch::Receiver<Option<String>>,
 }

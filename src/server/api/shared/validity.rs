@@ -1,4 +1,4 @@
-//! Decides what a stream tells the holder of a lease about its promise, and when.
+//! Decides what a stream tells the holder of a lease about the lease deadline, and when.
 
 use tokio::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ const WAIT_BEFORE_RESTART_MAX: Span = Span::from_secs(1);
 /// The reason for a lease that no longer exists.
 pub const ENDED: &str = "the lease has ended";
 
-/// The reason for a lease whose promise has ended.
+/// The reason for a lease whose deadline has passed.
 pub const UNCONFIRMED: &str = "the lease could not be confirmed in time";
 
 /// The reason for a lease whose confirmation is late.
@@ -24,7 +24,7 @@ pub const OVERDUE: &str = "a confirmation of the lease is overdue";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseReport {
     pub state: LeaseState,
-    /// Remaining time of the promise. `None` if this node has promised nothing.
+    /// Time until the lease deadline. `None` if this node has no deadline for the lease.
     pub valid_for: Option<Span>,
     /// The reason for the state. `None` if the lease is simply active.
     pub reason: Option<&'static str>,
@@ -35,7 +35,8 @@ impl LeaseReport {
         Self { state: LeaseState::Lost, valid_for: Some(Span::ZERO), reason: Some(reason) }
     }
 
-    /// Returns the state for a promise. The lease counts as lost shortly before the promise ends.
+    /// Returns the state for a lease deadline. The lease counts as lost shortly before the
+    /// deadline.
     pub fn of(promise: Promise) -> Self {
         let valid_for = Some(promise.valid_for);
         if promise.is_ending() {
@@ -60,12 +61,12 @@ impl LeaseReport {
     }
 }
 
-/// Returns the remaining time of a promise in milliseconds, or 0 if there is no promise.
+/// Returns the time until a lease deadline in milliseconds, or 0 if there is no deadline.
 pub fn valid_for(promise: Option<Promise>) -> u64 {
     promise.map_or(0, |promise| promise.valid_for.as_millis())
 }
 
-/// Stops renewing a lease, and waits until its promise ends.
+/// Stops renewing a lease, and waits until its deadline.
 ///
 /// The holder has just been informed that the daemon stops. It can still finish its work before
 /// anyone else holds. When it has finished, it closes its connection, which drops this future and
@@ -81,9 +82,9 @@ pub async fn wait_for_deadline(node: &Node, lease: LeaseId) {
 
 /// Decides if a message about the state is due, and when to check again.
 ///
-/// The next check is before the promise ends. An active lease is reported again when half of the
-/// last reported time has passed, so that the reader always knows a recent promise, and at once if
-/// the promise has grown by more than a keepalive adds, as it does before a restart.
+/// The next check is before the lease deadline. An active lease is reported again when half of the
+/// last reported time has passed, so that the reader always knows a recent deadline, and at once if
+/// the deadline has moved by more than a keepalive adds, as it does before a restart.
 pub fn report_due(
     reported: Option<(LeaseState, Instant, Duration)>,
     state: LeaseState,

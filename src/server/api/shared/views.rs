@@ -1,4 +1,4 @@
-//! Turns keys, places and members into the JSON that several resources show.
+//! Turns keys, queue entries and members into the JSON that several resources show.
 
 use bytes::Bytes;
 
@@ -33,7 +33,7 @@ pub fn node_name(status: &NodeStatus, node: NodeId) -> Option<String> {
     status.replica.members.iter().find(|member| member.node == node).map(|found| found.name.clone())
 }
 
-/// Returns a place in a queue as the API shows it.
+/// Returns a queue entry as the API shows it.
 pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &QueueEntry) -> Place {
     let lease = view.machine.lease(entry.lease);
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();

@@ -1,8 +1,9 @@
-//! Taking a place in the queue of a lock, an election or a barrier, waiting there, and holding.
+//! Joins the queue of a lock, an election or a barrier, waits there, and serves the holder.
 //!
-//! `state/` decides who holds, and `replica/leases/waiter.rs` what a caller is told. A caller that
-//! binds its place to a process, or names an existing lease, receives one response when it holds.
-//! Every other caller receives a stream, and its place ends with the connection.
+//! `state/` decides who the holders are, and `replica/leases/waiter.rs` what a caller is told. A
+//! caller that binds its queue entry to a process, or names an existing lease, receives one
+//! response when its request is granted. Every other caller receives a stream, and its queue entry
+//! ends with the connection.
 
 mod stream;
 
@@ -39,27 +40,27 @@ use crate::server::api::http::stream::{Body, Framing};
 use crate::server::host::{Caller, Process, Subject};
 use crate::server::node::{Clock, Consistency, Topic};
 
-/// The longest time for which a request sleeps without looking at its place.
+/// The longest time for which a request sleeps without looking at its queue entry.
 const FAR: Span = Span::from_secs(3_600);
-/// The reason for a place that is gone while its lease lives.
+/// The reason for a queue entry that is gone while its lease lives.
 const RELEASED: &str = "the place was released";
 
-/// The place that a caller asks for.
+/// The queue entry that a caller requests.
 pub struct QueueRequest {
     pub queue: QueueName,
     /// How many may hold at once. For a barrier: how many participants it waits for.
     pub slots: u32,
     /// Exclusive or shared.
     pub mode: Mode,
-    /// The value of the place.
+    /// The value of the queue entry.
     pub value: Bytes,
-    /// An existing lease for the place. The next four fields describe a new lease instead.
+    /// An existing lease for the queue entry. The next four fields describe a new lease instead.
     pub lease: Option<HexId>,
     pub ttl: Option<DurationText>,
     pub bind: Option<BindView>,
     pub pid: Option<u32>,
     pub info: Option<String>,
-    /// How long to wait for the place to hold. `None`: without limit.
+    /// How long to wait for the request to be granted. `None`: without limit.
     pub wait: Option<DurationText>,
 }
 
@@ -71,8 +72,8 @@ pub struct Head {
     timeout: Span,
     idempotency: Option<IdempotencyKey>,
     framing: Framing,
-    /// True if the caller asked for a stream by its media type. Then a place under an existing
-    /// lease is answered with a stream too.
+    /// True if the caller requested a stream by its media type. Then a request under an existing
+    /// lease gets a stream too.
     wants_stream: bool,
     connection: Arc<Activity>,
 }
@@ -92,7 +93,7 @@ impl Head {
     }
 }
 
-/// Takes a place in a queue, waits until it holds, and answers.
+/// Joins a queue, waits until the request is granted, and responds.
 pub async fn acquire(
     context: &Arc<Context>,
     head: Head,
@@ -116,7 +117,8 @@ pub async fn acquire(
     Ok(response)
 }
 
-/// Takes a place under an existing lease, and waits until it holds. Returns its token.
+/// Joins a queue under an existing lease, and waits until the request is granted. Returns the
+/// token.
 pub async fn hold(
     context: &Arc<Context>,
     (caller, subject, connection): (Caller, Arc<Subject>, Arc<Activity>),
@@ -134,7 +136,7 @@ pub async fn hold(
     Ok(waiting.waiter.token)
 }
 
-/// Takes a place in a queue.
+/// Joins a queue.
 async fn enter(
     context: &Arc<Context>,
     head: Head,
@@ -202,8 +204,8 @@ async fn enter(
     Ok((waiting, guard, revision))
 }
 
-/// Confirms a lease about which this node has promised nothing yet. Without a promise, a stream
-/// cannot say how long the place is valid, and nobody can for a lease that is bound elsewhere.
+/// Confirms a lease for which this node has no deadline yet. Without a deadline, a stream cannot
+/// say how long the queue entry is valid, and nobody can for a lease that is bound elsewhere.
 async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(), ApiError> {
     if context.node.promise(lease).is_some()
         || context.node.keepalive(lease, timeout).await?.is_some()
@@ -222,8 +224,8 @@ async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(),
     ))
 }
 
-/// Reports that the place holds while its lease could not be confirmed. The status is 504, because
-/// 503 would say that nothing is held.
+/// Reports that the request was granted but its lease could not be confirmed. The status is 504,
+/// because 503 would say that nothing is held.
 fn unconfirmed(error: RequestError) -> ApiError {
     ApiError::outcome_unknown(format!(
         "the request was granted, but its lease could not be confirmed ({error}): retry with the \
@@ -231,7 +233,8 @@ fn unconfirmed(error: RequestError) -> ApiError {
     ))
 }
 
-/// Returns the lease for the place, and the process that the place is bound to, if there is one.
+/// Returns the lease for the queue entry, and the process that the queue entry is bound to, if
+/// there is one.
 fn holder(head: &Head, request: &QueueRequest) -> Result<(Holder, Option<Arc<Process>>), ApiError> {
     if let Some(lease) = request.lease {
         if request.ttl.is_some() || request.bind.is_some() || request.pid.is_some() {
@@ -258,24 +261,24 @@ fn holder(head: &Head, request: &QueueRequest) -> Result<(Holder, Option<Arc<Pro
     Ok((Holder::New(lease), process))
 }
 
-/// A place in a queue, and the request that waits for it.
+/// A queue entry, and the request that waits for it.
 struct Waiting {
     context: Arc<Context>,
     permit: AccessPermit,
     waiter: Waiter,
     /// As in [`QueueRequest`].
     slots: u32,
-    /// When the caller asked for the place.
+    /// When the caller requested the queue entry.
     since: Instant,
     timeout: Span,
     /// The process that the lease is bound to.
     process: Option<Arc<Process>>,
-    /// True if the place, once it holds, stays in the queue when the request ends.
+    /// True if the queue entry, once it is granted, stays in the queue when the request ends.
     outlives_request: bool,
 }
 
 impl Waiting {
-    /// Sends one answer when the place holds.
+    /// Sends one response when the request is granted.
     async fn answer(self, guard: ReleaseGuard) -> ApiResult {
         let node = &self.context.node;
         if let Some(released) = self.until_held(guard).await? {
@@ -302,8 +305,8 @@ impl Waiting {
         Ok(json(StatusCode::OK, &response, seen))
     }
 
-    /// Waits until the place holds, and keeps it then. At a barrier, returns the revision that has
-    /// released the place.
+    /// Waits until the queue entry is granted, and then keeps it. At a barrier, returns the
+    /// revision that has released the queue entry.
     async fn until_held(&self, guard: ReleaseGuard) -> Result<Option<Revision>, ApiError> {
         let mut changes: Option<Changes> = None;
         let released = loop {
@@ -320,7 +323,7 @@ impl Waiting {
                 }
                 Standing::Waiting(_) => self.check_not_behind()?,
             }
-            // Most places hold at once. The others subscribe, and then look again.
+            // Most requests are granted immediately. The others subscribe, and then look again.
             let Some(changes) = &mut changes else {
                 changes =
                     Some(self.changes(Topic::Turn(self.waiter.queue.clone(), self.waiter.token)));
@@ -334,8 +337,8 @@ impl Waiting {
         Ok(released)
     }
 
-    /// Returns what this node promises about the lease of a place that holds. If another node keeps
-    /// the lease alive, this node must confirm it first.
+    /// Returns the lease deadline of a holder. If another node keeps the lease alive, this node
+    /// must confirm it first.
     async fn promise(&self) -> Result<Promise, ApiError> {
         let mut standing = self.observe().standing;
         if standing == Standing::NeedsRenewal {
@@ -353,8 +356,8 @@ impl Waiting {
         }
     }
 
-    /// Ends a wait on a node that receives no changes. The place would hold without its caller
-    /// knowing, and block all others until its lease expires. At a barrier it blocks nobody.
+    /// Ends a wait on a node that receives no changes. The queue entry would be granted without its
+    /// caller knowing, and block all others until its lease expires. At a barrier it blocks nobody.
     fn check_not_behind(&self) -> Result<(), ApiError> {
         match self.context.node.status().replica.why_behind() {
             Some(error) if self.waiter.queue.kind != QueueKind::Barrier => Err(error.into()),
@@ -368,7 +371,8 @@ impl Waiting {
             .and_process(self.process.clone())
     }
 
-    /// Keeps the place when the request ends. The caller is about to learn that it holds.
+    /// Keeps the queue entry when the request ends. The caller is about to learn that the request
+    /// was granted.
     async fn keep(&self, mut guard: ReleaseGuard) -> Result<(), ApiError> {
         match &self.process {
             Some(process) => {
@@ -382,8 +386,9 @@ impl Waiting {
         }
     }
 
-    /// Binds the lease of a place that had to wait to its process. Until now the lease was bound to
-    /// this run of the daemon: after a restart nobody would have told the caller that it holds.
+    /// Binds the lease of a former waiter to its process. Until now the lease was bound to this run
+    /// of the daemon: after a restart nobody would have told the caller that the request was
+    /// granted.
     async fn bind_to(&self, process: &Process) -> Result<(), ApiError> {
         let (identity, lease) = (process.identity(), self.waiter.lease);
         let bound = {
@@ -399,7 +404,8 @@ impl Waiting {
     }
 
     /// Leaves the queue because the wait timed out, and returns the fault for the caller. Returns
-    /// `Ok` if there is nothing to leave: the place holds since a moment ago, or was released.
+    /// `Ok` if there is nothing to leave: the queue entry was granted a moment ago, or was
+    /// released.
     async fn cancel(&self) -> Result<(), ApiError> {
         let timed_out = match self.waiter.queue.kind {
             QueueKind::Barrier => {
@@ -409,14 +415,15 @@ impl Waiting {
         };
         let operation =
             Operation::CancelWait { queue: self.waiter.queue.clone(), token: self.waiter.token };
-        // If the outcome is unknown, the guard of the place makes sure that it leaves the queue.
+        // If the outcome is unknown, the guard of the queue entry makes sure that it leaves the
+        // queue.
         match self.context.node.submit(operation, None, self.timeout).await? {
             Outcome::Released { .. } => Err(timed_out),
             _ => Ok(()),
         }
     }
 
-    /// Returns the place as this node's state has it.
+    /// Returns the queue entry as this node's state has it.
     fn observe(&self) -> Observed {
         let view = self.context.node.view();
         let now = Clock.instant();
@@ -453,13 +460,13 @@ impl Waiting {
     }
 }
 
-/// A place as this node's state has it.
+/// A queue entry as this node's state has it.
 #[derive(Clone, Copy, Debug)]
 struct Observed {
     standing: Standing,
     /// The time to live of the lease.
     ttl: Span,
-    /// For how long this node promises the lease.
+    /// The lease deadline on this node.
     valid_for: Span,
     /// The time until the caller stops waiting, or `FAR`.
     wait_left: Span,

@@ -147,7 +147,7 @@ impl Waiting {
     }
 }
 
-/// Encodes the last message of a stream whose place is lost. Barriers have the same message.
+/// Encodes the last message of a stream whose queue entry is lost. Barriers have the same message.
 fn lost(reason: &str, framing: Framing) -> Bytes {
     framing.encode(None, &PlaceMessage::Lost { reason: reason.to_owned() })
 }
