@@ -155,11 +155,17 @@ impl Issuer {
         let now = now_ms(&self.node);
         let Stored { record: mut token, revision } = found;
         let own_key = request.pin().to_string();
-        let role = check_token(&token, order, &own_key, now)?;
         let join_key = format!("{JOINS}{}", order.name);
         let present = find::<JoinRecord>(&self.node, &join_key);
-        let host = (order.name.clone(), own_key);
-        if token.state != TokenState::Open || token.earlier_hosts.contains(&host) {
+        let is_own = |it: &JoinRecord| it.token == order.token && it.key.as_ref() == Some(&own_key);
+        if token.state != TokenState::Revoked
+            && present.as_ref().is_some_and(|it| is_own(&it.record))
+        {
+            // For this host, the token is as if the host had been its only user.
+            token.state = TokenState::Used { name: order.name.clone(), key: own_key.clone() };
+        }
+        let role = check_token(&token, order, &own_key, now)?;
+        if token.state != TokenState::Open {
             // The same host asks again, perhaps with a corrected command line.
             let Some(Stored { record, revision }) = present else { return Ok(Some(role)) };
             let join = JoinRecord { address: order.address.clone(), role, ..record.clone() };
@@ -185,14 +191,14 @@ impl Issuer {
             address: order.address.clone(),
             role,
             token: order.token.clone(),
+            key: (token.more_hosts > 0).then(|| own_key.clone()),
             replaces: member.map(|member| member.node.get()),
             added: None,
             expires_ms: now.saturating_add(PENDING_MS),
         };
-        if token.earlier_hosts.len() < token.more_hosts {
-            token.earlier_hosts.push(host);
-        } else {
-            token.state = TokenState::Used { name: host.0, key: host.1 };
+        match token.more_hosts.checked_sub(1) {
+            Some(fewer) => token.more_hosts = fewer,
+            None => token.state = TokenState::Used { name: order.name.clone(), key: own_key },
         }
         let change = Change::default()
             .only_if(key, revision)
@@ -291,11 +297,9 @@ fn check_token(
     own_key: &str,
     now: u64,
 ) -> Result<Role, JoinRefusal> {
-    let is_own = |name: &str, key: &str| name == order.name && key == own_key;
-    let was_earlier = token.earlier_hosts.iter().any(|(name, key)| is_own(name, key));
     match &token.state {
         TokenState::Revoked => return Err(JoinRefusal::Revoked),
-        TokenState::Used { name, key } if !is_own(name, key) && !was_earlier => {
+        TokenState::Used { name, key } if *name != order.name || key != own_key => {
             return Err(JoinRefusal::Used);
         }
         TokenState::Open | TokenState::Used { .. } => {}
@@ -341,7 +345,6 @@ mod tests {
             made_by: 0,
             state: TokenState::Open,
             more_hosts: 0,
-            earlier_hosts: Vec::new(),
         }
     }
 

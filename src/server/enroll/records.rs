@@ -51,12 +51,10 @@ pub(super) struct TokenRecord {
     pub made_by: u32,
     #[serde(default)]
     pub state: TokenState,
-    /// How many hosts may use the token before the last one, which sets `state`.
+    /// How many hosts may still use the token before the last one, which sets `state`. A list of
+    /// the earlier hosts would be sent to every member again with each further host.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more_hosts: usize,
-    /// Those of them that have used it, each with the pin of its key.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub earlier_hosts: Vec<(String, String)>,
 }
 
 fn is_zero(number: &usize) -> bool {
@@ -90,6 +88,9 @@ pub(super) struct JoinRecord {
     pub role: Role,
     /// The id of the token that the host used.
     pub token: String,
+    /// The pin of the host's key, if the token admits further hosts and so does not name this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
     /// The incarnation that the host replaces, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
@@ -188,7 +189,6 @@ mod tests {
             made_by: 0,
             state: TokenState::Open,
             more_hosts: 0,
-            earlier_hosts: Vec::new(),
         };
         let text = concat!(
             r#"{"verifier":"v","role":"voter","replace":false,"expires_ms":7,"#,
@@ -203,6 +203,7 @@ mod tests {
             address: "a:1".to_owned(),
             role: Role::Learner,
             token: "t".to_owned(),
+            key: None,
             replaces: None,
             added: Some(5),
             expires_ms: 9,

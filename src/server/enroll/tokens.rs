@@ -116,7 +116,6 @@ pub async fn create_token(
         made_by: order.uid,
         state: TokenState::Open,
         more_hosts: order.hosts - 1,
-        earlier_hosts: Vec::new(),
     };
     let key = format!("{TOKENS}{}", token.id);
     let made =
@@ -214,8 +213,8 @@ pub(super) async fn revoke_before(node: &Node, revision: Revision) -> Result<(),
 }
 
 fn token_info(id: String, record: TokenRecord, now: u64) -> TokenInfo {
-    let unused = 1 + record.more_hosts.saturating_sub(record.earlier_hosts.len());
-    let hosts_left = if record.state == TokenState::Open { unused } else { 0 };
+    let hosts_left =
+        if record.state == TokenState::Open { record.more_hosts.saturating_add(1) } else { 0 };
     let TokenRecord { role, name, replace, expires_ms, state, .. } = record;
     let remaining_ms = if has_expired(expires_ms, now) { 0 } else { expires_ms - now };
     TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state, hosts_left }

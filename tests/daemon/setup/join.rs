@@ -220,6 +220,26 @@ fn host_can_repeat_its_join_after_a_lost_answer() {
     wait_until("the host is a voter", || (hosts.members(0)["web2"] == "voter").then_some(()));
 }
 
+/// Every member receives the record of the token again with each host.
+#[test]
+fn token_for_many_hosts_does_not_grow_and_counts_a_repeated_join_once() {
+    let mut hosts = Hosts::init(&[]);
+    let [two, three, four, five] = ["web2", "web3", "web4", "web5"].map(|name| hosts.host(name));
+    let token = hosts.token(0, &["--hosts", "3"]);
+    let key = format!("/v1/kv/_tokens/{}", hosts.tokens(0)[0]["id"].as_str().unwrap());
+    let record_bytes = || get(&hosts.nodes[0].socket, &key).expect(200).body.len();
+    let unused_bytes = record_bytes();
+    let relay = start_relay_without_answers(hosts.nodes[0].port.address);
+    hosts.join_must_fail(two, &with_addresses(&token, &[relay]), &[], "run the same command again");
+    wait_until("web2 is counted", || (hosts.tokens(0)[0]["hosts_left"] == 2).then_some(()));
+    assert_eq!(record_bytes(), unused_bytes);
+    for node in [three, four, two] {
+        let output = hosts.join(node, &token, &[]);
+        assert!(output.status.success(), "{}", said(&output));
+    }
+    hosts.join_must_fail(five, &token, &[], "the join token has been used");
+}
+
 #[test]
 fn token_that_is_used_at_two_members_admits_one_host() {
     let mut hosts = Hosts::init(&[]);
