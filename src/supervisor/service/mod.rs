@@ -31,7 +31,7 @@ use super::runner::Runner;
 use super::unit::fence::{self, Fence};
 use super::unit::group::Job;
 use super::unit::notes::RuntimeDir;
-use super::unit::{UnitOptions, run_units, stop_leftovers};
+use super::unit::{UnitOptions, run_units, stop_leftovers, systemctl};
 use super::watchdog::Watchdog;
 use crate::client::{CampaignOptions, Client, ServiceId, ServiceKind};
 use crate::support::os::Backoff;
@@ -39,6 +39,9 @@ use crate::support::systemd::{NotifyState, notify};
 
 /// How long the other hosts go first after the units have failed on this one.
 const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+const NO_SYSTEMD: &str = "the service has `units`, but this host does not run systemd: remove \
+                          them, and run the program with `quorumctl elect`";
 
 /// Runs the service whenever this host leads its election, until a signal requests termination.
 pub(crate) async fn run_service(
@@ -51,6 +54,10 @@ pub(crate) async fn run_service(
     let check = options.check.as_ref().map(Check::new).transpose().map_err(invalid)?;
     if options.fence == Fence::Reboot {
         fence::check_privilege().map_err(invalid)?;
+    }
+    // The supervisor would keep the virtual IPs for ever, because it cannot see the units stop.
+    if !options.units.is_empty() && systemctl::is_missing(&options.units).await {
+        return Err(invalid(NO_SYSTEMD.to_owned()));
     }
     if id.kind == ServiceKind::Service {
         claimed::Claims::new(&id.name).record(&options.units).map_err(invalid)?;

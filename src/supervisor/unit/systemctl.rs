@@ -4,6 +4,7 @@
 //! needs one. `group.rs` decides when to start and stop which unit.
 
 use std::io;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -54,6 +55,11 @@ pub(crate) async fn reset_failed(units: &[String]) {
 pub(crate) async fn show(units: &[String]) -> Option<Vec<UnitState>> {
     let shown = answer(systemctl(&["show", PROPERTIES, "--"]).args(units)).await?;
     Some(UnitState::read(&shown)).filter(|states| states.len() == units.len())
+}
+
+/// Returns true if this host runs without systemd. A systemd that is only slow does not count.
+pub(crate) async fn is_missing(units: &[String]) -> bool {
+    !Path::new("/run/systemd/system").exists() && show(units).await.is_none()
 }
 
 /// Returns the `TimeoutStopSec=` of services that set none.

@@ -219,6 +219,17 @@ fn a_move_is_not_undone_and_a_failed_one_lets_the_service_return() {
 }
 
 #[test]
+fn units_are_refused_on_a_host_without_systemd() {
+    if Path::new("/run/systemd/system").exists() {
+        return eprintln!("skipped, because this host runs systemd");
+    }
+    let site = Site::start();
+    fs::write(site.path("systemctl"), "#!/bin/sh\nexit 1").unwrap();
+    let mut supervisor = site.serve(0, "units: [a]");
+    assert_eq!(supervisor.until_ended().code(), Some(2));
+}
+
+#[test]
 fn a_drain_waits_for_jobs_and_moves_services_and_leadership() {
     let mut site = Site::start();
     let _first = site.spawn(0, "elect web -- sleep 1d");
