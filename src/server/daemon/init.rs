@@ -79,7 +79,7 @@ fn create_node(options: &InitOptions) -> Result<(), Failure> {
          Next:\n  \
          systemctl enable --now quorumd          (or: quorumd run --config {config})\n  \
          quorumctl token create --role voter     prints a token for one more host\n  \
-         quorumd join TOKEN --name NAME --listen ADDRESS:PORT --voter     on that host",
+         quorumd join --token-file - --name NAME --listen ADDRESS:PORT --voter     on that host",
         cluster = options.cluster,
         name = files.name,
         ca = files.authority.display(),
