@@ -147,15 +147,20 @@ impl Raft {
     /// may bring an earlier one back. On a leader, these are also removed nodes that have not
     /// received their removal yet.
     pub fn contacts(&self) -> BTreeMap<NodeId, Member> {
+        self.contacts_among(|_| true)
+    }
+
+    /// Returns the [`contacts`](Self::contacts) that are `wanted`, without copying the others.
+    pub fn contacts_among(&self, wanted: impl Fn(NodeId) -> bool) -> BTreeMap<NodeId, Member> {
         let (committed, _) = self.committed_membership();
         let mut contacts = BTreeMap::new();
         if let State::Leader(leader) = &self.state {
-            let removed = leader.removed.iter();
+            let removed = leader.removed.iter().filter(|(node, _)| wanted(**node));
             contacts.extend(removed.map(|(node, removed)| (*node, removed.member.clone())));
         }
         // For a node in several configurations, the name and address in the newest one are valid.
         for (_, membership) in self.configurations.iter().filter(|(at, _)| *at >= committed) {
-            let members = membership.members().iter();
+            let members = membership.members().iter().filter(|(node, _)| wanted(**node));
             contacts.extend(members.map(|(node, member)| (*node, member.clone())));
         }
         contacts.remove(&self.node);

@@ -186,3 +186,16 @@ fn a_write_after_an_idle_time_is_sent_at_once() {
         bench.slowest
     );
 }
+
+/// Each `Ready` of a leader may visit all members, so one for each learner would be quadratic.
+#[test]
+fn acknowledgements_of_learners_that_have_everything_cause_no_work() {
+    let mut bench = Bench::new(200, Options::default());
+    // The voters have responded, and the responses of the learners are in flight.
+    bench.run(DELAY.times(3), Span::from_secs(1));
+    assert!(bench.answers.len() >= 200);
+    for (at, message) in std::mem::take(&mut bench.answers) {
+        bench.raft.step(at, message);
+        assert!(!bench.raft.has_ready());
+    }
+}

@@ -279,7 +279,10 @@ impl Runner {
             name: member.name.clone(),
             address: member.address.clone(),
         };
-        self.links.set_targets(contacts.iter().map(target).collect());
+        let mut targets: Vec<Target> = contacts.iter().map(target).collect();
+        // The voters come first, because one of them is the leader.
+        targets.sort_by_key(|it| !self.replica.raft().membership().is_voter(it.node));
+        self.links.set_targets(targets);
         self.round_trips.set_members(&contacts, &self.shared.timings.peer_round_trip);
         self.contacts = contacts;
     }

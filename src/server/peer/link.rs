@@ -33,11 +33,12 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// Keeps a link with `peer` until its outbox is closed. `accepted` receives the connections that
-/// the peer has dialed.
+/// the peer has dialed. The first attempt to dial waits for `delay`.
 pub(super) async fn run(
     shared: Arc<LinkContext>,
     peer: Arc<Peer>,
     mut accepted: mpsc::Receiver<Accepted>,
+    mut delay: Duration,
 ) {
     let mut rng = Rng::new(shared.options.seed ^ peer.node.get());
     // `None` if the next attempt is the first one, which does not wait.
@@ -46,12 +47,13 @@ pub(super) async fn run(
     let mut lost = false;
     while !shared.forget_unneeded(&peer, &accepted) {
         let pause = pauses.as_mut().map_or(Duration::ZERO, Backoff::pause);
+        let pause = std::mem::take(&mut delay) + upper_half(&mut rng, pause);
         pauses.get_or_insert(PAUSES);
         let connected = tokio::select! {
             biased;
             () = peer.outbox.closed() => return,
             Some(newest) = accepted.recv() => Ok(newest),
-            opened = open_after(upper_half(&mut rng, pause), &shared, &peer) => match opened {
+            opened = open_after(pause, &shared, &peer) => match opened {
                 Ok(opened) => exchange_hello(&shared, &peer, opened, &mut accepted).await,
                 Err(error) => Err(error),
             },

@@ -22,6 +22,9 @@ use crate::server::pki::LiveTls;
 
 /// Timeout for writing the queued messages of a link after its outbox was closed.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time between the first dials of two new targets. Hundreds of handshakes at once would all end
+/// late, including the one with the leader, and most would cross with a dial of the peer.
+const DIAL_GAP: Duration = Duration::from_millis(5);
 /// Capacity of the channel of accepted connections to one peer's task; see `mod.rs`.
 const ACCEPTED_MAX: usize = 4;
 /// Maximum number of peers: as many nodes as can be members, and as many that this node does not
@@ -235,14 +238,13 @@ impl Links {
     ///
     /// For a removed target, the queued messages are still written, and then the link is closed. If
     /// an address has changed, it is dialed when the current link ends. Links with nodes that were
-    /// never a target stay.
+    /// never a target stay. New targets are dialed in their order.
     pub fn set_targets(&self, targets: Vec<Target>) {
-        let targets: BTreeMap<NodeId, Target> =
-            targets.into_iter().map(|target| (target.node, target)).collect();
+        let names: BTreeMap<NodeId, &str> = targets.iter().map(|it| (it.node, &*it.name)).collect();
         let mut peers = lock(&self.shared.peers);
         peers.retain(|node, peer| {
-            let is_kept = match targets.get(node) {
-                Some(target) => target.name == peer.name,
+            let is_kept = match names.get(node) {
+                Some(name) => *name == peer.name,
                 None => peer.address().is_none(),
             };
             if !is_kept {
@@ -250,10 +252,13 @@ impl Links {
             }
             is_kept
         });
-        for Target { node, name, address } in targets.into_values() {
-            match peers.get(&node) {
-                Some(peer) => lock(&peer.state).address = Some(address),
-                None => drop(self.shared.start_peer(&mut peers, node, name, Some(address))),
+        let mut delay = Duration::ZERO;
+        for Target { node, name, address } in targets {
+            if let Some(peer) = peers.get(&node) {
+                lock(&peer.state).address = Some(address);
+            } else {
+                self.shared.start_peer(&mut peers, node, name, Some(address), delay);
+                delay += DIAL_GAP;
             }
         }
     }
@@ -311,13 +316,14 @@ impl LinkContext {
         tasks.spawn(task)
     }
 
-    /// Starts the task of a new peer.
+    /// Starts the task of a new peer, which dials after `delay` at the earliest.
     fn start_peer(
         self: &Arc<Self>,
         peers: &mut BTreeMap<NodeId, Arc<Peer>>,
         node: NodeId,
         name: String,
         address: Option<String>,
+        delay: Duration,
     ) -> Arc<Peer> {
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let state = PeerState { address, connected: None, last_error: None, failures: 0 };
@@ -331,7 +337,7 @@ impl LinkContext {
             state: Mutex::new(state),
         });
         peers.insert(node, Arc::clone(&peer));
-        self.spawn(link::run(Arc::clone(self), Arc::clone(&peer), accepted));
+        self.spawn(link::run(Arc::clone(self), Arc::clone(&peer), accepted, delay));
         peer
     }
 
@@ -341,7 +347,9 @@ impl LinkContext {
         let mut peers = lock(&self.peers);
         let peer = match peers.get(&node) {
             Some(peer) if peer.name == name => Arc::clone(peer),
-            None if peers.len() < PEERS_MAX => self.start_peer(&mut peers, node, name, None),
+            None if peers.len() < PEERS_MAX => {
+                self.start_peer(&mut peers, node, name, None, Duration::ZERO)
+            }
             _ => return,
         };
         // If the channel is full, the connection is closed, and the peer dials again.

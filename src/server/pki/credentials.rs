@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustls::crypto::ring::default_provider;
@@ -36,6 +36,8 @@ pub struct Credentials {
     /// The certificates of the trusted roots, which are sent to hosts that join.
     pub(super) authorities: Vec<CertificateDer<'static>>,
     pub(super) roots: Arc<RootCertStore>,
+    /// Kept, because finding it verifies signatures, and an idle daemon looks it up regularly.
+    issuer: OnceLock<Option<Pin>>,
 }
 
 /// The files from which certificate, key and roots were read, for error messages.
@@ -149,7 +151,7 @@ impl Credentials {
             let mut store = RootCertStore::empty();
             store.add((*root).clone()).is_ok() && self.chains_to(store, now)
         };
-        self.authorities.iter().find(signs).and_then(Pin::of)
+        *self.issuer.get_or_init(|| self.authorities.iter().find(signs).and_then(Pin::of))
     }
 
     fn chains_to(&self, roots: RootCertStore, at: SystemTime) -> bool {
@@ -198,7 +200,8 @@ fn check_credentials(
             },
         })?;
     let certified = Arc::new(certified);
-    Ok(Credentials { identity, not_before, not_after, certified, authorities, roots })
+    let issuer = OnceLock::new();
+    Ok(Credentials { identity, not_before, not_after, certified, authorities, roots, issuer })
 }
 
 /// Returns all certificates in a PEM text. Fails if there is none.

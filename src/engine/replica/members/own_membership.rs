@@ -65,12 +65,10 @@ impl Replica {
     /// long as they may connect. An election does not let them in again. A node without a vote
     /// dials the voters only: one of them is the leader, and learners never need each other.
     pub fn contacts(&self) -> BTreeMap<NodeId, Member> {
-        let mut contacts = self.raft.contacts();
         let memberships = [self.raft.membership(), self.raft.committed_membership().1];
         let has_vote = |node| memberships.iter().any(|members| members.is_voter(node));
         let (votes, known_peers) = (has_vote(self.node), self.known_peers());
-        contacts.retain(|&node, _| known_peers.knows(node) && (votes || has_vote(node)));
-        contacts
+        self.raft.contacts_among(|node| (votes || has_vote(node)) && known_peers.knows(node))
     }
 
     /// Updates `KnownPeers` when the contacts have changed, and publishes the change for the links.
