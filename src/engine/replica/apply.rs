@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 
-use super::grace::Grace;
 use super::{Action, Replica, View};
 use crate::base::{Index, Instant, LeaseId, Term};
 use crate::engine::raft::{Entry, Payload};
@@ -94,7 +93,7 @@ impl Replica {
             }
             Some(revision) => {
                 view.history.trim(revision);
-                self.grace.get_or_insert(Grace::begin(revision, now));
+                self.begin_grace(&command.operation, revision, now);
             }
             None => {}
         }

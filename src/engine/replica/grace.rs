@@ -6,41 +6,53 @@
 
 use super::Replica;
 use crate::base::{Instant, Revision, limits};
+use crate::engine::state::Operation;
 
-/// The oldest compaction whose grace period has not ended.
+/// The compactions whose grace period has not ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Grace {
     pub(super) ends: Instant,
-    compacted: Revision,
+    /// The last revision that is freed when the period ends.
+    last: Revision,
+    /// The same for all compactions so far. The later ones begin their period when this one ends.
+    latest: Revision,
 }
 
 impl Grace {
-    pub(super) fn begin(compacted: Revision, now: Instant) -> Self {
-        Self { ends: now + limits::WATCH_GRACE, compacted }
+    fn begin(last: Revision, now: Instant) -> Self {
+        Self { ends: now + limits::WATCH_GRACE, last, latest: last }
     }
 }
 
 impl Replica {
-    /// Frees the revisions whose grace period is over. Later compactions then begin theirs.
+    /// Notes that `operation` has compacted the store at `revision`.
+    pub(super) fn begin_grace(&mut self, operation: &Operation, revision: Revision, now: Instant) {
+        // A watch may start at the compacted revision, unless its values are to be forgotten.
+        let forgets = matches!(operation, Operation::Forget { .. });
+        let last = if forgets { revision } else { revision.previous() };
+        let grace = self.grace.get_or_insert(Grace::begin(last, now));
+        grace.latest = grace.latest.max(last);
+    }
+
+    /// Frees the revisions whose grace period is over.
     pub(super) fn end_grace(&mut self, now: Instant) {
         let Some(ended) = self.grace.take_if(|grace| grace.ends <= now) else { return };
-        let mut view = Self::view_mut(&self.view);
-        view.history.end_grace(ended.compacted);
-        let compacted = view.machine.compact_revision();
-        self.grace = (compacted > ended.compacted).then(|| Grace::begin(compacted, now));
+        Self::view_mut(&self.view).history.end_grace(ended.last);
+        self.grace = (ended.latest > ended.last).then(|| Grace::begin(ended.latest, now));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::base::{Span, limits};
+    use crate::base::{Revision, Span, limits};
     use crate::engine::replica::tests::cluster::{Cluster, put};
     use crate::engine::state::{Condition, Operation, Selection};
 
-    #[test]
-    fn compacted_values_are_freed_without_further_writes() {
-        let (mut cluster, second) = (Cluster::new(3), Span::from_secs(1));
-        let leader = cluster.elect();
+    /// Writes and deletes 2 MB twice, with `compaction` after each deletion, and lets all grace
+    /// periods end. Returns the number of revisions that each node keeps for watches.
+    fn kept_after(compaction: impl Fn(Revision) -> Operation) -> Vec<usize> {
+        let (mut cluster, leader) = Cluster::upgraded();
+        let second = Span::from_secs(1);
         // The second compaction comes during the grace period of the first.
         for _ in 0..2 {
             for key in 0..20 {
@@ -50,13 +62,22 @@ mod tests {
             cluster.submit(leader, Operation::Delete { selection, condition }, second);
             cluster.advance(second);
             let revision = cluster.replicas[&leader].view().machine.revision();
-            cluster.submit(leader, Operation::Compact { revision }, second);
+            cluster.submit(leader, compaction(revision), second);
             cluster.advance(second);
         }
-        assert!(cluster.replicas.values().all(|it| it.view().history.len() == 42));
+        assert!(cluster.replicas.values().all(|it| it.view().history.len() >= 42));
         cluster.advance(limits::WATCH_GRACE.times(2));
-        for replica in cluster.replicas.values() {
-            assert!(replica.view().history.bytes() <= limits::WATCH_GRACE_BYTES);
-        }
+        cluster.replicas.values().map(|it| it.view().history.len()).collect()
+    }
+
+    #[test]
+    fn compacted_values_are_freed_except_the_revision_at_which_a_watch_may_start() {
+        assert_eq!(kept_after(|revision| Operation::Compact { revision }), [1; 3]);
+    }
+
+    #[test]
+    fn forgotten_values_are_all_freed() {
+        let forget = |_| Operation::Forget { selection: Selection::Prefix("".into()) };
+        assert_eq!(kept_after(forget), [0; 3]);
     }
 }

@@ -114,17 +114,10 @@ impl History {
         }
     }
 
-    /// Drops the compacted revisions that [`trim`](Self::trim) has kept, until the history takes
-    /// little memory. A watch may start at `compact_revision`, which stays unless it is large.
-    pub fn end_grace(&mut self, compact_revision: Revision) {
-        while let Some(oldest) = self.revisions.front()
-            && oldest.revision <= compact_revision
-        {
-            let bytes =
-                if oldest.revision < compact_revision { self.bytes } else { weight(oldest) };
-            if bytes <= limits::WATCH_GRACE_BYTES {
-                break;
-            }
+    /// Drops revisions up to `last`, which [`trim`](Self::trim) has kept, until the history takes
+    /// little memory.
+    pub fn end_grace(&mut self, last: Revision) {
+        while self.floor < last && self.bytes > limits::WATCH_GRACE_BYTES {
             self.drop_oldest();
         }
         self.revisions.shrink_to(2 * self.revisions.len());
