@@ -53,7 +53,7 @@ impl Cluster {
         let (mut token, mut batch) = process.writing.take().expect("a write is in progress");
         let result = match &mut process.raft_store {
             Some(store) if self.rng.chance(1, 8) => {
-                store.shrink().and_then(|()| store.write(&batch))
+                store.shrink(0).and_then(|()| store.write(&batch))
             }
             Some(store) => store.write(&batch),
             None => {

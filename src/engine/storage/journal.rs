@@ -212,18 +212,24 @@ impl Journal {
 
     /// Returns free space to the file system if the file is several times as long as the most that
     /// it has needed since the last call. Each cut frees nearly the whole file, which a steady load
-    /// then fills again, so the need of one moment is no guide.
-    pub(super) fn shrink(&mut self) -> Result<(), StorageError> {
+    /// then fills again, so the need of one moment is no guide. Does not truncate the file by
+    /// less than `bytes_min`.
+    pub(super) fn shrink(&mut self, bytes_min: u64) -> Result<(), StorageError> {
         let needed = self.needed();
         let useful = (2 * std::mem::take(&mut self.needed_peak).max(needed)).max(KEPT_SEGMENTS_MIN);
-        if self.segments.len() < 2 * useful {
+        let length = self.segments.len();
+        let frees_enough =
+            |kept| kept < length && (length - kept) as u64 * SEGMENT_BYTES >= bytes_min;
+        if length < 2 * useful || !frees_enough(useful) {
             return Ok(());
         }
-        if self.free_at_end() > useful && needed <= MOVED_SEGMENTS_MAX {
+        // Without a free run the move would grow the file, which a full disk does not allow.
+        let can_move = needed <= MOVED_SEGMENTS_MAX && self.free_run(needed + 1).is_some();
+        if self.free_at_end() > useful && can_move {
             self.move_to_front()?;
         }
         let kept = self.free_at_end().max(useful);
-        if kept == self.segments.len() {
+        if !frees_enough(kept) {
             return Ok(());
         }
         self.segments.truncate(kept);
@@ -339,13 +345,16 @@ impl Journal {
             return Ok(end);
         }
         let count = bytes.div_ceil(SEGMENT_BYTES) as usize;
-        let oldest = self.oldest;
-        let is_free = |run: &[u64]| run.iter().all(|newest| *newest < oldest);
-        let first = match self.segments.windows(count).position(is_free) {
+        let first = match self.free_run(count) {
             Some(first) => first,
             None => self.grow(count)?,
         };
         Ok(first as u64 * SEGMENT_BYTES)
+    }
+
+    /// Returns the first of `count` free segments in a row.
+    fn free_run(&self, count: usize) -> Option<usize> {
+        self.segments.windows(count).position(|run| run.iter().all(|newest| *newest < self.oldest))
     }
 
     /// Returns the number of segments that are not free.

@@ -87,7 +87,7 @@ fn the_file_stays_small_over_many_writes_and_crashes() {
         }
         let acknowledged = store.write(&batch).is_ok();
         if acknowledged && rng.chance(1, 10) {
-            assert!(store.shrink().is_ok() || crash, "write {number}: cannot shrink");
+            assert!(store.shrink(0).is_ok() || crash, "write {number}: cannot shrink");
         }
         assert!(acknowledged || crash, "write {number} failed without a fault");
         longest = longest.max(disk.length());
@@ -119,7 +119,7 @@ fn after_a_burst(disk: &Disk, entries: u64) -> (RaftStore, Model) {
         store.write(&batch).unwrap();
         model.apply(&batch);
     }
-    store.shrink().unwrap();
+    store.shrink(0).unwrap();
     (store, model)
 }
 
@@ -129,12 +129,14 @@ fn a_file_grows_with_its_log_and_shrinks_without_further_writes() {
     let (mut store, model) = after_a_burst(&disk, 300);
     let large = disk.length();
     assert!((15_000_000..30_000_000).contains(&large), "{large} bytes just after 15 MB were cut");
-    store.shrink().unwrap();
+    store.shrink(large as u64).unwrap();
+    assert_eq!(disk.length(), large, "it cannot free as much as was demanded");
+    store.shrink(0).unwrap();
     let after = disk.length();
     assert!(after < 500_000, "{after} bytes after {large}, for few small entries");
     assert_eq!(store.file_bytes(), after as u64);
     let changes = disk.changes();
-    store.shrink().unwrap();
+    store.shrink(0).unwrap();
     assert_eq!(disk.changes(), changes, "a small file is not written again");
     drop(store);
     assert_eq!(Model::of(&open(&disk).unwrap().1), model);
@@ -147,7 +149,7 @@ fn a_crash_at_each_point_of_shrinking_loses_nothing() {
         let disk = Disk::new();
         let (mut store, model) = after_a_burst(&disk, 30);
         disk.power_off_after(at);
-        let is_done = store.shrink().is_ok();
+        let is_done = store.shrink(0).is_ok();
         for image in disk.garbled_images().into_iter().chain((0..10).map(|_| disk.crash(rng))) {
             let (_, log) = open(&image).unwrap_or_else(|error| panic!("change {at}: {error}"));
             assert_eq!(Model::of(&log), model, "change {at}");
@@ -168,7 +170,7 @@ fn a_file_keeps_its_length_under_steady_load() {
         batch.cut = if index % 100 == 0 { cut(index) } else { None };
         store.write(&batch).unwrap();
         if index % 50 == 0 {
-            store.shrink().unwrap();
+            store.shrink(0).unwrap();
         }
         lengths.push(disk.length());
     }

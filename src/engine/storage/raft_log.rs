@@ -244,10 +244,10 @@ impl RaftStore {
         self.commit(batch, Facts::from([genesis]))
     }
 
-    /// Returns space to the file system that the log has not needed since the last call. Errors as
-    /// [`RaftStore::write`] does, and never changes the content.
-    pub fn shrink(&mut self) -> Result<(), StorageError> {
-        self.unless_failed(|store| store.journal.shrink())
+    /// Returns space to the file system that the log has not needed since the last call, if that is
+    /// at least `bytes_min`. Errors as [`RaftStore::write`] does, and never changes the content.
+    pub fn shrink(&mut self, bytes_min: u64) -> Result<(), StorageError> {
+        self.unless_failed(|store| store.journal.shrink(bytes_min))
     }
 
     /// Returns the length of the file in bytes.

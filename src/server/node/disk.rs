@@ -5,8 +5,8 @@
 //! fills the disk, a follower goes on with it, and keeps serving and voting. A
 //! copy-on-write file system needs free space for every write, so nothing is allocated there.
 //!
-//! Shrinking `raft.log` gives up that space. So on a nearly full disk the file shrinks only if it
-//! is long enough to be the cause.
+//! Shrinking `raft.log` gives up that space. So on a nearly full disk the file shrinks only if that
+//! frees enough to allocate the space again.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -101,8 +101,9 @@ pub(super) async fn run(
         if !tell_low || mailbox.send_event(Event::DiskLow { low: is_low }) {
             low.reached = is_low;
         }
+        let needed_to_allocate = reserve / 2 + 2 * spare_wanted;
         if spare < spare_wanted / 2
-            && bytes >= reserve / 2 + 2 * spare_wanted
+            && bytes >= needed_to_allocate
             && Instant::now() >= allocate_from
         {
             // Without it, the node only stops earlier on a full disk.
@@ -115,9 +116,7 @@ pub(super) async fn run(
         } else if Instant::now() >= shrink_from {
             shrink_from = Instant::now() + SHRINK_INTERVAL;
             heap::collect();
-            if !is_low || log_bytes > 4 * SPARE_BYTES_MAX {
-                mailbox.shrink();
-            }
+            mailbox.shrink(needed_to_allocate.saturating_sub(bytes + spare));
         }
         // Repeated while the disk is full, because the writer reports "not full" after each
         // successful write.

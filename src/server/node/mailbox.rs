@@ -38,7 +38,7 @@ pub(super) enum Mail {
     /// The watchdog's check. The replica thread passes it to the writer thread, which answers.
     CheckThreads(oneshot::Sender<()>),
     /// Return unused memory, and let the writer thread return unused space of `raft.log`.
-    Shrink,
+    Shrink { log_bytes_min: u64 },
     /// Stop after everything before this item was handled.
     Stop,
     /// An event without an answer.
@@ -96,9 +96,10 @@ impl Mailbox {
     }
 
     /// Asks the threads to return unused memory and disk space, unless the mailbox is full.
-    pub(super) fn shrink(&self) {
+    /// `raft.log` shrinks only if that frees `log_bytes_min`.
+    pub(super) fn shrink(&self, log_bytes_min: u64) {
         // The next request follows soon.
-        let _ = self.ask(Mail::Shrink);
+        let _ = self.ask(Mail::Shrink { log_bytes_min });
     }
 
     /// Asks the replica thread to stop.

@@ -180,10 +180,10 @@ impl Runner {
                 // Closed only if the writer has failed, which itself ends the process.
                 let _ = self.writes.send(Write::CheckThreads(answer));
             }
-            Mail::Shrink => {
+            Mail::Shrink { log_bytes_min } => {
                 heap::collect();
                 // Closed only if the writer has failed, which itself ends the process.
-                let _ = self.writes.send(Write::Shrink);
+                let _ = self.writes.send(Write::Shrink { bytes_min: log_bytes_min });
             }
             Mail::Stop => return true,
             Mail::OneWay(event) => {

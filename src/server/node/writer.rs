@@ -28,7 +28,7 @@ pub(super) enum Write {
     /// Answer the watchdog's check.
     CheckThreads(oneshot::Sender<()>),
     /// Return unused memory and disk space. A busy writer may skip this.
-    Shrink,
+    Shrink { bytes_min: u64 },
 }
 
 /// One batch for the log, with the token to report.
@@ -59,7 +59,7 @@ impl Writer {
             match write {
                 Write::Batch(token, batch) => self = self.write(token, *batch)?,
                 Write::CheckThreads(answer) => confirm_check(answer),
-                Write::Shrink => self = self.shrink()?,
+                Write::Shrink { bytes_min } => self = self.shrink(bytes_min)?,
             }
         }
         match self.store.flush() {
@@ -100,9 +100,9 @@ impl Writer {
         Ok(self)
     }
 
-    fn shrink(mut self) -> Result<Self, Ended> {
+    fn shrink(mut self, bytes_min: u64) -> Result<Self, Ended> {
         heap::collect();
-        match self.store.shrink() {
+        match self.store.shrink(bytes_min) {
             Ok(()) => {}
             Err(StorageError::Full { .. }) => {
                 let (mut token, mut batch) = Batch::default();
@@ -176,7 +176,7 @@ fn join(token: &mut PersistToken, batch: &mut LogBatch, write: Write) -> Option<
             confirm_check(answer);
             return None;
         }
-        Write::Shrink => return None,
+        Write::Shrink { .. } => return None,
     };
     if !batch.can_merge(&more) {
         return Some((later, more));
