@@ -2,7 +2,7 @@
 //!
 //! Each one is a `mutant!` statement beside the rule that it breaks, and a reader can skip it. It
 //! is compiled only with the feature `mutants`. A test switches on one error at a time, for its own
-//! thread or for a whole process. `docs/correctness.md` shows which check finds which error.
+//! thread or for a whole process. `docs/testing.md` says how to list the check that finds each.
 
 use std::cell::Cell;
 use std::sync::OnceLock;
