@@ -58,8 +58,8 @@ pub const PROCESS_IDENTITY_BYTES_MAX: usize = 128;
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 /// Maximum number of slots of a semaphore.
 pub const SLOTS_MAX: u32 = 10_000;
-/// Maximum number of participants of a barrier: one revision writes the places of all of them when
-/// the barrier opens.
+/// Maximum number of participants of a barrier: one revision writes the queue entries of all of
+/// them when the barrier opens.
 pub const BARRIER_COUNT_MAX: u32 = 1_000;
 /// Number of keys in one page of a list when the request sets no limit.
 pub const LIST_KEYS_DEFAULT: usize = 1_000;
@@ -69,7 +69,7 @@ pub const LIST_KEYS_MAX: usize = 10_000;
 /// about one millisecond of work.
 pub const LIST_STEP_KEYS: usize = 4_096;
 /// Size in bytes of keys and values at which a page of a list, or a part of a watch's first
-/// snapshot, ends early: one answer must not keep megabytes in memory for a slow reader.
+/// snapshot, ends early: one response must not keep megabytes in memory for a slow reader.
 pub const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 // The replicated state.
@@ -199,7 +199,7 @@ pub const HOST_LEASE_ENTRIES_MAX: usize = 256;
 
 /// Returns the part of a lease's time to live that its holder must not use. It covers clock drift,
 /// and the time between the node's decision that the lease is still valid and the arrival of that
-/// answer at the holder.
+/// response at the holder.
 ///
 /// It is a sixteenth of the time to live, and at least 50 ms. That allows for hardware clocks that
 /// are each wrong by 2 %, while a crystal drifts by less than 0.02 %.
@@ -342,20 +342,20 @@ pub const JOIN_CHAIN_MAX: usize = 8;
 /// Maximum length in bytes of a joining host's request for a certificate, which is read before the
 /// host is authenticated.
 pub const JOIN_REQUEST_BYTES_MAX: usize = 4 * 1024;
-/// Maximum length in bytes of the answer to that request: a certificate, the roots, the voters.
+/// Maximum length in bytes of the response to that request: a certificate, the roots, the voters.
 pub const JOIN_ANSWER_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of requests for certificates that are processed at the same time. Further hosts
 /// are asked to retry.
 pub const JOINS_AT_ONCE_MAX: usize = 16;
-/// Maximum number of members that a node asks for their status at the same time, for one request of
-/// `GET /v1/cluster`. With 300 members that do not answer, the request takes 15 seconds.
+/// Maximum number of members that a node queries for their status at the same time, for one request
+/// of `GET /v1/cluster`. With 300 members that do not respond, the request takes 15 seconds.
 pub const MEMBERS_ASKED_AT_ONCE_MAX: usize = 64;
-/// Maximum time that a member has to answer such a request.
+/// Maximum time that a member has to respond to such a request.
 pub const MEMBER_STATUS_TIMEOUT: Span = Span::from_secs(3);
 /// Maximum number of broken connections in the status that a member sends to another one.
 pub const MEMBER_STATUS_LINKS_MAX: usize = 64;
 /// Maximum length in bytes of the description of a problem in such a status. Together with the
-/// broken connections, the status must fit in an answer.
+/// broken connections, the status must fit in a response.
 pub const MEMBER_STATUS_DETAIL_BYTES_MAX: usize = 1024;
 /// Maximum number of unused join tokens, and of hosts that have joined and are not members yet.
 pub const JOIN_TOKENS_MAX: usize = 1_000;

@@ -14,7 +14,8 @@ use super::{
 const PUT_ANSWER: &str =
     r#"{"key":"k","revision":7,"create_revision":7,"mod_revision":7,"version":1}"#;
 
-/// Returns a script that answers the requests with these replies in turn, and repeats the last one.
+/// Returns a script that responds to the requests with these replies in turn, and repeats the last
+/// one.
 fn in_turn(replies: Vec<fn() -> Reply>) -> impl Fn(&super::Seen) -> Reply + Send + Sync {
     let asked = AtomicUsize::new(0);
     move |_| {

@@ -1,4 +1,4 @@
-//! A daemon for tests. It answers requests on a unix socket as a script determines, and records
+//! A daemon for tests. It responds to requests on a unix socket as a script determines, and records
 //! them. It knows only as much HTTP as the client needs.
 
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ pub(crate) enum Reply {
     Full(u16, Vec<(&'static str, String)>, String),
     /// React like this after a while.
     Late(Duration, Box<Reply>),
-    /// Send no answer, and keep the connection open.
+    /// Send no response, and keep the connection open.
     Silence,
     /// Respond with the lines that a [`StreamHandle`] sends.
     Stream(mpsc::UnboundedReceiver<String>),

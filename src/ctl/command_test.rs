@@ -119,8 +119,8 @@ fn contradictory_options_are_rejected() {
     }
 }
 
-/// Runs a command line with a daemon that answers `reply`. Returns the requests that the daemon
-/// received, and the exit status.
+/// Runs a command line with a daemon that responds with `reply`. Returns the requests that the
+/// daemon received, and the exit status.
 fn run_line(line: &str, reply: impl Fn() -> Reply + Send + Sync + 'static) -> (Vec<String>, u8) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();

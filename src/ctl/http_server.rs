@@ -20,7 +20,7 @@ const CONNECTIONS_MAX: usize = 64;
 /// Maximum time until a connection has sent the head of its next request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Serves for ever. `connected` returns the function that answers the requests of a connection.
+/// Serves for ever. `connected` returns the function that handles the requests of a connection.
 pub(super) async fn serve<A, F, B>(
     listener: TcpListener,
     connected: impl Fn(&TcpStream) -> A,

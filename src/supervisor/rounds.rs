@@ -34,7 +34,7 @@ pub(super) trait Task: Work {
         None
     }
 
-    /// Gets ready for a place with this lease, which may begin to hold at any moment.
+    /// Gets ready for a queue entry with this lease, which may acquire the lock at any moment.
     fn prepare(&mut self, _lease: HexId) -> Result<(), Failure> {
         Ok(())
     }
@@ -80,7 +80,7 @@ struct Wait<'a> {
     since: BootInstant,
     /// The work does not start before this time.
     gather_until: BootInstant,
-    /// True once the daemon has answered. From then on, the wait outlasts its absence.
+    /// True once the daemon has responded. From then on, the wait survives a daemon outage.
     has_begun: bool,
 }
 
@@ -208,8 +208,8 @@ impl Runner<'_> {
             };
             wait.has_begun = true;
             let held = self.wait_in_queue(candidate, &mut acquiring, task).await;
-            // An interrupted wait gives its lease back, because its place may have begun to hold,
-            // and would keep others waiting for its whole time to live.
+            // An interrupted wait gives its lease back, because its queue entry may have acquired
+            // the lock, and would keep others waiting for its whole time to live.
             acquiring.leave_for(Some(&not_started)).await;
             let Some(hold) = held? else { continue };
             let started = self.start_under(&hold, &wait, task).await;
@@ -221,7 +221,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Waits until all needs are met. Returns a place that has a lease, but is not in the queue.
+    /// Waits until all needs are met. Returns a waiter that has a lease, but is not queued yet.
     async fn qualify(
         &mut self,
         wait: &mut Wait<'_>,
@@ -254,7 +254,7 @@ impl Runner<'_> {
         Ok(acquiring)
     }
 
-    /// Returns the hold, or `None` if the candidate gives way.
+    /// Returns the hold, or `None` if the candidate yields.
     async fn wait_in_queue(
         &mut self,
         candidate: &Candidate,

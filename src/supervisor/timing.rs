@@ -27,7 +27,7 @@ pub(super) const KILL_AGAIN_AFTER: Duration = Duration::from_millis(10);
 /// after SIGTERM, and lets it run on while the cluster elects a leader or a daemon is restarted.
 pub(super) const COMMAND_TTL: Duration = Duration::from_secs(6);
 const COMMAND_STOP_TIME: Duration = Duration::from_secs(2);
-/// The same for units, which get three seconds. They get a longer lease if they ask for more.
+/// The same for units, which get three seconds. They get a longer lease if they need more time.
 pub(super) const UNITS_TTL_MIN: Duration = Duration::from_secs(8);
 const UNITS_TTL_MAX: Duration = Duration::from_secs(15);
 const UNITS_STOP_TIME: Duration = Duration::from_secs(3);
@@ -46,7 +46,7 @@ pub enum WorkKind {
     /// A command gets a fifth of the time to live to stop, and at least two seconds from
     /// `COMMAND_TTL` on. No renewal prolongs that, because a command may ignore SIGTERM.
     Command,
-    /// Units get the time that they ask for, from a fifth to half of the time to live, and at least
+    /// Units get the time that they request, from a fifth to half of the time to live, and at least
     /// three seconds from `UNITS_TTL_MIN` on. They get more if the lease is renewed again, because
     /// systemd has its own limit.
     Units(Duration),

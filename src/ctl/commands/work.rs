@@ -19,7 +19,7 @@ use crate::supervisor::exit::{Failure, SUCCESS};
 use crate::supervisor::unit::group::Job;
 use crate::supervisor::unit::{guard_unit, run_unit, stop_supervisor};
 
-/// The value of `--ttl`. `None` is `auto`, by which a unit file asks for the default.
+/// The value of `--ttl`. `None` is `auto`, by which a unit file selects the default.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ttl(pub(crate) Option<Duration>);
 

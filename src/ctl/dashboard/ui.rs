@@ -1,7 +1,7 @@
 //! `quorumctl ui`: serves a web page that shows the cluster, as long as the command runs.
 //!
-//! The daemon knows nothing of the page. This process asks the daemon over the unix socket, so the
-//! access rules of the user who runs it apply. The page can only read.
+//! The daemon knows nothing of the page. This process queries the daemon over the unix socket, so
+//! the access rules of the user who runs it apply. The page can only read.
 //!
 //! Every user and every web page on the host can connect to a loopback port:
 //!
@@ -102,7 +102,7 @@ fn json_line(value: &impl Serialize) -> Bytes {
     line.into()
 }
 
-/// Answers the requests of all connections.
+/// Serves the requests of all connections.
 struct Server {
     client: Client,
     /// The only accepted value of `Host`.

@@ -191,7 +191,7 @@ fn the_sample_file_is_valid_with_and_without_its_comments() {
     for key in ["state_directory", "on_conflict", "on_vanish"] {
         assert!(sample.contains(&format!("{key}:")), "{key} is not explained");
     }
-    // An unknown key is answered with the list of all known keys.
+    // The error for an unknown key lists all known keys.
     let error =
         parse("files_directories: [/a]\nfiles: {a: {path: /a/b, key: k, x: y}}").unwrap_err();
     let known = error.rsplit(": ").next().unwrap();

@@ -49,7 +49,7 @@ pub struct Raft {
     pub(super) all_matched: Index,
     /// See [`Raft::last_led`].
     pub(super) last_led: Instant,
-    /// The newest round of reads that this node has answered.
+    /// The newest round of reads that this node has responded to.
     pub(super) last_round: (Term, u64),
     pub(super) log: Log,
     pub(super) configurations: Configurations,
@@ -239,9 +239,9 @@ impl Raft {
         Ok(Proposed { term: self.term, first, last: self.log.last_index() })
     }
 
-    /// Requests the index at which the linearizable read `context` may be served. The answer comes
-    /// in [`Ready::reads`] or [`Ready::reads_aborted`]. All reads that are requested before the
-    /// next [`ready`](Raft::ready) share one round of heartbeats. A repeated request with a
+    /// Requests the index at which the linearizable read `context` may be served. The response
+    /// comes in [`Ready::reads`] or [`Ready::reads_aborted`]. All reads that are requested before
+    /// the next [`ready`](Raft::ready) share one round of heartbeats. A repeated request with a
     /// `context` that is still waiting changes nothing.
     pub fn read(&mut self, now: Instant, context: ReadContext) -> Result<(), ReadError> {
         self.advance_clock(now);
@@ -261,7 +261,7 @@ impl Raft {
     }
 
     /// Reports a new connection to `peer`. Messages on an earlier one may be lost, so a leader
-    /// finds out at once which entries the peer has, and a voter without a leader asks for a vote.
+    /// finds out at once which entries the peer has, and a voter without a leader requests a vote.
     pub fn connected(&mut self, now: Instant, peer: NodeId) {
         self.advance_clock(now);
         if let State::Leader(leader) = &mut self.state {
@@ -342,8 +342,8 @@ impl Raft {
     /// could finish, or appended an entry that is in this log.
     ///
     /// Each node remembers when it last started, led, or received a new round or entry, and each
-    /// vote carries the age of that moment. The quorum that answered a round shares a voter with
-    /// the quorum that elected this node, so the latest of their moments is such a time. Other
+    /// vote carries the age of that moment. The quorum that acknowledged a round shares a voter
+    /// with the quorum that elected this node, so the latest of their moments is such a time. Other
     /// heartbeats do not count, because a leader that hears nobody still sends them.
     pub fn last_led(&self) -> Instant {
         self.last_led
@@ -414,7 +414,7 @@ impl Raft {
         mutant!(AnswerOfEarlierTermCounts,
             let is_stale = is_stale && !matches!(body, Body::AppendAccepted { .. }));
         if is_stale {
-            // The sender believes that it leads. It learns the newer term from this answer only:
+            // The sender believes that it leads. It learns the newer term from this response only:
             // pre-vote and leader stickiness suppress all other messages that would contain it.
             if from_leader {
                 let last_index = self.log.last_index();
@@ -452,9 +452,9 @@ impl Raft {
     ///
     /// The sender need not be a member of the configuration in force (dissertation, 4.1). It may
     /// vote or lead in a later configuration that this node has not received yet. Likewise, a node
-    /// that is a learner in its own configuration may be a voter in a later one, and must answer
-    /// vote requests (etcd#10998). The transport has authenticated the sender, and only voters of
-    /// the configuration in force are counted.
+    /// that is a learner in its own configuration may be a voter in a later one, and must respond
+    /// to vote requests (etcd#10998). The transport has authenticated the sender, and only voters
+    /// of the configuration in force are counted.
     fn accepts_message(&self, message: &Message) -> bool {
         message.to == self.node
             && message.from != self.node

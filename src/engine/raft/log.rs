@@ -144,7 +144,7 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Removes all entries from `index` on. They no longer count as handed out or durable, also if
+    /// Removes all entries from `index` on. They no longer count as handed out or durable, even if
     /// their write is in progress.
     pub(super) fn truncate_from(&mut self, index: Index) {
         let first = self.first_index();

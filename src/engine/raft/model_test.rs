@@ -8,9 +8,9 @@
 //! needs no event, because a message need not arrive.
 //!
 //! Time does not pass: timers expire whenever the search chooses. So every member always seems to
-//! have answered its leader just now, every heartbeat leads to the retransmissions that are due,
-//! and any of two timers may expire first. There are two kinds of elections. The normal kind has
-//! pre-votes and leader stickiness. With [`Bounds::eager`], a node campaigns at once, as in a
+//! have responded to its leader just now, every heartbeat leads to the retransmissions that are
+//! due, and any of two timers may expire first. There are two kinds of elections. The normal kind
+//! has pre-votes and leader stickiness. With [`Bounds::eager`], a node campaigns at once, as in a
 //! leadership transfer. That allows more than can really happen, but the search does not get as
 //! deep.
 //!
@@ -69,7 +69,7 @@ struct Bounds {
     late_disks: bool,
     /// True if elections start with a real vote, which voters grant even while a leader is alive.
     eager: bool,
-    /// True if answers that can no longer change anything are removed from the network. Not
+    /// True if responses that can no longer change anything are removed from the network. Not
     /// possible with [`Bounds::late_disks`], because a crash could restore an earlier term.
     tidy: bool,
     /// Maximum number of events after the start, or zero for no limit.
@@ -584,8 +584,8 @@ impl World {
     }
 }
 
-/// Returns true if `message` is an answer that can no longer change the state of its receiver. This
-/// is only certain while every write is durable at once.
+/// Returns true if `message` is a response that can no longer change the state of its receiver.
+/// This is only certain while every write is durable at once.
 fn is_obsolete(raft: &Raft, message: &Message) -> bool {
     let older = message.term < raft.term();
     match (&message.body, &raft.state) {
@@ -785,7 +785,7 @@ impl World {
         self.network.clear();
     }
 
-    /// Delivers the vote requests and their answers that are from or to `voters`, and no other
+    /// Delivers the vote requests and their responses that are from or to `voters`, and no other
     /// message.
     fn vote(&mut self, voters: &[usize]) {
         loop {

@@ -1,5 +1,5 @@
 //! Compares the quorum functions with their definition, for random configurations and all possible
-//! answers.
+//! responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -701,7 +701,7 @@ impl World {
     }
 
     /// Ends all faults. Then the cluster must elect a leader, commit a new entry on all members,
-    /// and answer all reads.
+    /// and serve all reads.
     fn heal(&mut self) {
         self.cut.clear();
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {

@@ -52,7 +52,7 @@ pub struct Ready {
     /// Identifies this write. Call `persisted(token)` when it and all earlier ones are durable,
     /// even when this `Ready` has nothing to write but has `messages_after_persist`.
     pub token: PersistToken,
-    /// If present, write this durably, together with `entries`.
+    /// If set, write this durably, together with `entries`.
     pub hard_state: Option<HardState>,
     /// True if the write must be synced, because it changes the term, the vote, the entries or the
     /// start of the log. Otherwise it changes at most the commit index, which may be written with

@@ -91,7 +91,7 @@ impl Raft {
         }
     }
 
-    /// Processes an answer to the heartbeat of `round`: `from` still follows this leader.
+    /// Processes a response to the heartbeat of `round`: `from` still follows this leader.
     pub(super) fn heartbeat_response(&mut self, from: NodeId, round: u64, last_index: Index) {
         let now = self.now;
         let State::Leader(leader) = &mut self.state else { return };

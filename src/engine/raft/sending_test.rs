@@ -14,12 +14,12 @@ struct Sent {
     to_learners: u64,
 }
 
-/// A leader, and simulated answers of all other members, which arrive after a fixed time.
+/// A leader, and simulated responses of all other members, which arrive after a fixed time.
 struct Bench {
     now: Instant,
     raft: Raft,
     learners: u64,
-    /// Answers in flight, each with its time of arrival.
+    /// Responses in flight, each with its time of arrival.
     answers: Vec<(Instant, Message)>,
     sent: Sent,
     /// Commit indexes that the last learner has not received yet, each with the time of the commit.

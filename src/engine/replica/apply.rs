@@ -1,4 +1,5 @@
-//! Applies committed entries to the view, publishes the changes, and answers this node's callers.
+//! Applies committed entries to the view, publishes the changes, and responds to this node's
+//! callers.
 //!
 //! Applying cannot fail. An entry that this program does not understand stops the process, because
 //! a replica that skipped it would end up with another state than the others.
@@ -103,7 +104,7 @@ impl Replica {
         true
     }
 
-    /// Answers the caller, if the entry is a request of this node.
+    /// Responds to the caller, if the entry is a request of this node.
     fn complete_own_request(
         &mut self,
         view: &mut View,

@@ -47,7 +47,7 @@ pub(super) const NEVER: Instant = Instant::from_micros(u64::MAX);
 /// One member of the cluster.
 ///
 /// Invariants:
-/// - Each ticket is answered at most once, and with an outcome only after this node's own replica
+/// - Each ticket gets at most one response, and an outcome only after this node's own replica
 ///   has applied the entry.
 /// - The expiry table exists only while this node leads and has applied an entry of its own term.
 /// - A message that promises something about the disk is sent only after the write on which it
@@ -97,7 +97,7 @@ pub struct Replica {
     pub(super) contexts_used: u64,
     /// No request is forwarded before this time, because the receiver said that it does not lead.
     pub(super) forwarding_paused_until: Option<Instant>,
-    /// The next time at which requests without an answer are sent again.
+    /// The next time at which requests without a response are sent again.
     pub(super) resend_at: Option<Instant>,
     pub(super) caught_up: bool,
     pub(super) disk: Disk,
@@ -329,7 +329,7 @@ impl Replica {
         view.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers a caller, unless it has left.
+    /// Responds to a caller, unless it has left.
     pub(super) fn answer(&mut self, ticket: Ticket, result: Result<Outcome, RequestError>) {
         if !self.callers.remove(ticket) {
             return;
@@ -343,8 +343,8 @@ impl Replica {
         }
     }
 
-    /// Answers a caller whose request has no outcome. The answer is `error`, or "unknown" if the
-    /// request may still be applied. Without `error`, the request has timed out.
+    /// Responds to a caller whose request has no outcome. The response is `error`, or "unknown" if
+    /// the request may still be applied. Without `error`, the request has timed out.
     pub(super) fn give_up(&mut self, ticket: Ticket, error: Option<RequestError>) {
         if let Some(error) = self.members.give_up(ticket, error) {
             self.members_answer(ticket, Err(error));

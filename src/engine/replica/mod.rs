@@ -13,10 +13,10 @@
 //!    limits), otherwise to the leader in a `Forward` message (`routing.rs`). A busy leader lets
 //!    requests gather (`group_commit.rs`).
 //! 3. The core replicates the entry (`raft/`). `output.rs` turns the writes and messages that the
-//!    core asks for into actions. Their order ensures that a message is sent only after the write
+//!    core requests into actions. Their order ensures that a message is sent only after the write
 //!    on which it depends.
 //! 4. Every replica applies the committed entry (`apply.rs`). Only then does the node that numbered
-//!    the request answer its caller, so the caller's next read on that node sees the write.
+//!    the request respond to its caller, so the caller's next read on that node sees the write.
 //!
 //! When the leader or the connection to it changes, the node sends every request without an outcome
 //! again; `state/` applies each number once. `callers.rs` knows which callers wait, and until when.
@@ -32,10 +32,10 @@
 //!
 //! # How the members are changed
 //!
-//! An operator gives an order on any node. The node forwards the order to the leader, which replies
-//! (`members/mod.rs`). New voters join as learners. When they have caught up, the leader changes to
-//! the wanted set, for which `raft/` appends one or two entries. A node that was removed refuses
-//! requests and says why (`own_membership.rs`).
+//! An operator sends a request to any node. The node forwards the request to the leader, which
+//! replies (`members/mod.rs`). New voters join as learners. When they have caught up, the leader
+//! changes to the wanted set, for which `raft/` appends one or two entries. A node that was removed
+//! refuses requests and says why (`own_membership.rs`).
 //!
 //! # Which actions may be reordered
 //!

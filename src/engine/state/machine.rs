@@ -32,7 +32,7 @@ use crate::base::{
 /// - `changed` has exactly the revisions in `(compact_revision, revision]`. All versions of these
 ///   revisions are retained. An older version is retained only if a reader at `compact_revision`
 ///   sees it.
-/// - The key set of a lease, the places of a queue and the digest always agree with the keys.
+/// - The key set of a lease, the entries of a queue and the digest always agree with the keys.
 /// - All fields but `unsaved`, `unsaved_requests` and `revision_times` depend on the log alone.
 #[derive(Clone, Debug)]
 pub struct StateMachine {
@@ -342,12 +342,12 @@ impl StateMachine {
         self.wall
     }
 
-    /// Returns the memory that the present keys and values take, in bytes.
+    /// Returns the memory that the current keys and values take, in bytes.
     pub fn live_bytes(&self) -> u64 {
         self.keys.live_bytes
     }
 
-    /// Returns the memory that all retained versions take, including the present ones, in bytes.
+    /// Returns the memory that all retained versions take, including the current ones, in bytes.
     pub fn history_bytes(&self) -> u64 {
         self.keys.history_bytes
     }

@@ -215,8 +215,8 @@ fn changed(row: &Row) -> Vec<Row> {
     }
 }
 
-/// Tests names and keys of random bytes. A key is a place only in the one spelling that the machine
-/// writes.
+/// Tests names and keys of random bytes. A key is a queue entry only in the one spelling that the
+/// machine writes.
 #[test]
 fn queue_keys_have_one_spelling() {
     let mut rng = Rng::new(1);

@@ -168,7 +168,7 @@ fn states() -> [File<Vec<(RowKey, Row)>>; 2] {
     ]
 }
 
-/// Applies commands to `state` that make keys with history, tombstones, leases, places in a queue,
+/// Applies commands to `state` that make keys with history, tombstones, leases, queue entries,
 /// requests and idempotency keys.
 pub(super) fn apply_sample_commands(state: &mut StateMachine, sequence: &mut u64) {
     let put = |key: String, value: usize| Operation::Put {
@@ -281,7 +281,7 @@ fn count_result<T: PartialEq>(
     }
 }
 
-/// Returns true if `QUORUMD_DISK=all` asks for the long run.
+/// Returns true if `QUORUMD_DISK=all` selects the long run.
 fn is_long_run() -> bool {
     std::env::var_os("QUORUMD_DISK").is_some_and(|value| value == "all")
 }

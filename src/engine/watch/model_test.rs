@@ -39,7 +39,7 @@ enum Step {
     Read { reader: usize, count: usize, budget: usize },
     /// Rebuilds the history from the store.
     Restart,
-    /// Starts a reader. `from` and `resume` are relative to the present revision.
+    /// Starts a reader. `from` and `resume` are relative to the current revision.
     Watch { filter: usize, from: Option<i8>, resume: Option<i8>, initial: bool },
     /// Writes one revision. Each key is set, deleted or left alone.
     Write { choices: Vec<u8> },

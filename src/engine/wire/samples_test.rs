@@ -222,7 +222,7 @@ fn acquire(rng: &mut Rng) -> Acquire {
     Acquire { queue, holder, slots, mode, value: bytes(rng, 0, 30), wait_policy }
 }
 
-/// Returns a request for a shared place in a lock, or for a place in a barrier if `kind` is odd.
+/// Returns a request for a shared queue entry in a lock, or for one in a barrier if `kind` is odd.
 pub(crate) fn acquire_shared(rng: &mut Rng, kind: u64) -> Acquire {
     let (kinds, slots, mode) = match kind % 2 {
         0 => ([QueueKind::Lock], 1, Mode::Shared),
@@ -559,7 +559,7 @@ pub(crate) fn hello_answer(rng: &mut Rng) -> HelloAnswer {
     }
 }
 
-/// Returns a random request about members, or an answer to one. `kind` selects the variant.
+/// Returns a random request about members, or a response to one. `kind` selects the variant.
 pub(crate) fn members_message(rng: &mut Rng, kind: u64) -> PeerMessage {
     let context = number(rng);
     let member = |rng: &mut Rng| Member { name: text(rng, 1, 20), address: text(rng, 1, 20) };

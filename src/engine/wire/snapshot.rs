@@ -19,7 +19,7 @@ pub enum SnapshotMessage {
     /// Leader to member: some of the rows.
     Chunk(SnapshotChunk),
     /// Leader to member: announces a snapshot. The leader repeats the offer when the member is
-    /// silent, to ask for its progress.
+    /// silent, to query its progress.
     Offer(SnapshotOffer),
     /// Member to leader: the progress of the transfer.
     Progress {

@@ -177,7 +177,7 @@ pub(super) async fn lead(
 #[serde(deny_unknown_fields)]
 struct EmptyBody {}
 
-/// Waits until this node knows the leader's present members, so that the change is based on them.
+/// Waits until this node knows the leader's current members, so that the change is based on them.
 /// Also returns the leader's index for them, which in format 1 can differ from this node's.
 async fn leader_members(
     context: &Context,

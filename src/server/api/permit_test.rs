@@ -1,4 +1,4 @@
-//! Tests that every route asks the access rules, and that it asks for everything that it accesses.
+//! Tests that every route checks the access rules for everything that it accesses.
 
 use std::collections::BTreeSet;
 

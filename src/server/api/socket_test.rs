@@ -53,7 +53,7 @@ async fn cluster_of_one(directory: &Path) -> Node {
     node
 }
 
-/// Returns the services of a daemon that has no authority, and no files to reload.
+/// Returns the services of a daemon that has no CA, and no files to reload.
 fn services(node: &Node, directory: &Path) -> Services {
     let (certificate, config) = (directory.join("n1.pem"), directory.join("quorumd.yaml"));
     let options = EnrollOptions {
@@ -215,7 +215,7 @@ impl Server {
         }
     }
 
-    /// Repeats a `GET` until the answer is as expected.
+    /// Repeats a `GET` until the response is as expected.
     async fn until(&self, path: &str, expected: impl Fn(&Value) -> bool) -> Value {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
         loop {
@@ -786,7 +786,7 @@ async fn a_body_that_is_too_large_is_answered_after_it_was_sent() {
     assert_eq!(&answer, b"HTTP/1.1 413");
 }
 
-/// A caller that waits under its own lease is waiting for a single answer. If it disconnects, it
+/// A caller that waits under its own lease is waiting for a single response. If it disconnects, it
 /// leaves the queue, but its lease stays.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disconnected_waiter_leaves_the_queue_and_keeps_its_lease() {
@@ -823,8 +823,8 @@ async fn a_stuck_reader_delays_nobody() {
     }
 }
 
-/// Sends damaged requests, each on its own connection. After that, the server must still answer a
-/// valid one.
+/// Sends damaged requests, each on its own connection. After that, the server must still respond to
+/// a valid one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_requests_are_answered_or_closed() {
     let samples: Vec<String> = [

@@ -1,4 +1,4 @@
-//! Tests the stream of a place through a socket: the checks before it, and its messages.
+//! Tests the stream of a queue entry through a socket: the checks before it, and its messages.
 
 use serde_json::json;
 

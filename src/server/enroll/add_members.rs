@@ -1,7 +1,7 @@
 //! Adds hosts with a new certificate to the cluster, while this node leads.
 //!
 //! Each host is first added as a learner, which commits at once, unless it replaces a voter. It is
-//! promoted separately when it answers, so that a host that fails does not delay the others.
+//! promoted separately when it responds, so that a host that fails does not delay the others.
 //! Changes by operators take precedence: while one is in progress, nothing is added or promoted. A
 //! host that was removed after it had been added is not added again.
 
@@ -181,7 +181,7 @@ async fn delete_records(node: &Node, records: &[(String, Revision)]) {
     }
 }
 
-/// Adds those of the hosts that answer when they are dialed.
+/// Adds those of the hosts that respond when they are dialed.
 async fn add(node: &Node, schedule: &mut DialSchedule, due: Vec<(String, JoinRecord)>) {
     let mut dialing = JoinSet::new();
     for (name, join) in due {

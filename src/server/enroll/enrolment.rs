@@ -1,4 +1,4 @@
-//! [`Enrolment`]: starts the tasks of this folder, and reports the state of the authority.
+//! [`Enrolment`]: starts the tasks of this folder, and reports the state of the CA.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ const ANNOUNCE_EVERY: Duration = Duration::from_secs(2);
 /// The part of the configuration about joining and certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnrollOptions {
-    /// The authority, if its key is on this host.
+    /// The CA, if its key is on this host.
     pub authority: Option<AuthorityOptions>,
     /// The file with the trusted roots.
     pub roots: PathBuf,
@@ -47,7 +47,7 @@ pub struct EnrollOptions {
 /// The options in force, which a reload replaces.
 pub(super) type LiveOptions = watch::Receiver<Arc<EnrollOptions>>;
 
-/// An authority whose key is on this host.
+/// A CA whose key is on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthorityOptions {
     /// The directory with `ca.pem` and `ca.key`.
@@ -56,14 +56,14 @@ pub struct AuthorityOptions {
     pub life: Span,
 }
 
-/// The state of the cluster's authority.
+/// The state of the cluster's CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CaStatus {
-    /// The pin of the authority that signs now, if known.
+    /// The pin of the CA that signs now, if known.
     pub pin: Option<String>,
     /// The voters that hold its key.
     pub signers: Vec<String>,
-    /// The phase of the current rotation and the pin of the next authority. `None` if no rotation
+    /// The phase of the current rotation and the pin of the next CA. `None` if no rotation
     /// is in progress.
     pub rotation: Option<(Phase, String)>,
     /// All members, and the joining hosts that the rotation waits for.
@@ -77,7 +77,7 @@ pub struct CaMember {
     pub name: String,
     /// True if the current phase of the rotation waits for this member.
     pub waits: bool,
-    /// The pin of the authority that signed the certificate. `None` if the member has not reported
+    /// The pin of the CA that signed the certificate. `None` if the member has not reported
     /// it.
     pub issuer: Option<String>,
     /// When the certificate expires, in milliseconds since 1970. `None` if the member has not
@@ -99,7 +99,7 @@ pub struct Enrolment {
 }
 
 impl Enrolment {
-    /// Starts the tasks. If the authority's key cannot be used, the log and
+    /// Starts the tasks. If the CA's key cannot be used, the log and
     /// [`health`](Self::health) say why; everything else works.
     pub fn start(node: &Node, options: LiveOptions) -> Arc<Self> {
         // The file must exist before any caller is served. Its task reports a failure.
@@ -149,7 +149,7 @@ impl Enrolment {
         notes.into_iter().filter_map(|(code, detail)| Some((code, detail?)))
     }
 
-    /// Starts a rotation of the authority. The tasks of the members then carry it out.
+    /// Starts a rotation of the CA. The tasks of the members then carry it out.
     pub async fn rotate(&self) -> Result<CaStatus, EnrollError> {
         rotation::begin(&self.node, &self.keyring).await?;
         Ok(self.ca())
@@ -161,7 +161,7 @@ impl Enrolment {
         Ok(self.ca())
     }
 
-    /// Returns the state of the authority, as this node knows it.
+    /// Returns the state of the CA, as this node knows it.
     pub fn ca(&self) -> CaStatus {
         let (node, status) = (&self.node, self.node.status());
         let found = find::<RotationRecord>(node, ROTATION).map(|found| found.record);
@@ -187,7 +187,7 @@ impl Enrolment {
         }
     }
 
-    /// Returns the voters that have the key of the authority.
+    /// Returns the voters that have the CA key.
     fn signers(&self) -> Vec<(String, Stored<SignerRecord>)> {
         let (mut signers, status) = (list(&self.node, SIGNERS), self.node.status());
         // A node stays announced until it deletes its own record, but only voters sign.
@@ -196,7 +196,7 @@ impl Enrolment {
         signers
     }
 
-    /// Answers a host that asks for a certificate, or a member that asks for `own_status`.
+    /// Handles a host's request for a certificate, or a member's request for `own_status`.
     pub async fn answer(
         &self,
         requester: &JoinRequester,

@@ -38,7 +38,7 @@ const TOKEN_READ_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of attempts to admit a host, while other signers change the same records.
 const ADMIT_ATTEMPTS: usize = 4;
 
-/// Answers requests for certificates and for the status of this node.
+/// Handles requests for certificates and for the status of this node.
 pub(super) struct Issuer {
     pub(super) node: Node,
     pub(super) keyring: Arc<Keyring>,
@@ -121,7 +121,7 @@ impl Issuer {
             match self.admit(&key, found, order, &request).await {
                 Ok(Some(role)) => return self.issue(signer, &request, &order.name, role).await,
                 // Another signer has changed the records, or an earlier attempt succeeded and its
-                // answer was lost. Read the records again.
+                // response was lost. Read the records again.
                 Ok(None) | Err(JoinRefusal::NotReady) => self.wait_until_current().await?,
                 Err(refusal) => return Err(refusal),
             }
@@ -166,7 +166,7 @@ impl Issuer {
         }
         let role = check_token(&token, order, &own_key, now)?;
         if token.state != TokenState::Open {
-            // The same host asks again, perhaps with a corrected command line.
+            // The same host retries, perhaps with a corrected command line.
             let Some(Stored { record, revision }) = present else { return Ok(Some(role)) };
             let join = JoinRecord { address: order.address.clone(), role, ..record.clone() };
             if record.token != order.token || record.added.is_some() || join == record {

@@ -1,9 +1,10 @@
 //! The file `NAME.member`, in which a host remembers its cluster outside of its data directory.
 //!
 //! A host that has lost its data looks like a new one, and the first host of a cluster lists only
-//! itself in its configuration. This file keeps it from founding a second cluster, and tells it
-//! whom to ask for its place in the first (`node/bootstrap.rs`). It is not used for anything else,
-//! and a running daemon writes it again whenever it differs from the members in the log.
+//! itself in its configuration. This file keeps it from bootstrapping a second cluster, and tells
+//! it which members to contact to rejoin the first (`node/bootstrap.rs`). It is not used for
+//! anything else, and a running daemon writes it again whenever it differs from the members in the
+//! log.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,7 +29,7 @@ const PAUSE_PER_MEMBER: Duration = Duration::from_millis(15);
 /// For so long after `quorumd init`, a host without the file may be before its first start.
 const FIRST_START_WITHIN: Duration = Duration::from_secs(60 * 60);
 
-/// The places of one node's file.
+/// The paths of one node's file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberFile {
     cluster: String,

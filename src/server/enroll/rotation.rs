@@ -1,9 +1,9 @@
-//! Replaces the authority of a running cluster, in three phases.
+//! Replaces the CA of a running cluster, in three phases.
 //!
 //! ```text
-//! trust    every member trusts the old and the new authority
-//! issue    the new authority signs; every member gets a new certificate at once
-//! retire   every member stops trusting the old authority
+//! trust    every member trusts the old and the new CA
+//! issue    the new CA signs; every member gets a new certificate at once
+//! retire   every member stops trusting the old CA
 //! ```
 //!
 //! A phase ends when every member has reported in `_ca/nodes/<name>` that it has finished. So a
@@ -71,8 +71,7 @@ pub(super) async fn follow(
     }
 }
 
-/// Returns the pin of the authority that may sign now, or `None` if the authority was never
-/// replaced.
+/// Returns the pin of the CA that may sign now, or `None` if the CA was never replaced.
 pub(super) fn pin_in_force(node: &Node) -> Option<String> {
     let rotation = find::<RotationRecord>(node, ROTATION).map(|found| found.record);
     match rotation {
@@ -81,8 +80,8 @@ pub(super) fn pin_in_force(node: &Node) -> Option<String> {
     }
 }
 
-/// Updates the trusted authorities for the current phase, and gets a certificate of the current
-/// authority.
+/// Updates the trusted CAs for the current phase, and gets a certificate of the current
+/// CA.
 async fn update_certificates(
     node: &Node,
     keyring: &Keyring,
@@ -123,8 +122,8 @@ async fn update_certificates(
     Ok(())
 }
 
-/// Refuses a new authority that no trusted authority has signed. Otherwise write access to the
-/// record would be enough to replace the authority.
+/// Refuses a new CA that no trusted CA has signed. Otherwise write access to the
+/// record would be enough to replace the CA.
 fn check_successor(rotation: &RotationRecord, trusted_pem: &str) -> Result<(), String> {
     let RotationRecord { new_pin, new_pem, signature, .. } = rotation;
     let pins: Vec<String> = Pin::of_pem(new_pem).iter().map(Pin::to_string).collect();
@@ -141,7 +140,7 @@ fn check_successor(rotation: &RotationRecord, trusted_pem: &str) -> Result<(), S
     Ok(())
 }
 
-/// Keeps the record `_ca/nodes/<name>` up to date. Does nothing in a cluster without an authority
+/// Keeps the record `_ca/nodes/<name>` up to date. Does nothing in a cluster without a CA
 /// of its own: nobody reads the record there, and only requests of callers should create revisions.
 async fn report(node: &Node, key: &str) -> Result<(), String> {
     if list::<SignerRecord>(node, SIGNERS).is_empty() {
@@ -221,7 +220,7 @@ pub(super) fn waiting(
     names.iter().cloned().chain(joining).filter(|name| !is_done(name)).collect()
 }
 
-/// Creates the next authority and starts the rotation.
+/// Creates the next CA and starts the rotation.
 pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollError> {
     wait_until_current(node).await?;
     let status = node.status();

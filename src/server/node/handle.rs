@@ -53,7 +53,7 @@ pub(super) struct NodeInner {
     pub(super) stopped: watch::Sender<bool>,
 }
 
-/// Tells the replica, when dropped without an answer, that the caller no longer waits.
+/// Tells the replica, when dropped without a response, that the caller no longer waits.
 struct Abandon<'a> {
     mailbox: &'a Mailbox,
     ticket: Option<Ticket>,
@@ -201,8 +201,8 @@ impl Node {
         self.view().promises.promise(lease, Clock.instant())
     }
 
-    /// Sends an order about the members to the leader, and returns the reply. For a leadership
-    /// transfer, the reply arrives after the transfer. If this future is dropped, the order may
+    /// Sends a membership request to the leader, and returns the reply. For a leadership
+    /// transfer, the reply arrives after the transfer. If this future is dropped, the request may
     /// still be carried out.
     pub async fn order(
         &self,
@@ -285,7 +285,7 @@ impl Node {
         self.shared.renders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Rejects new requests from now on. Requests under way still get their answers.
+    /// Rejects new requests from now on. Requests under way still get their responses.
     pub fn drain(&self) {
         self.shared.draining.store(true, Ordering::Relaxed);
         self.send_reliably(Event::Drain);
@@ -376,7 +376,7 @@ impl Node {
         let (sender, receiver) = oneshot::channel();
         let mailbox = &self.shared.mailbox;
         let event = event(ticket);
-        // The sender is dropped without an answer only when the node stops. A write may have been
+        // The sender is dropped without a response only when the node stops. A write may have been
         // sent by then, so its outcome is unknown. Other requests change nothing.
         let unanswered = match &event {
             Event::Submit { .. } => RequestError::OutcomeUnknown,

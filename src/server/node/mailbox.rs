@@ -7,7 +7,7 @@
 //! - A caller's request is rejected.
 //! - Some events are still accepted, because their number is limited otherwise: reports of the
 //!   writer and saver threads, which have one write or save each under way; the watchdog's check;
-//!   and the ends of leases and places whose connection closed.
+//!   and the ends of leases and queue entries whose connection closed.
 //!
 //! The limit is a counter beside an unbounded channel, because some events must always fit.
 
@@ -22,26 +22,26 @@ use crate::engine::replica::{Event, RequestError, Ticket, UnavailableReason};
 use crate::engine::state::Outcome;
 use crate::engine::wire::MembersReply;
 
-/// The answer to a caller's request.
+/// The response to a caller's request.
 pub(super) type RequestResult = Result<Outcome, RequestError>;
 
-/// The answer to an order about the members.
+/// The response to a membership request.
 pub(super) type MembersResult = Result<MembersReply, RequestError>;
 
 /// One item for the replica thread.
 #[derive(Debug)]
 pub(super) enum Mail {
-    /// An event with a ticket, and where to send its answer.
+    /// An event with a ticket, and where to send its response.
     Request(Event, Ticket, oneshot::Sender<RequestResult>),
-    /// An order about the members, and where to send its reply.
+    /// A membership request, and where to send its reply.
     OrderMembers(Event, Ticket, oneshot::Sender<MembersResult>),
-    /// The watchdog's check. The replica thread passes it to the writer thread, which answers.
+    /// The watchdog's check. The replica thread passes it to the writer thread, which responds.
     CheckThreads(oneshot::Sender<()>),
     /// Return unused memory, and let the writer thread return unused space of `raft.log`.
     Shrink { log_bytes_min: u64 },
     /// Stop after everything before this item was handled.
     Stop,
-    /// An event without an answer.
+    /// An event without a response.
     OneWay(Event),
 }
 
@@ -91,7 +91,7 @@ impl Mailbox {
 
     /// Sends the watchdog's check even if the mailbox is full: there is only one at a time.
     pub(super) fn check_threads(&self, answer: oneshot::Sender<()>) {
-        // If the node has stopped, the answer's sender is dropped, and the watchdog notices that.
+        // If the node has stopped, the response's sender is dropped, and the watchdog notices that.
         self.send(Mail::CheckThreads(answer));
     }
 

@@ -10,7 +10,7 @@
 //! | `writer` thread (`writer.rs`) | `raft.log` | writes, in order | after the replica thread |
 //! | `saver` thread (`saver.rs`) | `state.redb` | one save at a time | after the replica thread |
 //! | disk task (`disk.rs`) | nothing | a timer | when the node stops |
-//! | courier task (`courier.rs`) | nothing | answers | after the replica thread |
+//! | courier task (`courier.rs`) | nothing | responses | after the replica thread |
 //! | callers' tasks (`handle.rs`) | nothing | their own requests | at any time |
 //!
 //! Only the replica thread changes the view. All others read it under a read lock, which they never

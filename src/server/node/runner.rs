@@ -27,8 +27,8 @@ use crate::server::peer::{Inbound, Links, Target};
 /// Maximum number of events between two polls of the replica. Large enough that many requests share
 /// one disk write, and small enough that callers do not wait long for each other.
 const BATCH_EVENTS_MAX: usize = 4_096;
-/// Longest time that a stop waits for the last requests. They release the places of the callers
-/// that have just left, which would otherwise block their queues until their leases expire.
+/// Longest time that a stop waits for the last requests. They release the queue entries of the
+/// callers that have just left, which would otherwise block their queues until their leases expire.
 const LAST_REQUESTS_WAIT: Span = Span::from_millis(700);
 /// Maximum age of the published status while anything happens.
 const STATUS_AGE_MAX: Span = Span::from_millis(100);

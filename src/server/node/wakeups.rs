@@ -19,11 +19,11 @@ use crate::engine::watch::{Cursor, Delivery, History, Registry, WatcherId};
 pub enum Topic {
     /// A lease: it began or ended, or this node's promise for it changed.
     Lease(LeaseId),
-    /// The queue of a lock or election: a place was added, removed or changed.
+    /// The queue of a lock or election: an entry was added, removed or changed.
     Queue(QueueName),
     /// The node's status: role, leader, members, readiness.
     Status,
-    /// The end of a place's wait: it holds, its barrier is open, or it is gone.
+    /// The end of a wait: the waiter has acquired the lock, its barrier is open, or it is gone.
     Turn(QueueName, Token),
 }
 

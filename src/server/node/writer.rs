@@ -25,7 +25,7 @@ use crate::engine::storage::{Identity, LogBatch, RaftStore, StorageError};
 pub(super) enum Write {
     /// Write the batch, then report its token.
     Batch(PersistToken, Box<LogBatch>),
-    /// Answer the watchdog's check.
+    /// Respond to the watchdog's check.
     CheckThreads(oneshot::Sender<()>),
     /// Return unused memory and disk space. A busy writer may skip this.
     Shrink { bytes_min: u64 },
@@ -186,7 +186,7 @@ fn join(token: &mut PersistToken, batch: &mut LogBatch, write: Write) -> Option<
     None
 }
 
-/// Answers the watchdog's check. The caller may no longer wait.
+/// Responds to the watchdog's check. The caller may no longer wait.
 fn confirm_check(answer: oneshot::Sender<()>) {
     let _ = answer.send(());
 }

@@ -1,4 +1,4 @@
-//! Test nodes on loopback with an authority of their own, for the tests of this folder. They use
+//! Test nodes on loopback with a CA of their own, for the tests of this folder. They use
 //! real sockets with free ports.
 //!
 //! Every wait has a deadline and waits for a condition. No test sleeps.
@@ -25,7 +25,7 @@ use crate::server::pki::{Authority, Credentials, LiveTls, TlsConfigs, Validity};
 pub(super) const DEADLINE: Duration = Duration::from_secs(20);
 pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Answers hellos from a fixed list of members.
+/// Responds to hellos from a fixed list of members.
 pub(super) struct TestPeerAuth {
     name: String,
     members: BTreeMap<String, NodeId>,
@@ -80,7 +80,7 @@ pub(super) fn node(number: u64) -> NodeId {
 /// A cluster named "blue" with members alpha (1), beta (2), gamma (3).
 pub(super) struct Cluster {
     pub(super) authority: Authority,
-    /// The authority of another cluster. All nodes trust it too, as if one authority signed for
+    /// The CA of another cluster. All nodes trust it too, as if one CA signed for
     /// both clusters.
     pub(super) green: Authority,
 }

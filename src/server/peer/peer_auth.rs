@@ -7,8 +7,8 @@ use crate::engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal};
 
 /// Decides about peers by the cluster's membership.
 ///
-/// This is a trait because there are two implementations. `node/` asks the replica's `KnownPeers`,
-/// which this folder may not import. Tests respond from a list.
+/// This is a trait because there are two implementations. `node/` queries the replica's
+/// `KnownPeers`, which this folder may not import. Tests respond from a list.
 ///
 /// The methods are called from the tasks of links, so they must not block.
 pub trait PeerAuth: Send + Sync {

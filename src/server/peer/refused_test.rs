@@ -37,7 +37,7 @@ async fn connect(config: &Arc<ClientConfig>, to: &Node) -> io::Result<TlsStream<
     TlsConnector::from(Arc::clone(config)).connect(name, socket).await
 }
 
-/// Sends `hello` to `to`. Returns the answer, or `None` if the connection ends without one.
+/// Sends `hello` to `to`. Returns the response, or `None` if the connection ends without one.
 async fn send_hello(tls: &TlsConfigs, to: &Node, hello: &Hello) -> Option<HelloAnswer> {
     let mut stream = connect(&tls.client, to).await.ok()?;
     stream.write_all(&encode_hello(hello)).await.ok()?;
@@ -316,7 +316,8 @@ async fn unfinished_handshakes_are_capped_and_end_in_time() {
     let cluster = Cluster::new();
     let mut alpha = cluster.start("alpha");
     let mut silent_ones = Vec::new();
-    // One address may use only a part of the places. Several addresses together use all of them.
+    // One address may use only a part of the connection slots. Several addresses together use all
+    // of them.
     for _ in 0..=HANDSHAKES_PER_ADDRESS_MAX {
         silent_ones.push(silent(&alpha, 2).await);
     }

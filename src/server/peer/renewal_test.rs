@@ -39,7 +39,7 @@ fn replace(node: &Node, name: &str, authority: &Authority, trusted: &[&Authority
     node.tls.replace(&credentials).unwrap();
 }
 
-/// Waits until `node` has refused `count` certificates of an authority that it does not trust.
+/// Waits until `node` has refused `count` certificates of a CA that it does not trust.
 async fn until_distrusted(node: &Node, count: u64) {
     let deadline = Instant::now() + DEADLINE;
     let reason = PeerError::Fault(PeerFault::CertificateIssuer);
@@ -105,7 +105,7 @@ async fn rotating_the_authority_loses_and_reports_nothing() {
     let (old, new) = (Authority::create("blue").unwrap(), Authority::create("blue").unwrap());
     let (mut alpha, mut beta) = pair(&cluster, &old, Duration::from_secs(3_600)).await;
     let both = [&old, &new];
-    // First both authorities are trusted, then the certificates change, then only the new authority
+    // First both CAs are trusted, then the certificates change, then only the new CA
     // is trusted.
     for (authority, trusted) in [(&old, &both[..]), (&new, &both[..]), (&new, &both[1..])] {
         for name in ["alpha", "beta"] {
@@ -134,7 +134,7 @@ async fn links_with_an_untrusted_authority_end_after_the_time_limit() {
     let (mut alpha, mut beta) = pair(&cluster, &old, Duration::from_secs(3_600)).await;
     let begun = Instant::now();
     replace(&beta, "beta", &new, &[&new]);
-    // Alpha does not receive the new authority in time.
+    // Alpha does not receive the new CA in time.
     exchange(&mut alpha, &mut beta, 1).await;
     assert!(begun.elapsed() < DISTRUSTED_AGE_MAX);
     // Beta ends the link, and then refuses alpha's certificate.
@@ -144,7 +144,7 @@ async fn links_with_an_untrusted_authority_end_after_the_time_limit() {
     assert!(begun.elapsed() < DISTRUSTED_AGE_MAX + DEADLINE / 2);
     until_distrusted(&beta, 1).await;
     assert!(beta.links.status().peers[0].connected.is_none());
-    // The links must come back when alpha receives the new authority later.
+    // The links must come back when alpha receives the new CA later.
     replace(&alpha, "alpha", &new, &[&new]);
     alpha.until_up("beta").await;
     beta.until_up("alpha").await;
@@ -156,7 +156,7 @@ async fn a_refused_renewal_keeps_the_old_link_and_is_retried() {
     let cluster = Cluster::new();
     let (old, new) = (Authority::create("blue").unwrap(), Authority::create("blue").unwrap());
     let (mut alpha, mut beta) = pair(&cluster, &old, Duration::from_secs(3_600)).await;
-    // Alpha receives its new certificate before beta trusts the new authority.
+    // Alpha receives its new certificate before beta trusts the new CA.
     replace(&alpha, "alpha", &new, &[&old, &new]);
     until_distrusted(&beta, 2).await;
     exchange(&mut alpha, &mut beta, 1).await;

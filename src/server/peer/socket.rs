@@ -21,8 +21,8 @@ const KEEPALIVE_COUNT: u32 = 3;
 /// How long sent data may stay unacknowledged, in milliseconds (tcp(7), TCP_USER_TIMEOUT).
 const USER_TIMEOUT_MILLIS: u32 = 5_000;
 
-/// Timeout for resolving a name. The resolver waits five seconds for a name server before it asks
-/// the next of up to three (resolv.conf(5)).
+/// Timeout for resolving a name. The resolver waits five seconds for a name server before it
+/// queries the next of up to three (resolv.conf(5)).
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long an address may be silent before the next one is tried beside it (RFC 8305).
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);

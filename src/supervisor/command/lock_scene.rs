@@ -154,8 +154,8 @@ impl Scene {
         Setup::default().shell(script)
     }
 
-    /// Breaks the connection on which the lock is held, and answers the next request for the lock
-    /// with `line`.
+    /// Breaks the connection on which the lock is held, and responds to the next request for the
+    /// lock with `line`.
     pub(crate) fn reconnect(&mut self, line: &str) {
         let (stream, reply) = StreamHandle::new();
         stream.line(line);

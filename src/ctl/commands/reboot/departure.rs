@@ -165,8 +165,8 @@ fn close_for_jobs(reboots: &mut Reboots, node: &str) {
     }
 }
 
-/// Asks logind, because `systemctl reboot` ignores the inhibitors for root before systemd 257, and
-/// fails because of them since then.
+/// Queries logind, because `systemctl reboot` ignores the inhibitors for root before systemd 257,
+/// and fails because of them since then.
 async fn is_shutdown_inhibited() -> bool {
     let (name, path) = ("org.freedesktop.login1", "/org/freedesktop/login1");
     let question =

@@ -46,7 +46,7 @@ const RIVAL_TTL: Span = Span::from_secs(3_600);
 const SLOW: Clock = Clock { percent: 98 };
 const FAST: Clock = Clock { percent: 102 };
 
-// What a scenario can ask for.
+// What a scenario can request.
 
 /// The bounds of one exploration.
 #[derive(Clone, Copy)]
@@ -86,11 +86,11 @@ enum Event {
     Restart(usize),
     /// The daemon ends the holder's stream, and so reports the lease lost before its time.
     Abandon,
-    /// The holder itself asks to renew its bound lease.
+    /// The holder itself requests a renewal of its bound lease.
     HolderKeepalive,
 }
 
-/// What an entry of the log asks for.
+/// The command in a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Request {
     /// The holder gets its lease, and the lock or a queue entry.
@@ -321,7 +321,7 @@ struct Clock {
 }
 
 impl Clock {
-    /// Far enough from zero that no age is cut off.
+    /// Far enough from zero that no age is clamped.
     const START: Instant = Instant::from_micros(1_000_000_000);
 
     fn read(self, time: Span) -> Instant {
@@ -715,7 +715,7 @@ impl LeaseModel {
         Some(())
     }
 
-    /// The holder asks for its validity after each step.
+    /// The holder queries its validity after each step.
     fn report(&self, world: &mut World) {
         let Some(lease) = world.last().lease else { return };
         let now = world.now(HOLDER);

@@ -1,8 +1,8 @@
 //! Decides who may connect, based on the membership and on what the sender of a hello has
 //! acknowledged before.
 //!
-//! `peer/` checks certificates. It asks this file only after the names in the certificate, in the
-//! hello and in the configuration agree.
+//! `peer/` checks certificates. It consults this file only after the names in the certificate, in
+//! the hello and in the configuration agree.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Tests changes of members, from an operator's order until every node knows the result.
+//! Tests changes of members, from an operator's request until every node knows the result.
 //!
 //! Node 13 is another incarnation of the member n3. Each message is first checked by the receiver's
 //! `KnownPeers`.
@@ -31,7 +31,7 @@ fn started(size: u64) -> (Cluster, NodeId) {
     (cluster, leader)
 }
 
-/// Returns the order for this set, based on the configuration in force on `seen_by`.
+/// Returns the request for this set, based on the configuration in force on `seen_by`.
 fn wanted(cluster: &Cluster, seen_by: NodeId, voters: &[u64], learners: &[u64]) -> WantedMembers {
     let member =
         |&node: &u64| (NodeId(node), Member { name: name(node), address: format!("n{node}:1") });
@@ -43,7 +43,7 @@ fn wanted(cluster: &Cluster, seen_by: NodeId, voters: &[u64], learners: &[u64]) 
     }
 }
 
-/// Submits the order at `at` and returns the leader's reply.
+/// Submits the request at `at` and returns the leader's reply.
 fn change(cluster: &mut Cluster, at: NodeId, wanted: WantedMembers) -> MembersReply {
     let ticket = cluster.order(at, MembersAction::Change(wanted), TIMEOUT);
     cluster.advance(Span::from_millis(10));
@@ -342,7 +342,7 @@ fn one_of_two_concurrent_orders_is_rejected() {
         })
         .collect();
     assert_eq!(refused, [&MembersRefusal::ChangedMeanwhile], "{replies:?}");
-    // While new voters catch up, another order must say explicitly that it supersedes the first.
+    // While new voters catch up, another request must say explicitly that it supersedes the first.
     let order = wanted(&cluster, leader, &[1, 2, 3, 4, 5, 8], &[]);
     taken(change(&mut cluster, leader, order));
     let order = wanted(&cluster, leader, &[1, 2, 3, 4, 5], &[]);
@@ -420,7 +420,7 @@ fn the_leader_dies_at_every_step_of_a_change_and_it_is_finished() {
         cluster.paused.insert(leader);
         cluster.advance(Span::from_secs(10));
         let next = cluster.leader_among(&rest).expect("a majority is up and elects a leader");
-        // The new leader continues the change if its log has it. Otherwise the order starts the
+        // The new leader continues the change if its log has it. Otherwise the request starts the
         // change again.
         let again =
             WantedMembers { base: cluster.replicas[&next].members_index(), ..order.clone() };

@@ -2,7 +2,7 @@
 //!
 //! Every member applies every entry, and applies it again after a restart, so one panic would end
 //! the whole cluster. `state/tests/model.rs` compares sensible commands with a model. The commands
-//! here contain the largest numbers, odd keys, and the leases and places of others.
+//! here contain the largest numbers, odd keys, and the leases and queue entries of others.
 
 use bytes::Bytes;
 
@@ -47,7 +47,7 @@ fn no_command_that_can_be_decoded_makes_the_state_machine_panic() {
     }
 }
 
-/// Makes a command name existing leases and places, and one queue that all commands use.
+/// Makes a command name existing leases and queue entries, and one queue that all commands use.
 fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachine) {
     let leases: Vec<LeaseId> = machine.leases().map(|lease| lease.id).collect();
     if leases.is_empty() || rng.chance(1, 5) {

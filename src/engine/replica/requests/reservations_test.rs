@@ -109,7 +109,7 @@ fn names_are_reserved_for_the_nodes_that_are_named() {
         (release, true, false, false),
         (cancel, true, false, false),
         (proclaim, true, false, false),
-        // Places cannot be created or deleted by writing their keys.
+        // Queue entries cannot be created or deleted by writing their keys.
         (put("_locks/nightly/1f", "1"), false, false, false),
         (delete("_"), false, false, false),
         (delete("_locks/night"), false, false, false),

@@ -26,7 +26,7 @@ fn options() -> Options {
     }
 }
 
-/// Returns a cluster of three, its leader, and a follower that is cut off from the others.
+/// Returns a cluster of three, its leader, and a follower that is partitioned from the others.
 fn with_one_cut_off() -> (Cluster, NodeId, NodeId) {
     let mut cluster = Cluster::with(3, &options());
     let leader = cluster.elect();
@@ -46,7 +46,7 @@ fn write(cluster: &mut Cluster, node: NodeId, numbers: std::ops::Range<u64>) {
     }
 }
 
-/// Writes more entries than the log retains, so that the follower that is cut off needs a snapshot.
+/// Writes more entries than the log retains, so that the partitioned follower needs a snapshot.
 fn write_past(cluster: &mut Cluster, leader: NodeId) {
     for first in [100, 200, 300] {
         write(cluster, leader, first..first + 40);
@@ -186,7 +186,7 @@ fn watchers_continue_from_the_installed_history() {
 fn requests_in_the_skipped_range_are_answered_at_once() {
     let (mut cluster, leader, behind) = with_one_cut_off();
     cluster.cut.remove(&(behind, leader));
-    // The requests reach the leader and its log, but their node receives no entry and no answer.
+    // The requests reach the leader and its log, but their node receives no entry and no response.
     let key = IdempotencyKey::new(0, "named");
     let plain = cluster.submit(behind, put("a", "1"), TIMEOUT);
     let named = cluster.submit_as(behind, put("b", "1"), Some(key), TIMEOUT);
@@ -252,7 +252,7 @@ fn reads_that_wait_are_served_from_the_installed_state() {
     assert!(matches!(cluster.answer(behind, linearizable), Some(Ok(_))));
 }
 
-/// Lost chunks, offers and answers only delay the transfer.
+/// Lost chunks, offers and responses only delay the transfer.
 #[test]
 fn a_transfer_goes_on_after_losses() {
     use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Tests whole nodes: which answers callers get when leaders change, messages are lost and hosts
+//! Tests whole nodes: which responses callers get when leaders change, messages are lost and hosts
 //! crash.
 
 use super::cluster::{Cluster, blank_log, lease, lock, put};
@@ -45,8 +45,8 @@ fn a_write_through_any_node_is_answered_when_that_node_shows_it() {
 
 #[test]
 fn a_request_in_flight_at_a_change_of_leader_is_applied_once() {
-    // The forwarded request reaches the old leader's log, but then the old leader is cut off. The
-    // new leader gets the request again under the same number. If the old leader's entry was
+    // The forwarded request reaches the old leader's log, but then the old leader is partitioned.
+    // The new leader gets the request again under the same number. If the old leader's entry was
     // discarded, one entry is left. If it survived, the second entry is ignored because of its
     // number.
     let mut cluster = Cluster::new(3);
@@ -115,8 +115,8 @@ fn a_deposed_leader_answers_no_linearizable_read() {
 #[test]
 fn lock_with_unknown_outcome_is_released() {
     // The leader cannot reach its followers for a moment. The caller gets "unknown", but then the
-    // entry commits after all. Its lease is bound to a connection whose request is already
-    // answered. So nobody would ever end the lease, and the host would renew it for ever.
+    // entry commits after all. Its lease is bound to a connection whose request already got
+    // a response. So nobody would ever end the lease, and the host would renew it for ever.
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let node = cluster.node_other_than(leader);
@@ -172,10 +172,10 @@ fn new_leader_continues_from_unapplied_time_stamps() {
 
 #[test]
 fn late_grant_does_not_revive_an_expired_lock() {
-    // A host requests a lock and is cut off. The lock is granted, expires, and is granted to
-    // another host. Then the first host is back. Its host lease has a longer time to live, and is
-    // confirmed before the host has applied the grant and the expiry of its lock. Found by the
-    // simulator: the confirmation renewed the promise for the lock, and two hosts held it.
+    // A host requests a lock and is then partitioned. The lock is granted, expires, and is granted
+    // to another host. Then the first host is back. Its host lease has a longer time to live, and
+    // is confirmed before the host has applied the grant and the expiry of its lock. Found by the
+    // simulator: the confirmation extended the lease deadline of the lock, and two hosts held it.
     let mut options = Options::default();
     (options.raft.append_entries_max, options.raft.inflight_messages_max) = (1, 1);
     let mut cluster = Cluster::with(3, &options);
@@ -243,7 +243,7 @@ fn a_lock_passes_to_the_next_when_its_holder_is_told_lost_first() {
     cluster.advance(Span::from_secs(30));
     let promise = cluster.promise(first, lease).expect("the lease was granted to this node");
     assert_eq!(promise.state, PromiseState::Active);
-    // Then the holder's host is cut off.
+    // Then the holder's host is partitioned.
     cluster.isolate(first);
     let mut lost_at = None;
     let mut free_at = None;
@@ -439,7 +439,7 @@ fn node_that_lags_does_not_report_a_new_lease_as_ended() {
     cluster.settle();
     let lease = granted(cluster.answer(leader, ticket));
     cluster.paused.remove(&late);
-    // The leader's answer arrives before the entries that this node lacks.
+    // The leader's response arrives before the entries that this node lacks.
     let kept = cluster.keepalive(late, lease, TIMEOUT);
     cluster.settle();
     let told = cluster.answer(late, kept).is_some();
@@ -508,7 +508,7 @@ fn a_read_through_a_follower_while_the_leader_changes_sees_what_the_next_leader_
     let old = cluster.elect();
     let mut others = cluster.replicas.keys().copied().filter(|&node| node != old);
     let (reader, writer) = (others.next().expect("three"), others.next().expect("three"));
-    // The old leader receives the read index request, but nobody receives its answers.
+    // The old leader receives the read index request, but nobody receives its responses.
     cluster.cut.extend([(old, reader), (old, writer), (writer, old)]);
     let read = cluster.read(reader, TIMEOUT);
     cluster.settle();
@@ -521,7 +521,7 @@ fn a_read_through_a_follower_while_the_leader_changes_sees_what_the_next_leader_
     }
     before = cluster.now;
     let late = cluster.read(reader, TIMEOUT);
-    // Any answers of the old leader arrive now.
+    // Any responses of the old leader arrive now.
     cluster.heal();
     while cluster.answer(reader, late).is_none() {
         cluster.advance(Span::from_millis(10));

@@ -56,7 +56,7 @@ struct Host {
 pub(crate) enum Shown {
     /// No messages.
     None,
-    /// Requests, keepalives and their answers.
+    /// Requests, keepalives and their responses.
     #[default]
     Requests,
     /// All messages, including those of the consensus core.
@@ -72,7 +72,7 @@ pub(crate) struct Hosts {
     held: BTreeMap<(NodeId, NodeId), VecDeque<PeerMessage>>,
     /// The last request on each link, for `repeat`.
     last_requests: BTreeMap<(NodeId, NodeId), PeerMessage>,
-    /// The key that each ticket reads when it is answered.
+    /// The key that each ticket reads when its request is served.
     pub(crate) reads: BTreeMap<Ticket, String>,
     /// The name under which each lease is printed.
     pub(crate) leases: BTreeMap<LeaseId, String>,

@@ -1,5 +1,5 @@
-//! Runs the golden scripts of `testscripts/`: whole nodes, their callers, and the answers that each
-//! caller gets.
+//! Runs the golden scripts of `testscripts/`: whole nodes, their callers, and the responses that
+//! each caller gets.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test --lib replica::script_test` rewrites the expected output. Read
 //! the difference line by line before you commit it. `script_hosts.rs` prints the output.
@@ -350,7 +350,7 @@ impl Script {
         Ok(true)
     }
 
-    /// Submits a request to a host. Its answer is printed when it arrives.
+    /// Submits a request to a host. Its response is printed when it arrives.
     fn ask(&mut self, command: &Command) -> Result<(), Box<dyn Error>> {
         match command {
             Command::Compact { host, revision } => {
@@ -455,8 +455,8 @@ fn scripts() {
     assert!(count >= 25, "only {count} scripts were found");
 }
 
-/// No seed of the simulator has found this mistake. Its clocks would have to drift apart just when
-/// an answer is slow.
+/// No seed of the simulator has found this bug. Its clocks would have to drift apart just when
+/// a response is slow.
 #[test]
 fn a_promise_that_is_counted_from_the_answer_is_noticed() {
     use crate::base::mutation::{AVAILABLE, Mutation};

@@ -2,7 +2,7 @@
 //!
 //! `write_key` and `delete_key_if` are the only code that changes a key. Both then call
 //! `key_changed`, which updates everything that depends on the key: the key set of its lease, its
-//! place in a queue and the event. The callers decide which keys change; `compact.rs` removes old
+//! queue entry and the event. The callers decide which keys change; `compact.rs` removes old
 //! versions, and `backup.rs` replaces most keys at once.
 //!
 //! The keys are in a tree of perhaps a million elements, and finding one takes most of the time of
@@ -194,13 +194,13 @@ impl Keys {
         self.map.get_key_value(key).map(unboxed)
     }
 
-    /// Returns the present content of a key, and the revision that set it.
+    /// Returns the current content of a key, and the revision that set it.
     pub(super) fn content(&self, key: &[u8]) -> Option<(Revision, &Content)> {
         let newest = &self.map.get(key)?.newest;
         newest.content.as_ref().map(|content| (newest.revision, content))
     }
 
-    /// Returns the present value of a key if it equals `value`, so that a backup or a snapshot that
+    /// Returns the current value of a key if it equals `value`, so that a backup or a snapshot that
     /// arrives beside these keys needs memory only for the values that differ.
     pub(super) fn equal_value(&self, key: &[u8], value: &[u8]) -> Option<Bytes> {
         let (_, content) = self.content(key)?;
@@ -326,7 +326,7 @@ impl Keys {
         let history = entry.get_mut();
         let mut versions = history.take_oldest(history.count_unreadable(revision));
         let next = history.older().front().unwrap_or(&history.newest).revision;
-        // A tombstone is needed only while a watch can ask for it.
+        // A tombstone is needed only while a watch can request it.
         if history.newest.revision <= revision && history.newest.content.is_none() {
             versions.push(entry.remove().newest);
         }

@@ -2,8 +2,8 @@
 //!
 //! The model stores a full copy of the map for every revision, and no versions, indexes or
 //! attachments. It computes events as the difference of two copies. It finds the keys of a lease
-//! and the places of a queue by reading every key. The state machine updates all this step by step,
-//! and must get the same results. Scenarios written by hand are in `testscripts/`.
+//! and the entries of a queue by reading every key. The state machine updates all this step by
+//! step, and must get the same results. Scenarios written by hand are in `testscripts/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -357,7 +357,7 @@ impl Model {
         Ok(Outcome::Revoked { revoked: named.len() as u64, revision: self.after() })
     }
 
-    /// Returns all places of a queue, found by reading every key.
+    /// Returns all entries of a queue, found by reading every key.
     pub(crate) fn places(&self, name: &QueueName) -> Vec<QueueEntry> {
         let mut places: Vec<QueueEntry> = self
             .map
@@ -373,10 +373,10 @@ impl Model {
         places
     }
 
-    /// Returns how many places must leave, or must enter, before this place holds.
+    /// Returns how many queue entries must leave, or must enter, before this one holds the lock.
     fn ahead_at(kind: QueueKind, slots: u32, places: &[QueueEntry], rank: usize) -> u64 {
         match kind {
-            // All places count, also the later ones.
+            // All queue entries count, even the later ones.
             QueueKind::Barrier => {
                 let (mut all, one) = (places.to_vec(), places[rank].clone());
                 all.remove(rank);
@@ -387,7 +387,7 @@ impl Model {
         }
     }
 
-    /// Returns the same number for the last of these places.
+    /// Returns the same number for the last of these queue entries.
     fn ahead(kind: QueueKind, slots: u32, places: &[QueueEntry]) -> u64 {
         let (last, before) = places.split_last().unwrap();
         let waiting = places.iter().filter(|place| place.value != "ready").count() as u64;
@@ -403,7 +403,7 @@ impl Model {
         }
     }
 
-    /// Returns the places that hold or were released, and the places that wait.
+    /// Returns the queue entries that hold the lock or were released, and those that wait.
     fn split(
         kind: QueueKind,
         slots: u32,
@@ -447,7 +447,7 @@ impl Model {
                 let Some(record) = self.map.get(&key) else { continue };
                 let token = Token(record.create_revision.get());
                 if record.lease == Some(lease) && mode == acquire.mode {
-                    // The state machine finds a place by its token.
+                    // The state machine finds a queue entry by its token.
                     let rank = places.iter().position(|it| it.token == token).unwrap();
                     let ahead = Self::ahead_at(kind, slots.unwrap(), &places, rank);
                     let revision = self.revision();
@@ -468,7 +468,7 @@ impl Model {
             let has_host = self.leases.values().any(|it| it.is_host_of(request));
             let made = if new.bind == Bind::None || has_host { 1 } else { 2 };
             let lease = numbered_lease(self.leases_created + made);
-            // A random put may have written the key of this place before the lease exists.
+            // A random put may have written the key of this queue entry before the lease exists.
             if let Some(planted) = self.map.get(&queue_key(&acquire.queue, lease, acquire.mode)) {
                 return Err(Refusal::PreconditionFailed { mod_revision: planted.mod_revision });
             }

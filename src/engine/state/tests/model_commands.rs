@@ -15,7 +15,7 @@ use crate::engine::state::{
     queue_key,
 };
 
-/// Generates commands that are likely to have an effect in the present state of the model.
+/// Generates commands that are likely to have an effect in the current state of the model.
 pub(crate) struct Generator {
     pub(crate) rng: Rng,
     pub(crate) sequences: BTreeMap<NodeId, (Boot, Sequence)>,
@@ -100,7 +100,7 @@ impl Generator {
 
     fn acquire(&mut self, model: &Model) -> Acquire {
         let queue = self.queue();
-        // The lock `q` has shared places; the other lock is a semaphore.
+        // The lock `q` has shared queue entries; the other lock is a semaphore.
         let sharing = queue.kind == QueueKind::Lock && queue.name == "q";
         let shared = sharing && self.rng.chance(1, 2);
         Acquire {
@@ -121,7 +121,7 @@ impl Generator {
             [b"a", b"a/b", b"a/c", b"a/\xff", b"b", b"ba", b"", b"_x", b"__", b"_~"];
         if self.rng.chance(1, 10) {
             // Leaders refuse these keys, but they must not confuse the machine. One of them may be
-            // the place that the next lease will get.
+            // the queue entry that the next lease will get.
             let next = numbered_lease(model.leases_created + self.rng.between(1, 3));
             let lease = self.lease(model).unwrap_or(next);
             let mode = if self.rng.chance(1, 4) { Mode::Shared } else { Mode::Exclusive };

@@ -1,4 +1,4 @@
-//! Lets requests of HTTP/2 in whatever their `:authority` is, as etcd does.
+//! Accepts HTTP/2 requests regardless of their `:authority`, as etcd does.
 //!
 //! Go's client 3.5.0 sends `#initially=[127.0.0.1:2379]`, for which the crate `h2` resets the
 //! stream before anybody sees the request. Nothing here uses this header, so its value is

@@ -325,8 +325,8 @@ mod tests {
         activity
     }
 
-    /// A client that sends its head very slowly (slowloris) is cut off early. An idle connection
-    /// may wait longer, and a request has its own timeout.
+    /// A client that sends its head very slowly (slowloris) is disconnected early. An idle
+    /// connection may wait longer, and a request has its own timeout.
     #[test]
     fn heads_and_idle_connections_time_out() {
         let second = Span::from_secs(1);
