@@ -166,7 +166,7 @@ fn add_base64(schema: &mut Schema) {
     }
 }
 
-/// In an answer, a field that may be absent is never null, and later versions may add fields.
+/// In a response, a field that may be absent is never null, and later versions may add fields.
 fn adapt_answer(schema: &mut Schema) {
     schema.ensure_object().retain(|key, value| key != "additionalProperties" || *value != false);
     let required = schema.as_value()["required"].as_array().cloned().unwrap_or_default();
@@ -192,7 +192,7 @@ fn limit_integer(schema: &mut Schema) {
 }
 
 /// Replaces the widths of integers, and removes the defaults with which our client reads older
-/// answers. Generators make 32 bits of an integer without a format, and know no unsigned ones.
+/// responses. Generators make 32 bits of an integer without a format, and know no unsigned ones.
 fn remove_rust_details(schema: &mut Schema) {
     if schema.remove("format").is_some_and(|it| it.as_str().is_some_and(|it| it.contains("int"))) {
         schema.insert("format".to_owned(), "int64".into());

@@ -42,7 +42,7 @@ impl Channel {
         Ok(Self { requests, authority: format!("127.0.0.1:{port}"), driver })
     }
 
-    /// Sends one request and returns its answer.
+    /// Sends one request and returns its response.
     pub async fn unary<A: Message + Default>(
         &mut self,
         path: &str,

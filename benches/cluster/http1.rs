@@ -19,7 +19,7 @@ pub struct Http {
     output: Vec<u8>,
 }
 
-/// The head of an answer.
+/// The head of a response.
 pub struct Head {
     pub status: u16,
     /// Length of the body in bytes. `None` if the body is chunked.
@@ -34,7 +34,7 @@ impl Http {
         Ok(Self { socket, input: Vec::with_capacity(4096), used: 0, output: Vec::new() })
     }
 
-    /// Sends a request and reads its whole answer.
+    /// Sends a request and reads its whole response.
     pub async fn call(&mut self, method: &str, target: &str, body: &[u8]) -> Result<(u16, &[u8])> {
         let head = self.begin(method, target, body).await?;
         let length = head.length.context("an answer of unknown length")?;
@@ -46,7 +46,7 @@ impl Http {
         Ok((head.status, &self.input[from..from + length]))
     }
 
-    /// Sends a request and reads the head of its answer.
+    /// Sends a request and reads the head of its response.
     pub async fn begin(&mut self, method: &str, target: &str, body: &[u8]) -> Result<Head> {
         self.output.clear();
         for part in [method, " ", target, " HTTP/1.1\r\nhost: localhost\r\n"] {

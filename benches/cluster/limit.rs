@@ -3,7 +3,7 @@
 //!
 //! A client sends [`MESSAGE_BYTES`] to the leader over a unix socket. The leader sends them to two
 //! followers over loopback connections. All three append them to a preallocated file and sync it.
-//! The leader answers when its own file and the file of one follower are synced.
+//! The leader responds when its own file and the file of one follower are synced.
 //!
 //! This program starts itself again for each of the three processes, which get their socket as
 //! standard input. A process ends when its socket is closed.

@@ -13,10 +13,10 @@ use anyhow::{Context, Result, bail};
 const PORT: u16 = 7000;
 /// Time between two requests of the client.
 const PERIOD: Duration = Duration::from_millis(20);
-/// Shortest time between two answers that counts as an outage.
+/// Shortest time between two responses that counts as an outage.
 const SILENCE: Duration = Duration::from_millis(70);
 
-/// Answers each datagram with the name of this host.
+/// Responds to each datagram with the name of this host.
 pub fn answer(name: &str) -> Result<()> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT))?;
     loop {
@@ -26,7 +26,8 @@ pub fn answer(name: &str) -> Result<()> {
     }
 }
 
-/// Succeeds when the service on this host answers. The system that runs the check sets its timeout.
+/// Succeeds when the service on this host responds. The system that runs the check sets its
+/// timeout.
 pub fn check() -> Result<()> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.connect((Ipv4Addr::LOCALHOST, PORT))?;
@@ -35,7 +36,7 @@ pub fn check() -> Result<()> {
     Ok(())
 }
 
-/// Prints who has `address` and who answers there, whenever that changes.
+/// Prints who has `address` and who responds there, whenever that changes.
 pub fn observe(address: Ipv4Addr, hosts: Vec<Ipv4Addr>) -> Result<()> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     let receiver = socket.try_clone()?;
@@ -44,7 +45,7 @@ pub fn observe(address: Ipv4Addr, hosts: Vec<Ipv4Addr>) -> Result<()> {
     thread::spawn(move || answers_failed.send(print_answers(&receiver)));
     thread::spawn(move || addresses_failed.send(print_addresses(address, &hosts)));
     loop {
-        // A request that cannot be sent shows as a missing answer.
+        // A request that cannot be sent shows as a missing response.
         let _ = socket.send_to(&[0], (address, PORT));
         if let Ok(result) = failure.recv_timeout(PERIOD) {
             return result;

@@ -7,7 +7,7 @@
 //! - `kind NAME`: which fault this round has
 //! - `has HOST`, `lacks HOST`: the address was added or removed
 //! - `halts HOST`, `runs HOST`: between these the host is off or stopped, so its address is ignored
-//! - `silent`, `answers HOST`: the client's last answer before an outage, and the first after it
+//! - `silent`, `answers HOST`: the client's last response before an outage, and the first after it
 //! - `load NUMBER`: the load average of the machine
 //! - `busy PERCENT`: how much of the machine's processor time was in use during this round
 
@@ -27,7 +27,7 @@ pub struct Span {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Round {
     pub fault: String,
-    /// The client got no answers.
+    /// The client got no responses.
     pub outage: Span,
     /// Two running hosts had the address.
     pub overlap: Span,

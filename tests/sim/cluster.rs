@@ -32,7 +32,7 @@ use crate::workload::Workload;
 pub enum SimEvent {
     /// A daemon looks for the leases that its earlier boots bound to processes.
     Adopt { node: usize, boot: u64 },
-    /// The answer to a hello arrives at the node that dialled.
+    /// The response to a hello arrives at the node that dialled.
     AnswerArrives { from: usize, to: usize, link: u64, answer: HelloAnswer },
     /// A client takes its next step.
     Client(usize),
@@ -52,7 +52,7 @@ pub enum SimEvent {
     Join(usize),
     /// A message arrives.
     Message(Box<Delivery>),
-    /// The operator gives an order.
+    /// The operator sends a request.
     Operator,
     /// A replica is polled.
     Poll { node: usize, boot: u64 },
@@ -118,7 +118,7 @@ pub struct Cluster {
     inflight: BTreeMap<usize, LogBatch>,
     /// Links that are being dialled. A dialer sends one hello at a time.
     pub(crate) dialling: BTreeSet<(usize, usize)>,
-    /// The connections on which a dialer waits for the answer to its hello.
+    /// The connections on which a dialer waits for the response to its hello.
     pub(crate) hellos: BTreeMap<(usize, usize), u64>,
     event_queue: EventQueue<SimEvent>,
     pub(crate) disk_latency_max: u64,
@@ -355,7 +355,7 @@ impl Cluster {
             return;
         }
         if !self.network.has_seen(to, from, delivery.link) {
-            // On each connection, the answer to the hello arrives before all messages.
+            // On each connection, the response to the hello arrives before all messages.
             if self.hellos.get(&(to, from)) == Some(&delivery.link) {
                 self.plan(100, SimEvent::Message(delivery));
             }

@@ -292,7 +292,7 @@ impl Image {
             && let Some(last) = self.pages.last_mut()
             && !length.is_multiple_of(PAGE_BYTES)
         {
-            // The bytes that are cut off must be zero if the file grows again.
+            // The truncated bytes must be zero if the file grows again.
             Arc::make_mut(last)[length % PAGE_BYTES..].fill(0);
         }
         self.length = length;

@@ -2,7 +2,7 @@
 //! digests, and stop. The operator then replaces it.
 //!
 //! A member becomes wrong through a deliberate error of `apply`, switched on for this member only.
-//! Until the member stops, the checks ignore its answers and events. `replica/divergence.rs`
+//! Until the member stops, the checks ignore its responses and events. `replica/divergence.rs`
 //! decides how members compare their states.
 
 use quorumd::base::Index;
@@ -48,8 +48,8 @@ impl StateHealth {
 
 impl Cluster {
     /// Makes a member apply entries wrongly, if the other voters are a quorum without it. The
-    /// operator then gives no orders until the member is replaced, because an order could make the
-    /// cluster depend on a member that stops for good.
+    /// operator then sends no requests until the member is replaced, because a request could make
+    /// the cluster depend on a member that stops for good.
     pub(crate) fn diverge(&mut self, node: usize) {
         let id = self.nodes[node].id;
         let is_mutated = Mutation::ALL.iter().any(|other| mutation::active(*other));
@@ -153,7 +153,7 @@ impl Cluster {
         }
     }
 
-    /// Handles an answer from a node whose state may be wrong. The client ignores the answer and
+    /// Handles a response from a node whose state may be wrong. The client ignores the response and
     /// closes its connection, so that a lease granted to it ends.
     pub(crate) fn ignore_answer(&mut self, node: usize, outcome: &Outcome) {
         if let Outcome::Acquired { lease, .. } | Outcome::Granted { lease, .. } = outcome

@@ -12,7 +12,7 @@ use quorumd::engine::storage::{LogBatch, RecoveredLog};
 pub struct ExpectedLog {
     /// The newest hard state.
     pub hard_state: HardState,
-    /// Index and term of the last entry that was cut off.
+    /// Index and term of the last entry that was compacted away.
     pub cut: (Index, Term),
     /// The entries after `cut`.
     pub entries: BTreeMap<Index, Entry>,
@@ -49,7 +49,7 @@ impl ExpectedLog {
         }
     }
 
-    /// Returns the term of an entry, or of the last one that was cut off.
+    /// Returns the term of an entry, or of the last one that was compacted away.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.cut.0 {
             return Some(self.cut.1);

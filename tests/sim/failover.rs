@@ -1,6 +1,6 @@
-//! Checks the calculation of `docs/failover.md` with the default settings: a host is cut off, its
-//! lease ends in time, and no other host loses its lease, although one of them is busy or its disk
-//! hangs.
+//! Checks the calculation of `docs/failover.md` with the default settings: a host is partitioned,
+//! its lease ends in time, and no other host loses its lease, although one of them is busy or its
+//! disk hangs.
 
 use quorumd::base::{LeaseId, Span};
 use quorumd::engine::state::{Bind, NewLease, Operation};
@@ -25,7 +25,8 @@ impl Cluster {
     /// Cuts off one host of a quiet cluster, and checks the leases of all.
     pub(crate) fn fail_over(&mut self) {
         let leases = self.lease_on_each_host();
-        // A host has no promise before its grant is answered, which can take until a heartbeat.
+        // A host has no lease deadline before the response to its grant arrives, which can take
+        // until a heartbeat.
         while !self.workload.pending.is_empty() {
             self.run_until(self.now + STEP);
         }

@@ -49,9 +49,9 @@ pub enum Kind {
     DiskSlow,
     /// A process begins to apply entries wrongly.
     Diverge,
-    /// One node is cut off, often the leader.
+    /// One node is partitioned, often the leader.
     Isolate,
-    /// The leader is cut off from all nodes but one, or from all.
+    /// The leader is partitioned from all nodes but one, or from all.
     IsolateLeader,
     /// All processes are shut down cleanly, and start again ten hours later.
     Night,

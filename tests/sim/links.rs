@@ -1,4 +1,4 @@
-//! Simulates how nodes connect to each other: dials, hellos, their answers, and lost links.
+//! Simulates how nodes connect to each other: dials, hellos, their responses, and lost links.
 //!
 //! Two nodes have one connection, as in `peer/`. Each connection has a number. A node may notice
 //! the start and the end of a connection later than its peer. `network.rs` decides which messages
@@ -144,7 +144,7 @@ impl Cluster {
                 self.hellos.remove(&(from, to));
                 self.dialling.remove(&(from, to));
                 self.link_made(from, to, link);
-                // The peer may have closed this connection while its answer was on the way.
+                // The peer may have closed this connection while its response was on the way.
                 if !self.network.is_up(to, from) {
                     self.plan_loss(from, to, false);
                 }
@@ -166,7 +166,7 @@ impl Cluster {
         self.handle(node, Event::PeerUp { peer });
     }
 
-    /// Ends the present connection of a node with a peer, if there is one. The peer notices later.
+    /// Ends the current connection of a node with a peer, if there is one. The peer notices later.
     pub fn disconnect(&mut self, node: usize, peer: usize, redial_failed: bool) {
         if let Some(link) = self.network.link(node, peer) {
             self.link_lost(node, peer, link, redial_failed);
@@ -188,7 +188,7 @@ impl Cluster {
         self.plan_loss(peer, node, false);
     }
 
-    /// Plans when a node notices that its present connection with a peer has ended.
+    /// Plans when a node notices that its current connection with a peer has ended.
     pub(crate) fn plan_loss(&mut self, node: usize, peer: usize, redial_failed: bool) {
         let Some(link) = self.network.link(node, peer) else { return };
         let cut = self.network.is_cut(peer, node) || self.network.is_cut(node, peer);

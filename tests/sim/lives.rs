@@ -1,4 +1,4 @@
-//! Begins and ends the lives of a cluster: its founding, its recovery from one member, and its
+//! Begins and ends the lives of a cluster: its bootstrap, its recovery from one member, and its
 //! replacement by a new cluster into which a backup is restored.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use crate::workload::read;
 const ROUNDS_MAX: usize = 100;
 
 impl Cluster {
-    /// Lets the listed hosts ask each other until all know their cluster. Half of the questions are
+    /// Lets the listed hosts query each other until all know their cluster. Half of the queries are
     /// lost, and the first voter may fall silent when one other voter has learned it.
     pub(crate) fn found(&mut self) {
         let (voters, listed) = self.listed;

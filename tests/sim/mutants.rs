@@ -1,4 +1,4 @@
-//! Checks that the invariants find mistakes: each deliberate error of `base::mutation` must make
+//! Checks that the invariants find bugs: each deliberate error of `base::mutation` must make
 //! one of the first seeds fail.
 
 use std::time::Instant;

@@ -58,7 +58,7 @@ impl Behaviour {
 pub struct Network {
     /// How often messages are lost, repeated or late.
     pub behaviour: Behaviour,
-    /// The present connection of each node (first) with each peer (second).
+    /// The current connection of each node (first) with each peer (second).
     links: BTreeMap<(usize, usize), u64>,
     /// The newest connection that each node has ever had with each peer.
     newest: BTreeMap<(usize, usize), u64>,
@@ -141,7 +141,7 @@ impl Network {
         self.numbers
     }
 
-    /// Returns the present connection of a node with a peer, as the node sees it.
+    /// Returns the current connection of a node with a peer, as the node sees it.
     pub fn link(&self, node: usize, peer: usize) -> Option<u64> {
         self.links.get(&(node, peer)).copied()
     }

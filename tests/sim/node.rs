@@ -64,7 +64,7 @@ pub struct Node {
     pub genesis: Option<Genesis>,
     /// The process, unless it has stopped or crashed.
     pub process: Option<Process>,
-    /// The configuration that the previous process used last. Its answers may still be on their
+    /// The configuration that the previous process used last. Its responses may still be on their
     /// way.
     pub previous_membership: Option<Membership>,
 }
@@ -103,7 +103,7 @@ pub struct Process {
     pub stuck: u32,
     /// True once the process was asked to stop.
     pub draining: bool,
-    /// Requests without an answer. Each must be answered exactly once.
+    /// Requests without a response. Each must get exactly one response.
     pub waiting: BTreeSet<Ticket>,
 }
 

@@ -1,8 +1,9 @@
 //! Simulates an operator who changes the members, transfers leadership, and replaces hosts whose
 //! disks were wiped, while clients continue.
 //!
-//! This file also simulates how a blank host joins: it asks running nodes until one of them knows
-//! it as a member. At most one voter's disk is lost at a time, because no protocol survives more.
+//! This file also simulates how a blank host joins: it queries running nodes until one of them
+//! knows it as a member. At most one voter's disk is lost at a time, because no protocol survives
+//! more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,10 +21,10 @@ use crate::expected_log::ExpectedLog;
 use crate::node::CLUSTER;
 use crate::run::Lean;
 
-/// Largest number of voters that the operator orders.
+/// Largest number of voters that the operator requests.
 const VOTERS_MAX: usize = 7;
 
-/// Microseconds after which an order can have no further effect: callers wait for three seconds at
+/// Microseconds after which a request can have no further effect: callers wait for three seconds at
 /// most, and a message is late by less than one.
 const ORDER_TIMEOUT: u64 = 3_700_000;
 
@@ -34,22 +35,22 @@ pub struct Operator {
     pub active: bool,
     /// The source of the operator's random decisions.
     pub rng: Rng,
-    /// Longest time between two orders, in microseconds.
+    /// Longest time between two requests, in microseconds.
     pub pause_between: u64,
-    /// Orders without a reply, each with the node that received it.
+    /// Requests without a reply, each with the node that received it.
     pub waiting: BTreeMap<Ticket, usize>,
     /// The incarnation that the next wiped host gets.
     pub next_id: u64,
     /// The logs that were on the disks of wiped hosts.
     pub wiped_logs: BTreeMap<NodeId, ExpectedLog>,
-    /// True time of the last order.
+    /// True time of the last request.
     pub last_order: u64,
-    /// True if a host is to be wiped. This waits until no order can be in progress, because an
-    /// order that relies on the host could otherwise take effect after the wipe.
+    /// True if a host is to be wiped. This waits until no request can be in progress, because a
+    /// request that relies on the host could otherwise take effect after the wipe.
     pub wipe_pending: bool,
-    /// Number of orders that were accepted.
+    /// Number of requests that were accepted.
     pub accepted: u64,
-    /// Number of orders that were refused or whose outcome is unknown.
+    /// Number of requests that were refused or whose outcome is unknown.
     pub refused: u64,
     /// Number of hosts that were wiped.
     pub wiped: u64,
@@ -58,7 +59,7 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Draws whether a run has an operator, and how often it gives orders.
+    /// Draws whether a run has an operator, and how often it sends requests.
     pub fn draw(lean: Lean, rng: &mut Rng, hosts: u64) -> Self {
         let drawn = rng.chance(1, 2);
         Self {
@@ -90,7 +91,7 @@ impl Operator {
 }
 
 impl Cluster {
-    /// Gives the operator's next order.
+    /// Sends the operator's next request.
     pub fn operator_step(&mut self) {
         if !self.operator.active {
             return;
@@ -215,7 +216,7 @@ impl Cluster {
         self.handle(node, Event::Members { ticket, order, deadline });
     }
 
-    /// Counts the reply to an order.
+    /// Counts the reply to a request.
     pub fn order_replied(&mut self, ticket: Ticket, reply: Option<&MembersReply>) {
         crate::ensure!(
             self.operator.waiting.remove(&ticket).is_some(),
@@ -263,7 +264,7 @@ impl Cluster {
         !may_begin && whole && all_run
     }
 
-    /// Replaces a host that has diverged: empties its disks, and orders a new member of the same
+    /// Replaces a host that has diverged: empties its disks, and requests a new member of the same
     /// name until the leader has accepted that.
     pub fn replace(&mut self, host: usize) {
         if self.nodes[host].state.has_stopped {
@@ -304,8 +305,8 @@ impl Cluster {
         self.plan(50_000, SimEvent::Join(host));
     }
 
-    /// Sends the hello of a blank host to a running node. The host starts if the answer names its
-    /// cluster, and asks another node later if not.
+    /// Sends the hello of a blank host to a running node. The host starts if the response names its
+    /// cluster, and tries another node later if not.
     pub fn join(&mut self, host: usize) {
         if !self.nodes[host].blank() {
             return;

@@ -1,4 +1,4 @@
-//! Checks each node after each step, and each message, write and answer.
+//! Checks each node after each step, and each message, write and response.
 //!
 //! The oracle knows what no node knows: true time, the content of all disks, and all entries that
 //! were ever committed. `invariants/` contains the checks.
@@ -58,7 +58,7 @@ pub struct Oracle {
     pub committed: CommittedKept,
     /// The state that the committed entries produce.
     pub truth: StateAgrees,
-    /// The requests of clients and their answers.
+    /// The requests of clients and their responses.
     pub histories: Histories,
     /// The promises to lock holders.
     pub holders: HolderExclusive,

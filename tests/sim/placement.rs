@@ -15,7 +15,7 @@ fn move_key() -> String {
 }
 
 impl Cluster {
-    /// Drains a host, moves the work, or ends one of the two. The order may be lost.
+    /// Drains a host, moves the work, or ends one of the two. The request may be lost.
     pub(crate) fn order_placement(&mut self) {
         let [node, target] = [(); 2].map(|()| self.rng.below(self.nodes.len() as u64) as usize);
         let (key, value) = match self.rng.chance(1, 2) {
@@ -46,7 +46,7 @@ impl Cluster {
             .obstacle(&format!("<{host}>"))
     }
 
-    /// Checks that no work starts against an order that is older than the host's queue entry.
+    /// Checks that no work starts against a request that is older than the host's queue entry.
     pub(crate) fn check_placement(&self, host: usize, token: Token) {
         let names_host = |key: &str| {
             let record = self.oracle.truth.machine().get(key.as_bytes(), None).ok()??;

@@ -15,12 +15,12 @@ const KEYS_IN_PART: u64 = 3;
 /// The progress of a client that restores backups.
 #[derive(Debug, Default)]
 pub struct Restorer {
-    /// The id of the present restore.
+    /// The id of the current restore.
     id: u64,
     parts: u64,
     /// The number of parts that were submitted. `None` before the restore has begun.
     sent: Option<u64>,
-    /// The epoch that the present restore begins. `None` in format 1.
+    /// The epoch that the current restore begins. `None` in format 1.
     epoch: Option<Epoch>,
     /// The numbers in the backup of an earlier cluster, which is restored only once or twice.
     backup: Option<(Epoch, Revision)>,

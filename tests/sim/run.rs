@@ -24,7 +24,7 @@ pub enum Lean {
     Elections,
     /// A cluster with the default settings loses one host or is flooded, and the times are checked.
     Failover,
-    /// Leaders are cut off together with the holders of short leases.
+    /// Leaders are partitioned together with the holders of short leases.
     Leases,
     /// The cluster is lost, and continues from one member or from a backup, up to three times. All
     /// hosts are off for whole nights.

@@ -440,7 +440,7 @@ impl Cluster {
         }
     }
 
-    /// Asks for a lease, then for the lock, and from then on renews the lease.
+    /// Requests a lease, then the lock, and from then on renews the lease.
     fn send_next_request(&mut self, host: usize, role: Role) {
         let round = &self.supervisors.rounds[&host];
         if self.now < round.unheard_until {

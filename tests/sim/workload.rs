@@ -1,4 +1,4 @@
-//! Simulates clients: what they request, through which node, and how they react to the answers.
+//! Simulates clients: what they request, through which node, and how they react to the responses.
 //!
 //! A client has one request at a time. If the outcome of a request is unknown, it retries through
 //! any node, provided that the request has an idempotency key. `lockers.rs` simulates clients that
@@ -31,7 +31,7 @@ pub struct Workload {
     pub clients: Vec<Client>,
     /// The watchers, each with the node to which it is connected.
     pub watchers: Vec<(Watcher, Option<usize>)>,
-    /// Requests without an answer.
+    /// Requests without a response.
     pub pending: BTreeMap<Ticket, Pending>,
     /// True once clients begin nothing new.
     pub is_stopped: bool,
@@ -49,7 +49,7 @@ pub struct Workload {
     pub(crate) begun: u64,
     /// Number of local reads that were served.
     pub local_reads: u64,
-    /// Number of transactions that were answered.
+    /// Number of transactions that got a response.
     pub txns: u64,
     /// Number of process leases that a later boot of their daemon has adopted.
     pub adopted: u64,
@@ -58,7 +58,7 @@ pub struct Workload {
 /// A client of the cluster.
 #[derive(Debug, Default)]
 pub struct Client {
-    /// True while the client waits for an answer.
+    /// True while the client waits for a response.
     pub waits: bool,
     /// Set if the client acquires locks instead of reading and writing keys.
     pub locker: Option<Locker>,
@@ -79,7 +79,7 @@ pub struct Retry {
     left: u32,
 }
 
-/// A request without an answer.
+/// A request without a response.
 #[derive(Debug)]
 pub struct Pending {
     /// The client that sent the request.
@@ -93,7 +93,7 @@ pub struct Pending {
     pub asked: u64,
 }
 
-/// Tells what a client does with the answer to a request.
+/// Tells what a client does with the response to a request.
 #[derive(Clone, Debug)]
 pub enum Purpose {
     /// Acquire a lock.
@@ -374,7 +374,7 @@ impl Cluster {
         if count == 0 { None } else { Some(running[self.rng.below(count) as usize]) }
     }
 
-    /// Handles an answer that a node gives to a client.
+    /// Handles a response that a node gives to a client.
     pub fn answered(&mut self, node: usize, ticket: Ticket, result: Result<Outcome, RequestError>) {
         let process = self.nodes[node].process.as_mut().expect("it is running");
         crate::ensure!(

@@ -79,7 +79,7 @@ impl Caller {
         command
     }
 
-    /// Sends a request, and returns the status and the body of the answer.
+    /// Sends a request, and returns the status and the body of the response.
     #[track_caller]
     pub fn ask(&self, socket: &Path, line: &str, body: &str) -> (u16, Value) {
         answer(self.command("curl"), socket, line, body)

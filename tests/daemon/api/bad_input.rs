@@ -258,7 +258,7 @@ const BODY_CASES: &[Case] = &[
     ("POST /v1/compact", &[], "{\"revision\":\"1\"}", 400, "invalid_request"),
 ];
 
-/// Compares an answer with the problem document that `docs/api.md` describes. Returns all
+/// Compares a response with the problem document that `docs/api.md` describes. Returns all
 /// differences.
 fn differences(line: &str, answer: &Answer, status: u16, code: &str) -> Vec<String> {
     let mut differences = Vec::new();
@@ -339,7 +339,7 @@ fn invalid_requests_get_documented_errors_and_change_nothing() {
     cluster.until_states_agree();
 }
 
-/// Sends requests that exceed a limit, and returns how their answers differ from the documented
+/// Sends requests that exceed a limit, and returns how their responses differ from the documented
 /// errors. A request that is exactly at the limits must succeed.
 fn too_large(socket: &Path) -> Vec<String> {
     let mut all_differences = Vec::new();
@@ -376,7 +376,7 @@ fn too_large(socket: &Path) -> Vec<String> {
 }
 
 /// Requests that are not valid HTTP, or that two parsers could read differently, are never served.
-/// The daemon answers with an error or closes the connection.
+/// The daemon responds with an error or closes the connection.
 #[test]
 fn malformed_http_is_never_served() {
     let cluster = Cluster::start();
@@ -430,7 +430,7 @@ fn malformed_http_is_never_served() {
         assert_eq!(answers.matches("HTTP/1.1 ").count(), 1, "{answers}");
     }
     get(socket, "/v1/kv/smuggled").expect(404);
-    // The daemon answers the requests on one connection in order, until it reads one that is
+    // The daemon responds to the requests on one connection in order, until it reads one that is
     // malformed.
     let mut lines = b"GET /healthz HTTP/1.1\r\nHost: q\r\n\r\n".repeat(3);
     lines.extend_from_slice(b"nonsense\r\n\r\nGET /healthz HTTP/1.1\r\nHost: q\r\n\r\n");
@@ -508,7 +508,7 @@ fn errors_contain_what_a_retry_needs() {
     assert_eq!((&gone["code"], &gone["compact_revision"]), (&"compacted".into(), &newest));
 }
 
-/// `check` and `run` show all mistakes in a configuration at once, with line and column.
+/// `check` and `run` show all errors in a configuration at once, with line and column.
 #[test]
 fn configuration_mistakes_are_reported_with_line_and_column() {
     let directory = test_directory();

@@ -1,16 +1,16 @@
 //! Compares the API of etcd with etcd itself, and tries etcd's own client while nodes are killed.
 //!
-//! `etcd_calls.txt` has calls of the JSON gateway, each with the answer of etcd 3.5:
+//! `etcd_calls.txt` has calls of the JSON gateway, each with the response of etcd 3.5:
 //!
 //! ```text
 //! kv/range {"key":"a"}
 //! 200 {"count":"1",...}
-//! 3.4 200 {...}            only if etcd 3.4 answers differently
-//! quorumd 200 {...}        only if quorumd answers differently: docs/etcd.md says why
+//! 3.4 200 {...}            only if etcd 3.4 responds differently
+//! quorumd 200 {...}        only if quorumd responds differently: docs/etcd.md says why
 //! ```
 //!
-//! If `etcd` is installed, the test also checks that etcd still answers so.
-//! `UPDATE_GOLDENFILES=1 cargo test --test daemon etcd::` writes all answers again.
+//! If `etcd` is installed, the test also checks that etcd still gives these responses.
+//! `UPDATE_GOLDENFILES=1 cargo test --test daemon etcd::` writes all responses again.
 
 mod gateway;
 mod grpc;
@@ -51,7 +51,7 @@ impl Server {
         Self { url, lease: String::new() }
     }
 
-    /// Sends a call, and returns the status and the answer as the file shows them.
+    /// Sends a call, and returns the status and the response as the file shows them.
     fn call(&mut self, path: &str, body: &str) -> String {
         let body = body.replace("$lease", &self.lease);
         let body = convert(serde_json::from_str(&body).unwrap(), &|text| STANDARD.encode(text));

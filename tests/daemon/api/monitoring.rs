@@ -25,7 +25,7 @@ fn cluster_with_metrics() -> (Cluster, Vec<Port>) {
     (cluster, ports)
 }
 
-/// Runs curl, and returns the body of the answer and its status.
+/// Runs curl, and returns the body of the response and its status.
 fn curl(arguments: &[&str]) -> (String, String) {
     let mut command = Command::new("curl");
     command.args(["-sS", "--max-time", "20", "-w", "\n%{http_code}"]).args(arguments);
@@ -103,7 +103,7 @@ impl Prometheus {
         Self { port, _process: process, _directory: directory }
     }
 
-    /// Returns the field `data` of an answer of Prometheus. `None` if it does not answer yet.
+    /// Returns the field `data` of a response of Prometheus. `None` if it does not respond yet.
     fn ask(&self, path: &str, parameters: &[&str]) -> Option<Value> {
         let url = format!("http://{}/api/v1/{path}", self.port.address);
         let mut arguments = vec!["--get", &url];

@@ -63,7 +63,7 @@ fn each_caller_may_do_what_the_table_says() {
     let id = u64::from_str_radix(lease, 16).unwrap().to_string();
     let mut wrong = Vec::new();
     for [allowed, method, target, body] in rows() {
-        // Root comes last, because it may end what the others ask for.
+        // Root comes last, because it may end what the others request.
         for (letter, uid) in CALLERS.into_iter().rev() {
             let fill = |text: &str| {
                 text.replace("$UID", &uid.to_string()).replace("$LEASE", lease).replace("$ID", &id)

@@ -1,4 +1,4 @@
-//! Runs the golden scripts of `scripts/`: requests to a cluster of three, and their answers.
+//! Runs the golden scripts of `scripts/`: requests to a cluster of three, and their responses.
 //!
 //! ```text
 //! PUT v1/kv/a blue node=2 If-Match='"$r1"'    a request: method, target, body, headers
@@ -117,7 +117,7 @@ impl<'a> Runner<'a> {
             }
             (Value::String(id), _) if key == "lease" => self.name_of(id).into(),
             (Value::String(text), _) if key == "detail" => self.without_revisions(text).into(),
-            // The key of a place ends with the id of its lease.
+            // The key of a queue entry ends with the id of its lease.
             (Value::String(text), _) if key == "key" && text.starts_with('_') => {
                 let (queue, id) = text.rsplit_once('/').unwrap();
                 format!("{queue}/{}", self.name_of(id)).into()

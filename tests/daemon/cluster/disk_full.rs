@@ -96,7 +96,7 @@ fn writes_are_refused_below_the_reserve() {
     };
     let cluster = Cluster::with(&options);
     cluster.nodes[0].put("kept", "x").expect(201);
-    // With the 4 MiB that each log has taken ahead, 12 MiB are left.
+    // With the 4 MiB that each log has preallocated, 12 MiB are left.
     disk.fill(8 << 20);
     for node in &cluster.nodes {
         let refused = wait_until("a write is refused", || {
@@ -169,7 +169,7 @@ fn completely_full_disk_recovers_without_a_restart() {
     }
 }
 
-/// Starts a cluster whose first node follows, and has only the space that its log has taken ahead.
+/// Starts a cluster whose first node follows, and has only the space that its log has preallocated.
 fn with_a_full_follower() -> (Cluster, SmallDisk) {
     let more = "disk: {reserve_bytes: 16MiB}\n".to_owned();
     let mut cluster = Cluster::prepare(&Options { more, ..Options::default() });
@@ -194,7 +194,7 @@ fn use_up_the_spare_space(full: &Node, other: &Node) {
     wait_until("the node is not ready", || (full.get("/readyz").status == 503).then_some(()));
 }
 
-/// A follower goes on with the space that its log has taken ahead. When that is used up, it says so
+/// A follower keeps working with its preallocated log space. When that is used up, it says so
 /// instead of letting requests time out.
 #[test]
 fn follower_with_a_full_disk_serves_or_refuses_at_once() {

@@ -1,4 +1,4 @@
-//! Tests a node that is cut off from the others: it notices this, and answers as documented.
+//! Tests a node that is partitioned from the others: it notices this, and responds as documented.
 
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ fn has_note(status: &Value, code: &str) -> bool {
     status["health"].as_array().unwrap().iter().any(|note| note["code"] == code)
 }
 
-/// Isolates a node. It must refuse requests that need the other nodes, and answer local reads. It
+/// Isolates a node. It must refuse requests that need the other nodes, and serve local reads. It
 /// must report in its status and to watchers that there is no leader. After the network is healed,
 /// the node must catch up, and its watcher must have missed nothing.
 fn check_isolated_node(cluster: &Cluster, minority: usize) {
@@ -90,7 +90,7 @@ fn watch_until_key(watch: &Stream, first: Vec<Value>, last: &str) -> (bool, Vec<
         newest = revision;
         for event in message["events"].as_array().unwrap() {
             let key = event["key"].as_str().unwrap().to_owned();
-            // A write through the minority may have been applied if the answer was 504.
+            // A write through the minority may have been applied if the response was 504.
             if !key.contains("minority") {
                 keys.push(key.clone());
             }

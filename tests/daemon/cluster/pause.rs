@@ -22,7 +22,7 @@ fn keep_alive(cluster: &Cluster, node: usize, lease: &str) -> Answer {
     post(cluster.socket(node), &format!("/v1/leases/{lease}/keepalive"), "")
 }
 
-/// Another node is elected while the leader is stopped. The old leader answers waiting requests
+/// Another node is elected while the leader is stopped. The old leader responds to waiting requests
 /// after it continues. It must not return an old value, renew an expired lease, or expire a lease
 /// that was kept alive.
 #[test]

@@ -1,5 +1,5 @@
 //! Tests `quorumd recover`. After the quorum is lost for good, one node continues alone as a new
-//! cluster. An operator has to ask for this while the daemon is stopped.
+//! cluster. An operator has to request this while the daemon is stopped.
 
 use std::fs;
 use std::path::Path;

@@ -151,7 +151,7 @@ fn lock_runs_a_command_and_returns_its_status() {
     assert!(mark.exists());
 }
 
-/// The node of the holder is cut off from the other nodes.
+/// The node of the holder is partitioned from the other nodes.
 #[test]
 fn command_on_an_isolated_node_stops_before_the_next_holder() {
     check_command_stops_before_the_next_holder(|cluster, away| {

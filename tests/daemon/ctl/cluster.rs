@@ -16,7 +16,7 @@ fn ctl(socket: &Path, arguments: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), text + &String::from_utf8_lossy(&output.stderr))
 }
 
-/// A living member answers with its own status, and a killed one is listed with the reason.
+/// A running member responds with its own status, and a killed one is listed with the reason.
 #[test]
 fn cluster_status_lists_living_and_killed_members() {
     let mut cluster = Cluster::start();
@@ -79,7 +79,7 @@ fn doctor_finds_nothing_in_a_healthy_dev_cluster() {
     }
 }
 
-/// The doctor also works while the daemon is down. Then it finds the mistakes that prevent a start.
+/// The doctor also works while the daemon is down. Then it finds the errors that prevent a start.
 #[test]
 fn doctor_names_a_killed_member_and_a_wrong_configuration() {
     let mut cluster = Cluster::start();

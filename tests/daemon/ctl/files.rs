@@ -245,7 +245,7 @@ fn a_failed_reload_is_repeated_without_another_write() {
     assert_eq!(lines(&node.home.join("done")), 1);
 }
 
-/// A node without a quorum, and a node that has just started, could answer with an old or empty
+/// A node without a quorum, and a node that has just started, could respond with an old or empty
 /// state. No file may be rendered from that.
 #[test]
 fn the_last_good_file_stays_without_a_quorum() {

@@ -37,7 +37,7 @@ impl Ui {
         format!("http://{}/#{}", self.host, self.code)
     }
 
-    /// Sends a request with these headers, and returns the answer.
+    /// Sends a request with these headers, and returns the response.
     fn ask(&self, line: &str, headers: &[(&str, &str)]) -> Answer {
         let mut stream = TcpStream::connect(&self.host).unwrap();
         let headers: String =
@@ -121,7 +121,7 @@ fn only_the_browser_that_opened_the_link_can_read() {
 }
 
 /// `q` ends `quorumctl top`, which then restores the terminal. Without a terminal, it prints the
-/// present state once.
+/// current state once.
 #[test]
 fn top_restores_the_terminal() {
     let cluster = one_node();
@@ -161,7 +161,7 @@ impl Browser {
     /// namespaces. The test is then left to root.
     fn start() -> Option<Self> {
         let profile = test_directory();
-        // Chromium reads requests from descriptor 3, and writes answers to descriptor 4.
+        // Chromium reads requests from descriptor 3, and writes responses to descriptor 4.
         let script = "exec chromium \"$@\" 3<&0 4>&1 </dev/null >/dev/null 2>&1";
         let mut command = Command::new("sh");
         command.args(["-c", script, "sh", "--headless", "--remote-debugging-pipe"]);

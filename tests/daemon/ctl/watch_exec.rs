@@ -1,4 +1,4 @@
-//! Tests `quorumctl watch --exec`: its command gets every change once and in order, also if the
+//! Tests `quorumctl watch --exec`: its command gets every change once and in order, even if the
 //! watch or the daemon restarts, or the history is compacted.
 
 use std::fs;

@@ -12,7 +12,7 @@ use crate::support::http::{Stream, get, post};
 
 const LOCK: &str = "POST /v1/locks/l";
 
-/// The node of the holder is cut off: first a follower, then the leader. This process reads the
+/// The node of the holder is partitioned: first a follower, then the leader. This process reads the
 /// streams of both callers, so one clock shows which message arrived first.
 #[test]
 fn isolated_holder_gets_lost_before_the_next_gets_held() {

@@ -39,7 +39,7 @@ fn waiter(cluster: &Cluster, node: usize) -> Stream {
 }
 
 /// Returns the command line of a Python program. The program requests the lock from the daemon at
-/// `socket` by `ask(body)`, which returns the status and the text of the answer.
+/// `socket` by `ask(body)`, which returns the status and the text of the response.
 fn python(program: &str, socket: &Path) -> Vec<String> {
     let prelude = "import os, socket, sys\n\
         def connect():\n\
@@ -147,7 +147,7 @@ fn process_keeps_its_lock_while_stopped_and_after_exec() {
     next.until("state", "held");
 }
 
-/// A request for a lock that is bound to a process gets one answer: when the process holds the
+/// A request for a lock that is bound to a process gets one response: when the process holds the
 /// lock, or when the wait has timed out.
 #[test]
 fn wait_for_a_lock_ends_when_it_is_held_times_out_or_its_process_ends() {
@@ -195,8 +195,8 @@ fn wait_for_a_lock_ends_when_it_is_held_times_out_or_its_process_ends() {
 }
 
 /// Stops or kills the daemon, and starts it again. Processes that still run keep their leases. If a
-/// process has ended meanwhile, its lease is revoked long before it would expire. A waiting place
-/// ends with its connection, because its caller could not receive the answer.
+/// process has ended meanwhile, its lease is revoked long before it would expire. A waiter
+/// ends with its connection, because its caller could not receive the response.
 #[test]
 fn restarted_daemon_keeps_leases_of_running_processes_only() {
     let mut cluster = Cluster::start();

@@ -1,4 +1,4 @@
-//! Tests that running daemons accept new certificates, authorities and settings without disturbing
+//! Tests that running daemons accept new certificates, CAs and settings without disturbing
 //! their callers.
 
 use std::fs;
@@ -200,7 +200,7 @@ fn unusable_certificate_files_are_refused_until_they_are_corrected() {
     replace(&at("node.crt"), &expired.certificate_pem);
     replace(&at("node.key"), &expired.key_pem);
     until_files_are_refused(node, "has expired");
-    // A certificate from an authority that is not trusted.
+    // A certificate from a CA that is not trusted.
     let unknown_authority = Authority::create(CLUSTER).unwrap();
     reissue(node, &unknown_authority);
     until_files_are_refused(node, "is not signed by the authority");
@@ -280,7 +280,7 @@ fn settings_are_reloaded_completely_or_not_at_all() {
     wait_until("the new token is accepted", || passes("b").then_some(()));
     assert!(!passes("a"));
 
-    // If a file has a mistake, or changes a setting that needs a restart, none of its changes
+    // If a file has an error, or changes a setting that needs a restart, none of its changes
     // apply.
     for (text, reasons) in [
         (format!("{base}limits: {{value_bytes: 10}}\nnonsense: 1\n"), vec!["nonsense"]),

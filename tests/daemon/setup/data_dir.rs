@@ -161,7 +161,7 @@ fn a_second_daemon_on_the_same_directory_is_refused() {
     node.put("x", "the first goes on").expect(201);
 }
 
-/// A new node waits until the other members have started once. Until then it answers, but refuses
+/// A new node waits until the other members have started once. Until then it responds, but refuses
 /// all requests for data.
 #[test]
 fn new_node_is_not_ready_until_the_other_members_start() {

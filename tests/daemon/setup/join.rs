@@ -1,5 +1,5 @@
 //! Tests `quorumd init` and `quorumd join`: hosts join with a token, and others are refused. Also
-//! tests how certificates are renewed and how the authority is replaced.
+//! tests how certificates are renewed and how the CA is replaced.
 
 pub mod hosts;
 mod hung_disk;
@@ -50,7 +50,7 @@ fn voters_and_learners_join_with_one_command_each() {
     hosts.nodes[0].kill();
     load.until_more_by(&[1, 2, 3], 10);
     load.end().verify(&hosts.nodes[learner].socket);
-    // Only the first host has the key of the authority.
+    // Only the first host has the CA key.
     for node in &hosts.nodes {
         let keys: Vec<bool> = ["ca/ca.key", "tls/join.key"]
             .iter()
@@ -124,7 +124,7 @@ fn joining_host_rejects_attackers_and_other_clusters() {
     let mut hosts = Hosts::init(&[]);
     let two = hosts.host("web2");
     let token = hosts.token(0, &[]);
-    // An attacker with its own authority for the same cluster name.
+    // An attacker with its own CA for the same cluster name.
     let fake = Authority::create("blue").unwrap();
     let issued = fake.issue("web1", Validity::from_now(DAY)).unwrap();
     let root = fake.certificate_pem();
@@ -166,8 +166,8 @@ fn joining_host_rejects_attackers_and_other_clusters() {
     assert!(output.status.success(), "{}", said(&output));
 }
 
-/// Starts a relay that forwards a request to a member, and discards the answer. Returns the address
-/// of the relay.
+/// Starts a relay that forwards a request to a member, and discards the response. Returns the
+/// address of the relay.
 fn start_relay_without_answers(member: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -184,7 +184,7 @@ fn start_relay_without_answers(member: SocketAddr) -> SocketAddr {
             client.write_all(&bytes[..read]).unwrap();
             let (mut from, mut to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
             std::thread::spawn(move || std::io::copy(&mut from, &mut to));
-            // Waits until the member has answered and closed the connection.
+            // Waits until the member has responded and closed the connection.
             let _ = server.read_to_end(&mut Vec::new());
             let _ = client.shutdown(Shutdown::Both);
         }
@@ -244,7 +244,7 @@ fn token_for_many_hosts_does_not_grow_and_counts_a_repeated_join_once() {
 fn token_that_is_used_at_two_members_admits_one_host() {
     let mut hosts = Hosts::init(&[]);
     let two = hosts.join_new_host("web2", true);
-    // The second voter gets a copy of the authority.
+    // The second voter gets a copy of the CA.
     let (from, to) = (hosts.nodes[0].home.join("etc/ca"), hosts.nodes[two].home.join("etc/ca"));
     fs::create_dir(&to).unwrap();
     for file in ["ca.pem", "ca.key"] {
@@ -393,13 +393,13 @@ fn authority_rotation_waits_for_a_stopped_member_and_fails_no_write() {
         quorumctl(&node.socket).arg("ca").args(arguments).output().unwrap()
     };
     let early = hosts.token(0, &[]);
-    // Only the node that has the key of the authority can replace the authority.
+    // Only the node that has the CA key can replace the CA.
     let refused = ctl(&hosts.nodes[1], &["rotate"]);
     assert!(said(&refused).contains("does not hold the key"), "{}", said(&refused));
     assert!(ctl(&hosts.nodes[0], &["rotate"]).status.success());
     let again = ctl(&hosts.nodes[0], &["rotate"]);
     assert!(said(&again).contains("already in progress"), "{}", said(&again));
-    // All running nodes trust the new authority. The rotation waits for the stopped node, and names
+    // All running nodes trust the new CA. The rotation waits for the stopped node, and names
     // it.
     let waited_for = |seen: &Value| -> Vec<String> {
         let members = seen["members"].as_array().unwrap().iter();
@@ -438,7 +438,7 @@ fn authority_rotation_waits_for_a_stopped_member_and_fails_no_write() {
     let (id, tokens) = (JoinToken::parse(&early).unwrap().id, hosts.tokens(0));
     let early = tokens.as_array().unwrap().iter().find(|token| token["id"] == id);
     assert_eq!(early.unwrap()["state"], "revoked");
-    // All nodes restart with their new files, and a host joins under the new authority.
+    // All nodes restart with their new files, and a host joins under the new CA.
     for node in 0..4 {
         hosts.nodes[node].stop();
         hosts.nodes[node].run();

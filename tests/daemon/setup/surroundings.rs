@@ -24,7 +24,7 @@ fn limit_open_files(cluster: &Cluster, files: u64) {
     prlimit(pid, Resource::Nofile, Rlimit { current: Some(files), maximum: Some(files) }).unwrap();
 }
 
-/// Waits until a new connection is served, and returns its answer about the lock `a`.
+/// Waits until a new connection is served, and returns its response about the lock `a`.
 fn until_served(cluster: &Cluster) -> serde_json::Value {
     wait_until("a new caller is served", || {
         let answer = try_ask(cluster.socket(0), "GET /v1/locks/a", &[], b"").ok()?;

@@ -179,7 +179,7 @@ pub struct Options {
     pub proxied: bool,
     /// Lines that are added to the configuration of each node.
     pub more: String,
-    /// Certificates of further authorities that the nodes trust, as PEM.
+    /// Certificates of further CAs that the nodes trust, as PEM.
     pub more_roots: String,
     /// The number of nodes. `None` means three.
     pub size: Option<usize>,
@@ -376,7 +376,7 @@ log: {level: info, format: text}
 shutdown_grace: 5s
 ";
 
-/// Writes the certificate and the key of the node `name`, and the authorities that it trusts.
+/// Writes the certificate and the key of the node `name`, and the CAs that it trusts.
 pub fn certify(authority: &Authority, name: &str, home: &Path, more_roots: &str) {
     // Valid for long enough that no node warns about the certificate.
     let issued = authority.issue(name, Validity::from_now(90 * DAY)).unwrap();
@@ -515,8 +515,8 @@ impl Node {
         self.until_ended()
     }
 
-    /// Waits until `/readyz` answers with status 200. Panics with the log if the daemon ends before
-    /// that.
+    /// Waits until `/readyz` responds with status 200. Panics with the log if the daemon ends
+    /// before that.
     #[track_caller]
     pub fn until_ready(&mut self) {
         let begun = Instant::now();
@@ -543,7 +543,7 @@ impl Node {
         });
     }
 
-    /// Waits until the node answers a linearizable read.
+    /// Waits until the node serves a linearizable read.
     #[track_caller]
     pub fn until_readable(&self) {
         wait_until("the node answers a linearizable read", || {
@@ -552,7 +552,7 @@ impl Node {
         });
     }
 
-    /// Returns the answer to `GET /v1/status`. `None` if the node does not answer, or not with
+    /// Returns the response to `GET /v1/status`. `None` if the node does not respond, or not with
     /// status 200.
     pub fn status(&self) -> Option<Value> {
         let answer = try_ask(&self.socket, "GET /v1/status", &[], b"").ok()?;

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// The time after which a test stops waiting for an answer or for the next line of a stream.
+/// The time after which a test stops waiting for a response or for the next line of a stream.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub status: u16,
@@ -72,7 +72,7 @@ pub fn request(line: &str, headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Sends a request and reads the answer.
+/// Sends a request and reads the response.
 pub fn try_ask(
     socket: &Path,
     line: &str,
@@ -83,7 +83,7 @@ pub fn try_ask(
     read_answer(&mut BufReader::new(stream), line.starts_with("HEAD "))
 }
 
-/// Sends a request and reads the answer. Panics if there is none.
+/// Sends a request and reads the response. Panics if there is none.
 #[track_caller]
 pub fn ask(socket: &Path, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
     try_ask(socket, line, headers, body).unwrap_or_else(|error| panic!("{line}: {error}"))
@@ -104,8 +104,8 @@ pub fn post(socket: &Path, target: &str, body: &str) -> Answer {
     ask(socket, &format!("POST {target}"), &[], body.as_bytes())
 }
 
-/// Sends bytes on a new connection, and returns the connection with the answer unread. A daemon
-/// that is stopped by a signal answers after it continues.
+/// Sends bytes on a new connection, and returns the connection with the response unread. A daemon
+/// that is stopped by a signal responds after it continues.
 pub fn send(socket: &Path, bytes: &[u8]) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
@@ -118,7 +118,8 @@ pub fn send(socket: &Path, bytes: &[u8]) -> io::Result<UnixStream> {
     }
 }
 
-/// Reads one answer. If `has_no_body` is true, the answer has no body, whatever its headers say.
+/// Reads one response. If `has_no_body` is true, the response has no body, whatever its headers
+/// say.
 pub fn read_answer(reader: &mut impl BufRead, has_no_body: bool) -> io::Result<Answer> {
     let (status, headers) = read_head(reader)?;
     let mut answer = Answer { status, headers, body: Vec::new() };
@@ -201,7 +202,7 @@ impl Drop for Stream {
 }
 
 impl Stream {
-    /// Opens a stream and reads the head of its answer.
+    /// Opens a stream and reads the head of its response.
     #[track_caller]
     pub fn open(socket: &Path, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Self {
         Self::try_open(socket, line, headers, body)
@@ -217,7 +218,7 @@ impl Stream {
         let connection = send(socket, &request(line, headers, body))?;
         let mut reader = BufReader::new(connection.try_clone()?);
         let (status, _) = read_head(&mut reader)?;
-        // A stream may be silent for longer than an answer takes. `line` has its own deadline.
+        // A stream may be silent for longer than a response takes. `line` has its own deadline.
         connection.set_read_timeout(None).unwrap();
         let (sender, lines) = channel();
         std::thread::spawn(move || {

@@ -21,7 +21,7 @@ pub struct Started {
     output: PathBuf,
 }
 
-/// The answer to a request.
+/// The response to a request.
 pub struct Answer {
     pub status: u16,
     pub body: String,
@@ -110,7 +110,7 @@ pub fn runs(pid: u32) -> bool {
     }
 }
 
-/// Sends one request over a unix socket. Returns an error if the answer is incomplete.
+/// Sends one request over a unix socket. Returns an error if the response is incomplete.
 pub fn ask(socket: &Path, method: &str, target: &str, body: &str) -> std::io::Result<Answer> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(DEADLINE))?;

@@ -1,4 +1,5 @@
-//! Keeps a cluster busy with writes, and checks afterwards that the store agrees with the answers.
+//! Keeps a cluster busy with writes, and checks afterwards that the store agrees with the
+//! responses.
 //!
 //! Each writer alternates between two kinds of writes. Each write has its own `Idempotency-Key`.
 //!
@@ -6,7 +7,7 @@
 //!   repeats it, also through other nodes, until the outcome is known. At the end the counter must
 //!   equal the number of successes. A lost write makes it smaller, and a write that was applied
 //!   twice makes it larger.
-//! - It creates a new key. If the write was acknowledged, the key must exist. If the first answer
+//! - It creates a new key. If the write was acknowledged, the key must exist. If the first response
 //!   was 503, the writer does not repeat the write, and the key must never exist.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,11 +42,11 @@ pub struct WriteResults {
     increments: BTreeMap<String, u64>,
     created: BTreeSet<String>,
     refused: BTreeSet<String>,
-    /// The number of answers with status 504 and of broken connections.
+    /// The number of responses with status 504 and of broken connections.
     pub unknown: u64,
-    /// The number of answers with status 503 or 429.
+    /// The number of responses with status 503 or 429.
     pub unavailable: u64,
-    /// The number of answers with status 412.
+    /// The number of responses with status 412.
     pub conflicts: u64,
 }
 
@@ -113,7 +114,7 @@ impl Load {
 }
 
 impl WriteResults {
-    /// Checks that the store, as read through one node, agrees with the answers that the writers
+    /// Checks that the store, as read through one node, agrees with the responses that the writers
     /// received.
     #[track_caller]
     pub fn verify(&self, socket: &Path) {
@@ -160,7 +161,7 @@ struct Writer {
 /// The outcome of a write.
 enum WriteOutcome {
     Done(Answer),
-    /// The first answer was 503 or 429, so the write was not applied.
+    /// The first response was 503 or 429, so the write was not applied.
     Refused,
 }
 
@@ -215,7 +216,7 @@ impl Writer {
     }
 
     /// Repeats a write until its outcome is known. If `stop_if_refused` is true, gives up if the
-    /// first answer is 503 or 429.
+    /// first response is 503 or 429.
     fn write(
         &mut self,
         key: &str,

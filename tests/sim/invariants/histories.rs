@@ -1,10 +1,10 @@
-//! Checks all answers that clients got during a run:
+//! Checks all responses that clients got during a run:
 //!
 //! - All operations have one order that agrees with real time.
 //! - Acknowledged writes are kept, and each value was written by a request.
 //! - A request takes effect at most once, which is the promise of idempotency keys.
 //! - Linearizable reads and revisions never go back.
-//! - A request that was answered as not applied is never applied. One whose outcome is unknown may
+//! - A request that was reported as not applied is never applied. One whose outcome is unknown may
 //!   be applied.
 //!
 //! Revisions give the order, so that no search is needed: each value is written by one operation
@@ -127,7 +127,7 @@ impl Histories {
         self.reads += 1;
     }
 
-    /// Checks the answer to a write.
+    /// Checks the response to a write.
     pub fn wrote(&mut self, id: u64, outcome: &Outcome, truth: &StateAgrees) {
         let (seen_before, other) =
             (self.ops[&id].seen_before, self.ops[&id].asked == Requested::Other);
@@ -228,7 +228,7 @@ impl Histories {
     }
 
     /// Checks at the end that each value was written by one operation, at one revision, and that
-    /// this operation was not answered as refused or not applied.
+    /// this operation was not reported as refused or not applied.
     pub fn check_end(&self, truth: &StateAgrees) {
         let mut writers: BTreeMap<&Bytes, u64> = BTreeMap::new();
         for (id, op) in &self.ops {

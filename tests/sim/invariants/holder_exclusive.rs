@@ -59,7 +59,8 @@ impl HolderExclusive {
         let both_share = |other: Mode| (mode, other) == (Mode::Shared, Mode::Shared);
         if holders.insert(lease, (token, mode)).is_none() {
             self.holders += 1;
-            // A node that lags may report a reader's earlier place after a later one was reported.
+            // A node that lags may report a reader's earlier queue entry after a later one was
+            // reported.
             let is_later =
                 |(_, (other, mode)): &(_, &(Token, Mode))| *other > token && !both_share(*mode);
             let later = self.locks[lock].iter().find(is_later);

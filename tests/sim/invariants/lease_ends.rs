@@ -28,7 +28,7 @@ impl LeaseEnds {
         }
     }
 
-    /// Records that a holder asks for a renewal, or may just have got one.
+    /// Records that a holder requests a renewal, or may just have got one.
     pub fn renewed(&mut self, lease: LeaseId) {
         self.renewed.insert(lease, self.now);
     }

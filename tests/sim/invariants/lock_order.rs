@@ -1,10 +1,10 @@
 //! Checks locks, semaphores, elections and barriers in the order of the log:
 //!
 //! - Tokens increase, and a lock has no more holders than slots, unless they share it.
-//! - Places are granted in the order of the queue.
-//! - No place belongs to a lease that has ended.
+//! - Queue entries are granted in the order of the queue.
+//! - No queue entry belongs to a lease that has ended.
 //! - An expiry that a deposed leader decided ends no lease.
-//! - A barrier releases all its places in one revision, as soon as enough of them wait.
+//! - A barrier releases all its waiters in one revision, as soon as enough of them wait.
 //!
 //! This check uses only the events of the log. `holder_exclusive.rs` checks what lock holders were
 //! promised.
@@ -19,7 +19,7 @@ use quorumd::engine::state::{
     StateMachine, queue_prefix,
 };
 
-/// All places in all queues.
+/// All entries in all queues.
 #[derive(Debug, Default)]
 pub struct LockOrder {
     queues: BTreeMap<Bytes, Queue>,
@@ -34,13 +34,13 @@ struct Queue {
     last: Token,
 }
 
-/// A place in a queue.
+/// An entry in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SeenPlace {
     token: Token,
     lease: LeaseId,
     shared: bool,
-    /// Revision at which a barrier released this place.
+    /// Revision at which a barrier released this queue entry.
     released: Option<Revision>,
 }
 

@@ -28,14 +28,14 @@
 //! | K4 | a request takes effect at most once | `histories`, `store_model` |
 //! | K5 | each change increases the revision by one | `state_agrees`, `store_model` |
 //! | K6 | linearizable reads see all acknowledged writes | `read_confirmed`, `histories` |
-//! | K7 | after the faults the cluster heals and answers every request | `run.rs` |
+//! | K7 | after the faults the cluster heals and serves every request | `run.rs` |
 //! | L1 | a lease does not end before its time | `holder_exclusive` |
 //! | L2 | a lease that nobody keeps alive ends in time | `lease_ends`, `run.rs` |
 //! | L3 | a deposed leader ends no lease | `lock_order` |
 //! | L5 | a lock has no more holders than slots, and tokens increase | `lock_order` |
 //! | L6 | a promised lease excludes other holders | `holder_exclusive`, `read_confirmed` |
-//! | L7 | an ended lease holds no place in a queue | `lock_order` |
-//! | L8 | places are granted in the order of the queue | `lock_order` |
+//! | L7 | an ended lease has no queue entry | `lock_order` |
+//! | L8 | queue entries are granted in the order of the queue | `lock_order` |
 //! | L9 | a node extends no lease without the entries that affect it | `holder_exclusive` |
 //! | L10 | no supervised work outlives its lease | `supervisors.rs` |
 //! | W1 | a watch delivers revisions in order | `watch_complete` |

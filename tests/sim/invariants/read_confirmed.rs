@@ -1,8 +1,8 @@
 //! Checks that a quorum still followed the leader after a linearizable read or a keepalive was
 //! requested (dissertation, 6.4).
 //!
-//! The check does not ask the nodes. It looks for a node that formed a quorum with the voters that
-//! accepted its later messages, or sent it a later read request.
+//! The check does not query the nodes. It looks for a node that formed a quorum with the voters
+//! that accepted its later messages, or sent it a later read request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,8 +32,8 @@ impl ReadConfirmed {
         }
     }
 
-    /// Checks the answer to a request made at the true time `asked`. The check does not know which
-    /// configuration the leader used, so that one of `configurations` must fit.
+    /// Checks the response to a request made at the true time `asked`. The check does not know
+    /// which configuration the leader used, so that one of `configurations` must fit.
     pub fn answered<'a>(
         &self,
         node: NodeId,

@@ -27,7 +27,7 @@ impl Default for StateAgrees {
     }
 }
 
-/// Returns the present keys that are not reserved.
+/// Returns the current keys that are not reserved.
 fn present(machine: &StateMachine) -> BTreeMap<Bytes, Record> {
     let all = Selection::Prefix(Bytes::new());
     let records = machine.records(&all, None, machine.revision()).expect("it is readable");

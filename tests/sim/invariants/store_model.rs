@@ -6,8 +6,7 @@
 //! - Each change increases the revision by one. The restore of a backup increases it by more.
 //! - Events contain the previous value.
 //!
-//! All replicas run the same code, so that comparing them with each other finds none of its
-//! mistakes.
+//! All replicas run the same code, so that comparing them with each other finds none of its bugs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +20,7 @@ use quorumd::engine::state::{
 
 use crate::restorer::StagedKeys;
 
-/// The keys with their present values, and all requests so far.
+/// The keys with their current values, and all requests so far.
 #[derive(Debug)]
 pub struct StoreModel {
     keys: BTreeMap<Bytes, Record>,

@@ -1,5 +1,5 @@
 //! A client of gRPC that writes its frames itself, because no library sends the `:authority` of
-//! Go's client 3.5.0. It has one stream, which carries 64 KiB of requests and 1 GiB of answers.
+//! Go's client 3.5.0. It has one stream, which carries 64 KiB of requests and 1 GiB of responses.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -57,14 +57,14 @@ impl Stream {
         self.write(DATA, 0, &[&[u8::from(self.is_compressed)][..], &length, message].concat());
     }
 
-    /// Sends the only request, and returns the first answer.
+    /// Sends the only request, and returns the first response.
     pub fn ask(mut self, message: &[u8]) -> Vec<u8> {
         self.send(message);
         self.write(DATA, END_STREAM, &[]);
         self.receive()
     }
 
-    /// Sends the only request, and reads no more than the beginning of the answer.
+    /// Sends the only request, and reads no more than the beginning of the response.
     pub fn ask_and_stall(mut self, message: &[u8]) -> Self {
         self.send(message);
         self.write(DATA, END_STREAM, &[]);

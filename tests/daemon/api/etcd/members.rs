@@ -46,7 +46,7 @@ fn a_member_is_unhealthy_while_it_hangs() {
     (1..3).for_each(|node| signal_process(dev.pid(node), Signal::CONT));
 }
 
-/// `etcdctl` reads the key `health`, and counts a refusal as a good answer.
+/// `etcdctl` reads the key `health`, and counts a refusal as a good response.
 #[test]
 fn a_user_without_rights_notices_a_lost_quorum() {
     if !has(&["etcdctl"]) || !can_send_as_other_users() {

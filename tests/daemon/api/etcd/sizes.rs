@@ -90,7 +90,7 @@ fn with_large_keys(directory: &Path) -> Dev {
     dev
 }
 
-/// Asks for all these keys, and does not read them.
+/// Requests all these keys, and does not read them.
 fn stall(url: &str) -> Stream {
     Stream::open(url, "/etcdserverpb.KV/Range", "identity").ask_and_stall(b"\x0a\x02k/\x12\x02k0")
 }
@@ -103,7 +103,7 @@ fn read_keys(url: &str, keys: usize) -> Command {
     curl
 }
 
-/// Checks that an answer with three keys finds no room.
+/// Checks that a response with three keys finds no room.
 #[track_caller]
 fn check_room_is_full(url: &str) {
     let refusal = read_keys(url, 3).args(["-H", "grpc-timeout: 500m"]).output().unwrap().stdout;
@@ -148,7 +148,7 @@ fn unread_answers_of_the_gateway_count_with_the_size_of_their_text() {
         assert_eq!(&status, b"HTTP/1.1 200");
         gateway
     };
-    // In base64, three answers are as large as four.
+    // In base64, three responses are as large as four.
     let _texts: Vec<_> = (0..3).map(stall_gateway).collect();
     let _stalled: Vec<_> = (0..4).map(|_| stall(&url)).collect();
     check_room_is_full(&url);

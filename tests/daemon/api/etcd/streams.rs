@@ -61,7 +61,7 @@ impl Watches {
         assert!(self.next().created);
     }
 
-    /// Returns the keys in each fragment of the next answer.
+    /// Returns the keys in each fragment of the next response.
     fn next_fragments(&mut self) -> Vec<String> {
         let mut part = self.next();
         let (watch_id, mut all) = (part.watch_id, vec![keys(&part)]);

@@ -125,7 +125,7 @@ impl Site {
         wait_until(what, || wanted([V4, V6].map(|address| self.owner(address))).then_some(()));
     }
 
-    /// Waits until both addresses are on `host` and answer. The test sends nothing before its
+    /// Waits until both addresses are on `host` and respond. The test sends nothing before its
     /// kernel knows the new host, which only an announcement can have told it.
     #[track_caller]
     fn until_announced(&self, host: usize) {

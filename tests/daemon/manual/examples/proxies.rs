@@ -64,7 +64,7 @@ fn templates_follow_the_leader_of_patroni() {
     expect(0, "no leader.", "host=/nonexistent");
 }
 
-/// An ACME authority for tests, which takes every challenge for answered.
+/// An ACME server for tests, which treats every challenge as passed.
 struct Pebble {
     _process: Process,
     port: Port,
@@ -91,7 +91,7 @@ impl Pebble {
         Self { _process: process, port, home: home.to_owned() }
     }
 
-    /// Returns the command of the example, for this authority.
+    /// Returns the command of the example, for this CA.
     fn certbot(&self, node: &Node) -> Command {
         let line = "lock certbot -- shared-certbot --agree-tos --register-unsafely-without-email \
                     -d localhost --manual --manual-auth-hook";

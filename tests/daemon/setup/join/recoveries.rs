@@ -188,7 +188,7 @@ fn backup_is_restored_after_all_hosts_lost_their_data() {
 #[test]
 fn first_host_is_lost_with_the_only_key_of_the_authority() {
     let mut hosts = three_voters();
-    // From its first rotation on, the cluster has a record of its authority.
+    // From its first rotation on, the cluster has a record of its CA.
     rotate(&hosts.nodes[0]);
     lose_data(&mut hosts.nodes[0]);
     fs::remove_dir_all(hosts.nodes.remove(0).home.clone()).unwrap();
