@@ -25,7 +25,7 @@ released_package() {
 # arguments, and fails as ssh does while the machine has the file `unreachable`.
 prepare_ansible() {
     command -v ansible-playbook >/dev/null ||
-        { apt-get update -qq && apt-get install -qq -y --no-install-recommends ansible-core >/dev/null; }
+        { echo 'run "apt install --no-install-recommends ansible-core" first' >&2 && exit 2; }
     mkdir -p "$RUN/ansible"
     install /dev/stdin "$RUN/ansible/ssh" <<END
 #!/bin/bash
