@@ -380,9 +380,10 @@ fn a_record_that_was_undone_is_not_completed_by_a_later_one() {
     let disk = Disk::new();
     let (mut store, _) = open(&disk).unwrap();
     // Each entry takes a segment. In the end the segments at the beginning of the file are free.
+    // Two records stay, so that the record of the next start fits behind the older one.
     for index in 1..=8 {
         let mut batch = append(vec![entry(index, vec![7; 20_000])]);
-        batch.cut = if index == 8 { cut(7) } else { None };
+        batch.cut = if index == 8 { cut(6) } else { None };
         store.write(&batch).unwrap();
     }
     let before = disk.content();
@@ -396,12 +397,12 @@ fn a_record_that_was_undone_is_not_completed_by_a_later_one() {
 
     let disk = Disk::with_content(first.clone());
     let (mut store, started) = open(&disk).unwrap();
-    assert_eq!(started.entries.len(), 1, "the write was undone");
+    assert_eq!(started.entries.len(), 2, "the write was undone");
     store.write(&same).unwrap();
     let mut second = disk.content();
     assert_ne!(second[head.clone()], first[head.clone()], "the second write has the same position");
     second[head.clone()].copy_from_slice(&first[head]);
 
     let (_, log) = open(&Disk::with_content(second)).unwrap();
-    assert_eq!((log.entries.len(), log.boot.0), (1, started.boot.0 + 1), "the write is undone too");
+    assert_eq!((log.entries.len(), log.boot.0), (2, started.boot.0 + 1), "the write is undone too");
 }
