@@ -190,7 +190,10 @@ async fn start_next_phase(node: &Node, keyring: &Keyring) -> Result<(), String> 
             let authority = SignerRecord { pin: rotation.new_pin.clone() };
             rotation.phase = phase;
             rotation.force = false;
-            change.put(ROTATION, &rotation).put(AUTHORITY, &authority)
+            // The regular announcement may come after the end of the rotation. A token that is
+            // created meanwhile would name the old CA.
+            let signer = format!("{SIGNERS}{}", status.name);
+            change.put(ROTATION, &rotation).put(AUTHORITY, &authority).put(&signer, &authority)
         }
         None => {
             block_in_place(|| keyring.promote())?;
