@@ -94,7 +94,12 @@ impl Replica {
             }
             Some(revision) => {
                 view.history.trim(revision);
-                self.begin_grace(&command.operation, revision, now);
+                // A watch may start at the compacted revision.
+                self.begin_grace(revision.previous(), now);
+            }
+            // This follows a compaction, whose own revision may contain the forgotten values.
+            None if matches!(command.operation, Operation::Forget { .. }) => {
+                self.begin_grace(view.machine.compact_revision(), now);
             }
             None => {}
         }

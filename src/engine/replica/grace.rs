@@ -6,7 +6,6 @@
 
 use super::Replica;
 use crate::base::{Instant, Revision, limits};
-use crate::engine::state::Operation;
 
 /// The compactions whose grace period has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -25,11 +24,8 @@ impl Grace {
 }
 
 impl Replica {
-    /// Notes that `operation` has compacted the store at `revision`.
-    pub(super) fn begin_grace(&mut self, operation: &Operation, revision: Revision, now: Instant) {
-        // A watch may start at the compacted revision, unless its values are to be forgotten.
-        let forgets = matches!(operation, Operation::Forget { .. });
-        let last = if forgets { revision } else { revision.previous() };
+    /// Frees the revisions up to `last` after a grace period.
+    pub(super) fn begin_grace(&mut self, last: Revision, now: Instant) {
         let grace = self.grace.get_or_insert(Grace::begin(last, now));
         grace.latest = grace.latest.max(last);
     }
@@ -44,13 +40,13 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
-    use crate::base::{Revision, Span, limits};
+    use crate::base::{Span, limits};
     use crate::engine::replica::tests::cluster::{Cluster, put};
     use crate::engine::state::{Condition, Operation, Selection};
 
-    /// Writes and deletes 2 MB twice, with `compaction` after each deletion, and lets all grace
-    /// periods end. Returns the number of revisions that each node keeps for watches.
-    fn kept_after(compaction: impl Fn(Revision) -> Operation) -> Vec<usize> {
+    /// Writes and deletes 2 MB twice, with a compaction and `then` after each deletion, and lets
+    /// all grace periods end. Returns the number of revisions that each node keeps for watches.
+    fn kept_after_compaction(then: Option<Operation>) -> Vec<usize> {
         let (mut cluster, leader) = Cluster::upgraded();
         let second = Span::from_secs(1);
         // The second compaction comes during the grace period of the first.
@@ -62,7 +58,9 @@ mod tests {
             cluster.submit(leader, Operation::Delete { selection, condition }, second);
             cluster.advance(second);
             let revision = cluster.replicas[&leader].view().machine.revision();
-            cluster.submit(leader, compaction(revision), second);
+            for operation in [Operation::Compact { revision }].into_iter().chain(then.clone()) {
+                cluster.submit(leader, operation, second);
+            }
             cluster.advance(second);
         }
         assert!(cluster.replicas.values().all(|it| it.view().history.len() >= 42));
@@ -72,12 +70,12 @@ mod tests {
 
     #[test]
     fn compacted_values_are_freed_except_the_revision_at_which_a_watch_may_start() {
-        assert_eq!(kept_after(|revision| Operation::Compact { revision }), [1; 3]);
+        assert_eq!(kept_after_compaction(None), [1; 3]);
     }
 
     #[test]
     fn forgotten_values_are_all_freed() {
-        let forget = |_| Operation::Forget { selection: Selection::Prefix("".into()) };
-        assert_eq!(kept_after(forget), [0; 3]);
+        let forget = Operation::Forget { selection: Selection::Prefix("".into()) };
+        assert_eq!(kept_after_compaction(Some(forget)), [0; 3]);
     }
 }
