@@ -99,7 +99,9 @@ impl Replica {
             }
             // This follows a compaction, whose own revision may contain the forgotten values.
             None if matches!(command.operation, Operation::Forget { .. }) => {
-                self.begin_grace(view.machine.compact_revision(), now);
+                let revision = view.machine.compact_revision();
+                view.history.forget(revision);
+                self.begin_grace(revision, now);
             }
             None => {}
         }

@@ -46,6 +46,8 @@ impl Default for HistoryOptions {
 pub struct History {
     options: HistoryOptions,
     floor: Revision,
+    /// Only watches that are already open may read the revisions up to this one.
+    forgotten: Revision,
     revisions: VecDeque<Arc<RevisionEvents>>,
     bytes: u64,
 }
@@ -55,7 +57,7 @@ impl History {
     pub fn new(options: HistoryOptions, revision: Revision) -> Self {
         assert!(options.revisions_max > 0, "a history needs room for a revision");
         assert!(revision >= Revision(1), "the empty store has revision 1, not {revision}");
-        Self { options, floor: revision, revisions: VecDeque::new(), bytes: 0 }
+        Self { options, floor: revision, forgotten: revision, revisions: VecDeque::new(), bytes: 0 }
     }
 
     /// Returns the history that a state machine still has. It replaces the old history after a
@@ -114,6 +116,11 @@ impl History {
         }
     }
 
+    /// Hides `compact_revision` from new watches, because its events contain the previous values.
+    pub fn forget(&mut self, compact_revision: Revision) {
+        self.forgotten = self.forgotten.max(compact_revision);
+    }
+
     /// Drops revisions up to `last`, which [`trim`](Self::trim) has kept, until the history takes
     /// little memory.
     pub fn end_grace(&mut self, last: Revision) {
@@ -146,11 +153,11 @@ impl History {
         self.floor
     }
 
-    /// Returns the compacted revision if its events are stored, or else the oldest stored one after
-    /// it. A history that was rebuilt lacks these events, because the state has dropped their
-    /// deletions, and a watch without them would miss changes silently (etcd#18089).
+    /// Returns the compacted revision if its events are stored and not forgotten, or else the
+    /// oldest stored one after it. A history that was rebuilt lacks these events, because the state
+    /// has dropped their deletions, and a watch without them would miss changes (etcd#18089).
     pub fn oldest_start(&self, machine: &StateMachine) -> Revision {
-        machine.compact_revision().max(self.floor.next())
+        machine.compact_revision().max(self.floor.max(self.forgotten).next())
     }
 
     /// Returns the bytes of keys, values and previous values, with a fixed part for each event.

@@ -132,6 +132,20 @@ fn nothing_comes_between_the_fragments_of_an_answer() {
     });
 }
 
+/// The events of a revision contain the values that it replaced.
+#[test]
+fn a_watch_cannot_start_at_the_change_whose_old_value_was_forgotten() {
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    ask_until(&dev.socket(0), "PUT", "/v1/kv/k", "secret");
+    ask_until(&dev.socket(0), "PUT", "/v1/kv/k", "rotated");
+    ask_until(&dev.socket(0), "DELETE", "/v1/log/k", "");
+    let mut watches = Watches::open(&dev.etcd(0));
+    watches.create(3);
+    let response = watches.next();
+    assert_eq!((keys(&response).as_str(), response.compact_revision), ("", 4));
+}
+
 #[test]
 fn a_request_may_be_compressed() {
     let directory = test_directory();
