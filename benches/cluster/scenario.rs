@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{interval, sleep};
+use tokio::time::{interval, sleep, timeout};
 
 use crate::process::{cpu_seconds, disk_bytes, kill, resident_mb};
 use crate::service::{Cluster, Session};
@@ -34,7 +34,8 @@ const KEEPERS: usize = 30;
 const KEPT_TTL: Duration = Duration::from_secs(10);
 /// Pause of each keeper between two keepalives: 30 keepers send 1,500 in a second.
 const KEEPALIVE_PAUSE: Duration = Duration::from_millis(20);
-/// Longest time until a cluster acknowledges a write. The benchmark fails if it takes longer.
+/// Longest time until a cluster acknowledges a write, or until all clients of a scenario have
+/// started. The benchmark fails if it takes longer.
 const READY_MAX: Duration = Duration::from_secs(300);
 
 /// The work that a cluster does while it is measured.
@@ -138,7 +139,8 @@ impl Scenario {
         let time = if matches!(self, Self::Idle | Self::LeaderKilled) { IDLE_TIME } else { time };
         let leader = leader(cluster).await?;
         let times = Times::default();
-        let mut clients = self.start(cluster, leader, &times).await?;
+        let start = timeout(READY_MAX, self.start(cluster, leader, &times));
+        let mut clients = start.await.context("a server has not responded to a new client")??;
         sleep(WARM_UP).await;
         times.borrow_mut().clear();
 
