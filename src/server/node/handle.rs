@@ -297,13 +297,26 @@ impl Node {
     }
 
     /// Announces that this daemon stops, and resolves when the holders of short leases know that
-    /// these outlast a restart. Gives up if the cluster does not agree `within` this time.
+    /// these outlast a restart. Gives up if the cluster does not agree `within` this time, or
+    /// earlier if those leases are lost meanwhile.
     pub async fn announce_restart(&self, within: Span) {
         let node = self.status().replica.node;
-        let Some(notice) = self.view().restart_notice(node, Clock.instant()) else { return };
-        match self.submit(notice.operation, None, within).await {
-            Ok(_) => tokio::time::sleep(notice.linger.as_duration()).await,
-            Err(error) => tracing::warn!(%error, "short leases may not outlast a restart"),
+        let needed_notice = || self.view().restart_notice(node, Clock.instant());
+        let Some(notice) = needed_notice() else { return };
+        let linger = notice.linger.as_duration();
+        let leases_lost = async {
+            while needed_notice().is_some() {
+                tokio::time::sleep(linger).await;
+            }
+        };
+        tokio::select! {
+            result = self.submit(notice.operation, None, within) => match result {
+                Ok(_) => tokio::time::sleep(linger).await,
+                Err(error) => tracing::warn!(%error, "short leases may not outlast a restart"),
+            },
+            () = leases_lost => {
+                tracing::warn!("short leases ended before the restart was announced");
+            }
         }
     }
 

@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+
 use crate::support::harness::{Cluster, Process, quorumctl, test_directory, wait_for, wait_until};
-use crate::support::http::{Stream, get, put};
+use crate::support::http::{Stream, get, post, put};
 use crate::support::workload::Load;
 
 /// A writer that measures how long its writes take.
@@ -105,6 +107,43 @@ fn short_lease_outlasts_a_planned_restart() {
     });
     assert!(holder.0.try_wait().unwrap().is_none(), "the command was stopped");
     assert_eq!(place(), before);
+}
+
+/// The majority is away for several election timeouts, but for less than the lease lasts.
+#[test]
+fn planned_restart_waits_for_a_slow_cluster_while_the_lease_is_valid() {
+    let mut cluster = Cluster::start();
+    let node = cluster.others(cluster.leader())[0];
+    let events = follow_new_lease(cluster.socket(node), "5s");
+    let others = cluster.others(node);
+
+    others.iter().for_each(|&other| cluster.nodes[other].signal(Signal::STOP));
+    cluster.nodes[node].signal(Signal::TERM);
+    wait_for(Duration::from_secs(1), "three election timeouts pass");
+    others.iter().for_each(|&other| cluster.nodes[other].signal(Signal::CONT));
+
+    while events.until("state", "active").1["valid_for_ms"].as_u64() <= Some(5_000) {}
+    assert_eq!(cluster.nodes[node].until_ended().code(), Some(0));
+}
+
+#[test]
+fn planned_restart_stops_waiting_for_the_cluster_when_the_lease_is_lost() {
+    let mut cluster = Cluster::start();
+    let node = cluster.leader();
+    let _events = follow_new_lease(cluster.socket(node), "2s");
+
+    cluster.others(node).iter().for_each(|&other| cluster.nodes[other].kill());
+    assert_eq!(cluster.nodes[node].stop().code(), Some(0));
+    let log = cluster.nodes[node].log();
+    assert!(log.contains("short leases ended before the restart was announced"), "{log}");
+}
+
+/// Grants a lease that is bound to this process, and returns the stream of its events.
+fn follow_new_lease(socket: &Path, ttl: &str) -> Stream {
+    let request = format!(r#"{{"ttl":"{ttl}","bind":"process"}}"#);
+    let granted = post(socket, "/v1/leases", &request).expect(201).json();
+    let events = format!("GET /v1/leases/{}/events", granted["lease"].as_str().unwrap());
+    Stream::open(socket, &events, &[], b"")
 }
 
 #[test]
