@@ -9,6 +9,11 @@ use crate::holder::Holder;
 use crate::host::Host;
 use crate::hosts::{Fleet, VOTERS};
 
+/// How many times something happens in a phase, and its name. A larger fleet has more joins and
+/// restarts, so only the cost of a single one can be compared with the number of hosts.
+#[derive(Clone, Copy)]
+pub struct Events(pub usize, pub &'static str);
+
 /// The counters at the start of a phase.
 pub struct Meter {
     started: Instant,
@@ -22,16 +27,18 @@ impl Meter {
     }
 
     /// Returns the figures of the phase. "The leader" is the voter that leads at its end.
-    pub async fn stop(self, fleet: &Fleet) -> Result<Vec<Figure>> {
+    pub async fn stop(self, fleet: &Fleet, Events(count, event): Events) -> Result<Vec<Figure>> {
         let seconds = self.started.elapsed().as_secs_f64();
         let leader = fleet.leader().await?;
         let leader_cpu = self.cpu_seconds_used(fleet, leader)?;
         let learner_cpu = mean_of_learners(fleet, |index| self.cpu_seconds_used(fleet, index))?;
         let learner_memory = mean_of_learners(fleet, |index| fleet.hosts[index].resident_mb())?;
         let time_left = fleet.holders.iter().map(Holder::take_least_time_left).min();
+        let per_event = format!("CPU time of the leader per {event}");
         Ok(vec![
             Figure::new("duration", "s", seconds),
             Figure::new("CPU time of the leader", "s", leader_cpu),
+            Figure::new(&per_event, "ms", 1e3 * leader_cpu / count as f64),
             Figure::new("CPU of the leader", "% core", 100.0 * leader_cpu / seconds),
             Figure::new("memory of the leader", "MB", fleet.hosts[leader].resident_mb()?),
             Figure::new("CPU of a learner", "% core", 100.0 * learner_cpu / seconds),

@@ -9,7 +9,7 @@ use tokio::time::{sleep, sleep_until};
 use crate::figures::{Column, Figure};
 use crate::holder::TTL;
 use crate::hosts::{Fleet, VOTERS};
-use crate::meter::Meter;
+use crate::meter::{Events, Meter};
 use crate::watchers::{Watchers, change_key};
 
 /// Number of learners that join or restart at the same time.
@@ -22,20 +22,24 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs all phases, and adds their figures to `column`.
 pub async fn run_all(fleet: &mut Fleet, column: &mut Column) -> Result<()> {
-    let size = column.hosts;
+    let (size, learners) = (column.hosts, column.hosts - VOTERS);
+    let seconds = Events(IDLE.as_secs() as usize, "second");
+    let join = async |fleet: &mut Fleet| join_learners(fleet, size).await;
     fleet.add_voters().await?;
-    measure("joining", fleet, column, async |fleet| join_learners(fleet, size).await).await?;
-    measure("idle", fleet, column, idle).await?;
-    measure("changes", fleet, column, change_configuration).await?;
-    measure("leader failure", fleet, column, kill_leader).await?;
-    measure("restart of learners", fleet, column, restart_learners).await?;
-    measure("restart of voters", fleet, column, restart_voters).await?;
-    measure("idle again", fleet, column, idle).await
+    measure("joining", Events(learners, "join"), fleet, column, join).await?;
+    measure("idle", seconds, fleet, column, idle).await?;
+    measure("changes", Events(CHANGES, "change"), fleet, column, change_configuration).await?;
+    measure("leader failure", Events(1, "failure"), fleet, column, kill_leader).await?;
+    let restarts = |count| Events(count, "restart");
+    measure("restart of learners", restarts(learners), fleet, column, restart_learners).await?;
+    measure("restart of voters", restarts(VOTERS), fleet, column, restart_voters).await?;
+    measure("idle again", seconds, fleet, column, idle).await
 }
 
 /// Runs one phase, which returns the figures that only it has.
 async fn measure(
     name: &str,
+    events: Events,
     fleet: &mut Fleet,
     column: &mut Column,
     phase: impl AsyncFnOnce(&mut Fleet) -> Result<Vec<Figure>>,
@@ -45,7 +49,7 @@ async fn measure(
     let result = phase(fleet).await;
     report_losses(fleet);
     let own_figures = result.with_context(|| format!("in the phase \"{name}\""))?;
-    column.add(name, meter.stop(fleet).await?);
+    column.add(name, meter.stop(fleet, events).await?);
     column.add(name, own_figures);
     Ok(())
 }
