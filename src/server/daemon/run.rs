@@ -21,7 +21,6 @@ use super::reload::Reloader;
 use super::signals::StopSignals;
 use super::watchdog::WatchdogTask;
 use super::{check, dev_files, parent, services, sockets};
-use crate::base::{Span, limits};
 use crate::engine::raft::Role;
 use crate::server::api::{self, ReloadRequest, Services};
 use crate::server::config::Config;
@@ -38,9 +37,6 @@ use crate::support::systemd::{NotifyState, notify};
 const RUNTIME_THREADS_MAX: usize = 4;
 /// Time that the node's threads have to end after `shutdown_grace`.
 const STOP_MARGIN: Duration = Duration::from_secs(1);
-/// Time that a slow or leaderless cluster has to accept the announcement of a restart. The
-/// announcement counts from its submission, so a later one would leave too little for the restart.
-const ANNOUNCEMENT_WAIT: Span = limits::RESTART_TTL.divided_by(2);
 
 /// Runs one node until SIGINT or SIGTERM arrives or the node fails. If `parent` is given, the node
 /// also ends when the process with this id ends.
@@ -245,7 +241,7 @@ async fn serve_until_stopped(
     let grace = config.shutdown_grace.as_duration();
     let election = config.election_timeout.times(2);
     let orderly_stop = async {
-        node.announce_restart(election.max(ANNOUNCEMENT_WAIT)).await;
+        node.announce_restart(election).await;
         let deadline = Instant::now() + grace;
         // The cluster should have another leader before any part of this node stops.
         node.transfer_leadership(election).await;

@@ -296,30 +296,6 @@ impl Node {
         self.shared.draining.load(Ordering::Relaxed)
     }
 
-    /// Announces that this daemon stops, and resolves when the holders of short leases know that
-    /// these outlast a restart. Gives up if the cluster does not agree `within` this time, or
-    /// earlier if those leases are lost meanwhile.
-    pub async fn announce_restart(&self, within: Span) {
-        let node = self.status().replica.node;
-        let needed_notice = || self.view().restart_notice(node, Clock.instant());
-        let Some(notice) = needed_notice() else { return };
-        let linger = notice.linger.as_duration();
-        let leases_lost = async {
-            while needed_notice().is_some() {
-                tokio::time::sleep(linger).await;
-            }
-        };
-        tokio::select! {
-            result = self.submit(notice.operation, None, within) => match result {
-                Ok(_) => tokio::time::sleep(linger).await,
-                Err(error) => tracing::warn!(%error, "short leases may not outlast a restart"),
-            },
-            () = leases_lost => {
-                tracing::warn!("short leases ended before the restart was announced");
-            }
-        }
-    }
-
     /// Transfers leadership, if this node leads and another voter can lead. Resolves when this node
     /// no longer leads, or when `within` has passed. Cancel-safe.
     pub async fn transfer_leadership(&self, within: Span) {

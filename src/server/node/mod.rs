@@ -39,6 +39,7 @@ mod mailbox;
 mod node_test;
 mod pauses;
 mod peer_auth;
+mod restart;
 mod runner;
 mod saver;
 mod start;

@@ -109,12 +109,12 @@ fn short_lease_outlasts_a_planned_restart() {
     assert_eq!(place(), before);
 }
 
-/// The majority is away for several election timeouts, but for less than the lease lasts.
+/// The majority is away for several election timeouts, but returns before the lease is at risk.
 #[test]
 fn planned_restart_waits_for_a_slow_cluster_while_the_lease_is_valid() {
     let mut cluster = Cluster::start();
     let node = cluster.others(cluster.leader())[0];
-    let events = follow_new_lease(cluster.socket(node), "5s");
+    let events = follow_new_lease(cluster.socket(node), "6s");
     let others = cluster.others(node);
 
     others.iter().for_each(|&other| cluster.nodes[other].signal(Signal::STOP));
@@ -122,20 +122,21 @@ fn planned_restart_waits_for_a_slow_cluster_while_the_lease_is_valid() {
     wait_for(Duration::from_secs(1), "three election timeouts pass");
     others.iter().for_each(|&other| cluster.nodes[other].signal(Signal::CONT));
 
-    while events.until("state", "active").1["valid_for_ms"].as_u64() <= Some(5_000) {}
+    while events.until("state", "active").1["valid_for_ms"].as_u64() <= Some(6_000) {}
     assert_eq!(cluster.nodes[node].until_ended().code(), Some(0));
 }
 
+/// The longer lease must not keep the daemon waiting until the shorter one is lost.
 #[test]
-fn planned_restart_stops_waiting_for_the_cluster_when_the_lease_is_lost() {
+fn planned_restart_stops_waiting_for_the_cluster_when_a_lease_is_at_risk() {
     let mut cluster = Cluster::start();
     let node = cluster.leader();
-    let _events = follow_new_lease(cluster.socket(node), "2s");
+    let _events = ["3s", "9s"].map(|ttl| follow_new_lease(cluster.socket(node), ttl));
 
     cluster.others(node).iter().for_each(|&other| cluster.nodes[other].kill());
     assert_eq!(cluster.nodes[node].stop().code(), Some(0));
     let log = cluster.nodes[node].log();
-    assert!(log.contains("short leases ended before the restart was announced"), "{log}");
+    assert!(log.contains("a lease is at risk, and the cluster has not responded"), "{log}");
 }
 
 /// Grants a lease that is bound to this process, and returns the stream of its events.
