@@ -10,8 +10,9 @@ use crate::base::{Revision, Span, limits};
 use crate::client::messages::{
     ForgetAnswer, HexId, KeyChange as ChangeView, KeyChangeKind, LogAnswer,
 };
+use crate::engine::replica::RequestError;
 use crate::engine::state::{Cause, KeyChange, Operation, Outcome, Refusal, Selection};
-use crate::server::node::{Consistency, NodeStatus};
+use crate::server::node::{Consistency, Node, NodeStatus};
 
 /// `GET /v1/log/{key}`
 pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
@@ -83,25 +84,47 @@ pub(super) async fn forget_prefix(context: &Context, request: ApiRequest) -> Api
     forget(context, Selection::Prefix(prefix), params.timeout()?).await
 }
 
-/// Compacts first, because the history must have no holes for those who read or watch it.
 async fn forget(context: &Context, selection: Selection, timeout: Span) -> ApiResult {
     let node = &context.node;
     node.barrier(Consistency::Linearizable, timeout).await?;
     let matched = Some(node.view().machine.remembers(&selection));
     let revision = last_change(context, &selection);
-    match node.submit(Operation::Compact { revision }, None, timeout).await? {
-        Outcome::Refused(Refusal::Compacted { .. }) => {}
-        outcome => drop(context.accepted_outcome(outcome)?),
+    let result = erase(node, revision, &selection, timeout).await;
+    if let Err(RequestError::OutcomeUnknown) = result {
+        // The compaction goes on without its caller. If it ended there, the values would seem to
+        // be gone, although the key's log still shows them.
+        let node = node.clone();
+        tokio::spawn(async move {
+            if let Err(error) = erase(&node, revision, &selection, limits::TIMEOUT_MAX).await {
+                tracing::warn!(%error, "old values may remain: run `quorumctl forget` again");
+            }
+        });
     }
-    if node.view().machine.format() >= 2 {
-        let outcome = node.submit(Operation::Forget { selection }, None, timeout).await?;
-        context.accepted_outcome(outcome)?;
-    }
+    context.accepted_outcome(result?)?;
     Ok(context.render(|view, _| ForgetAnswer {
         matched,
         compact_revision: view.machine.compact_revision().get(),
         revision: view.machine.revision().get(),
     }))
+}
+
+/// Erases the old values up to `revision`. Compacts first, because the history must have no holes
+/// for those who read or watch it.
+async fn erase(
+    node: &Node,
+    revision: Revision,
+    selection: &Selection,
+    timeout: Span,
+) -> Result<Outcome, RequestError> {
+    let compacted = match node.submit(Operation::Compact { revision }, None, timeout).await? {
+        Outcome::Refused(Refusal::Compacted { .. }) => Outcome::Done { revision },
+        refused @ Outcome::Refused(_) => return Ok(refused),
+        outcome => outcome,
+    };
+    if node.view().machine.format() < 2 {
+        return Ok(compacted);
+    }
+    node.submit(Operation::Forget { selection: selection.clone() }, None, timeout).await
 }
 
 /// Returns a revision after which none of the selected keys has changed.

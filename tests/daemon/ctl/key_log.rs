@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use crate::api::access::{Caller, can_send_as_other_users, open_cluster};
 use crate::ctl::cli::{expect_failure, expect_success};
-use crate::support::harness::{Cluster, Options, Port, wait_until};
+use crate::locks::lock_guarantee::{lead, with_preload};
+use crate::support::harness::{Cluster, Options, Port, has, wait_until};
 use crate::support::http::{ask, get, post, put};
 
 /// Returns these fields of each change of a key.
@@ -148,4 +149,27 @@ fn format_1_has_only_the_history() {
     compact(socket);
     assert_eq!(log(socket, "k", &["value", "uid", "time_ms"]), json!([["1", null, null]]));
     expect_success(socket, &["forget", "k"]);
+}
+
+/// The only follower responds to heartbeats, but its disk delays the compaction.
+#[test]
+fn forget_is_completed_after_its_timeout() {
+    if !has(&["cc"]) {
+        return;
+    }
+    let mut cluster = with_preload("SYNC_HANGS_FILE", |directory| directory.join("hangs"));
+    lead(&cluster, 1);
+    cluster.nodes[2].kill();
+    let (socket, hangs) = (cluster.socket(1), cluster.directory.path().join("hangs"));
+    put(socket, "/v1/kv/password", "old").expect(201);
+    put(socket, "/v1/kv/password", "new").expect(200);
+
+    std::fs::write(&hangs, "").unwrap();
+    let response = ask(socket, "DELETE /v1/log/password?timeout=2s", &[], b"").expect(504);
+    assert_eq!(response.code(), "outcome_unknown");
+    std::fs::remove_file(hangs).unwrap();
+
+    wait_until("only the current value is left", || {
+        (log(socket, "password", &["value"]) == json!([["new"]])).then_some(())
+    });
 }

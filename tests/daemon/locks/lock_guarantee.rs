@@ -46,7 +46,7 @@ fn queue(node: &Node, name: &str, list: &str) -> Vec<String> {
     lock[list].as_array().unwrap().iter().map(|entry| lease_of(entry).to_owned()).collect()
 }
 
-fn lead(cluster: &Cluster, node: usize) {
+pub fn lead(cluster: &Cluster, node: usize) {
     wait_until("the node leads", || {
         let leader = cluster.leader();
         if leader != node {
@@ -61,7 +61,7 @@ fn lead(cluster: &Cluster, node: usize) {
 }
 
 /// Starts a cluster whose first node has `preload.c` loaded, with this variable.
-fn with_preload(variable: &str, value: impl Fn(&Path) -> PathBuf) -> Cluster {
+pub fn with_preload(variable: &str, value: impl Fn(&Path) -> PathBuf) -> Cluster {
     let mut cluster = Cluster::prepare(&Options::default());
     let library = cluster.directory.path().join("preload.so");
     let mut compile = Command::new("cc");
