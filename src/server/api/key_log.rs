@@ -1,5 +1,7 @@
 //! Handles `/v1/log`: shows who changed a key, and forgets former values.
 
+use tokio::sync::oneshot;
+
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::shared::context::Context;
@@ -89,18 +91,22 @@ async fn forget(context: &Context, selection: Selection, timeout: Span) -> ApiRe
     node.barrier(Consistency::Linearizable, timeout).await?;
     let matched = Some(node.view().machine.remembers(&selection));
     let revision = last_change(context, &selection);
-    let result = erase(node, revision, &selection, timeout).await;
-    if let Err(RequestError::OutcomeUnknown) = result {
-        // The compaction goes on without its caller. If it ended there, the values would seem to
-        // be gone, although the key's log still shows them.
-        let node = node.clone();
-        tokio::spawn(async move {
-            if let Err(error) = erase(&node, revision, &selection, limits::TIMEOUT_MAX).await {
-                tracing::warn!(%error, "old values may remain: run `quorumctl forget` again");
-            }
-        });
-    }
-    context.accepted_outcome(result?)?;
+    let (sender, result) = oneshot::channel();
+    let node = node.clone();
+    // A compaction goes on after its caller has left or timed out. If the work ended there, the
+    // values would seem to be gone, although the key's log still shows them.
+    tokio::spawn(async move {
+        let result = erase(&node, revision, &selection, timeout).await;
+        let is_unknown = matches!(result, Err(RequestError::OutcomeUnknown));
+        // The caller may no longer wait.
+        let _ = sender.send(result);
+        if is_unknown
+            && let Err(error) = erase(&node, revision, &selection, limits::TIMEOUT_MAX).await
+        {
+            tracing::warn!(%error, "old values may remain: run `quorumctl forget` again");
+        }
+    });
+    context.accepted_outcome(result.await.unwrap_or(Err(RequestError::OutcomeUnknown))?)?;
     Ok(context.render(|view, _| ForgetAnswer {
         matched,
         compact_revision: view.machine.compact_revision().get(),

@@ -8,7 +8,7 @@ use crate::api::access::{Caller, can_send_as_other_users, open_cluster};
 use crate::ctl::cli::{expect_failure, expect_success};
 use crate::locks::lock_guarantee::{lead, with_preload};
 use crate::support::harness::{Cluster, Options, Port, has, wait_until};
-use crate::support::http::{ask, get, post, put};
+use crate::support::http::{ask, get, post, put, request, send};
 
 /// Returns these fields of each change of a key.
 fn log(socket: &Path, key: &str, fields: &[&str]) -> Value {
@@ -151,9 +151,34 @@ fn format_1_has_only_the_history() {
     expect_success(socket, &["forget", "k"]);
 }
 
-/// The only follower responds to heartbeats, but its disk delays the compaction.
 #[test]
 fn forget_is_completed_after_its_timeout() {
+    check_delayed_forget(|socket| {
+        let response = ask(socket, "DELETE /v1/log/password?timeout=2s", &[], b"").expect(504);
+        assert_eq!(response.code(), "outcome_unknown");
+    });
+}
+
+#[test]
+fn forget_is_completed_after_its_caller_has_left() {
+    check_delayed_forget(|socket| {
+        let revision = get(socket, "/v1/log/password").json()["revision"].take();
+        let applied = wait_until("the status shows the last write", || {
+            let status = get(socket, "/v1/status").json();
+            status["applied_index"].as_u64().filter(|_| status["revision"] == revision)
+        });
+        let _connection = send(socket, &request("DELETE /v1/log/password", &[], b"")).unwrap();
+        wait_until("the compaction is in the log", || {
+            let metrics = get(socket, "/metrics").text();
+            let last =
+                metrics.lines().find_map(|it| it.strip_prefix("quorumd_raft_last_index "))?;
+            (last.parse::<u64>().unwrap() > applied).then_some(())
+        });
+    });
+}
+
+/// Calls `forget` while the only follower responds to heartbeats, but its disk delays all writes.
+fn check_delayed_forget(forget: impl FnOnce(&Path)) {
     if !has(&["cc"]) {
         return;
     }
@@ -165,8 +190,7 @@ fn forget_is_completed_after_its_timeout() {
     put(socket, "/v1/kv/password", "new").expect(200);
 
     std::fs::write(&hangs, "").unwrap();
-    let response = ask(socket, "DELETE /v1/log/password?timeout=2s", &[], b"").expect(504);
-    assert_eq!(response.code(), "outcome_unknown");
+    forget(socket);
     std::fs::remove_file(hangs).unwrap();
 
     wait_until("only the current value is left", || {
