@@ -148,13 +148,17 @@ impl Registry {
             // A revision that deletes a long prefix can have more keys than there are filters.
             self.look_up_filters(revision, woken);
         }
-        self.collect_awaiting(revision.revision, woken);
         woken.sort_unstable();
         woken.dedup();
         if !woken.is_empty() {
             let (weight, room) = (weight(revision), self.room);
             woken.iter().for_each(|&id| self.backlog(id).add(revision, weight, room));
         }
+        // These watchers only wait for their start, which a snapshot may have skipped. The revision
+        // need not concern their keys, so it is not added to their backlogs.
+        self.collect_awaiting(revision.revision, woken);
+        woken.sort_unstable();
+        woken.dedup();
     }
 
     /// Sets `woken` to all watchers. Needed after a snapshot was installed, because this node never
