@@ -251,6 +251,9 @@ impl Raft {
                 peer_progress.last_contact(now);
             }
         }
+        // Those who have confirmed the current round of reads may be a quorum now. If this node is
+        // the only voter left, no further response would complete the round.
+        self.finish_round();
     }
 }
 

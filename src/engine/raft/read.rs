@@ -200,7 +200,7 @@ impl Raft {
     }
 
     /// Completes the reads of the current round if a quorum has confirmed it. Returns true if so.
-    fn finish_round(&mut self) -> bool {
+    pub(super) fn finish_round(&mut self) -> bool {
         let node = self.node;
         let State::Leader(leader) = &mut self.state else { return false };
         let membership = self.configurations.current();
