@@ -126,6 +126,30 @@ fn planned_restart_waits_for_a_slow_cluster_while_the_lease_is_valid() {
     assert_eq!(cluster.nodes[node].until_ended().code(), Some(0));
 }
 
+/// An announcement counts from its submission, so a late one leaves too little for the restart.
+#[test]
+fn planned_restart_is_announced_again_after_a_slow_cluster_has_recovered() {
+    let mut cluster = Cluster::start();
+    let node = cluster.others(cluster.leader())[0];
+    let _events = follow_new_lease(cluster.socket(node), "9s");
+    let others = cluster.others(node);
+
+    others.iter().for_each(|&other| cluster.nodes[other].signal(Signal::STOP));
+    cluster.nodes[node].signal(Signal::TERM);
+    wait_until("the daemon waits for the cluster", || {
+        cluster.nodes[node].log().contains("has not accepted the announcement").then_some(())
+    });
+    wait_for(Duration::from_secs(1), "the announcement becomes late");
+    others.iter().for_each(|&other| cluster.nodes[other].signal(Signal::CONT));
+
+    wait_until("the restart is announced twice", || {
+        let listed = get(cluster.socket(others[0]), "/v1/leases").json();
+        let leases = listed["leases"].as_array()?.iter();
+        (leases.filter(|lease| lease["info"] == "the daemon restarts").count() == 2).then_some(())
+    });
+    assert_eq!(cluster.nodes[node].until_ended().code(), Some(0));
+}
+
 /// The longer lease must not keep the daemon waiting until the shorter one is lost.
 #[test]
 fn planned_restart_stops_waiting_for_the_cluster_when_a_lease_is_at_risk() {

@@ -38,6 +38,16 @@ impl View {
         })
     }
 
+    /// Returns true if `node` has short leases and none is at risk. The next start can adopt a
+    /// lease only if this daemon has stopped before the lease is lost.
+    pub fn restart_notice_can_wait(&self, node: NodeId, now: Instant) -> bool {
+        let is_active = |lease: &Lease| {
+            self.promises.promise(lease.id, now).is_some_and(|it| it.state == PromiseState::Active)
+        };
+        let mut leases = self.short_leases(node, now).peekable();
+        leases.peek().is_some() && leases.all(is_active)
+    }
+
     /// Returns true if somebody on this host relies on a lease that the next boot can renew.
     pub fn awaits_next_boot(&self, now: Instant) -> bool {
         let is_valid = |lease: &Lease| {
