@@ -136,11 +136,14 @@ pub enum RequestError {
     /// The request was sent, and no outcome arrived in time.
     #[error(
         "the request was sent, but no outcome arrived in time; it may or may not be applied: \
-         retry it with the same Idempotency-Key"
+         check the result, or retry it with the same Idempotency-Key if it had one"
     )]
     OutcomeUnknown,
     /// Not applied: the store has reached its quota.
-    #[error("the store has reached its quota; delete keys or raise quota.store_bytes")]
+    #[error(
+        "the store has reached its quota, which counts old versions and deletions until they are \
+         compacted: delete keys and run `quorumctl compact`, or raise quota.store_bytes"
+    )]
     QuotaExceeded,
     /// A read, a keepalive, a member report or a leadership transfer was not confirmed in time.
     #[error("the request was not confirmed in time: retry it")]
