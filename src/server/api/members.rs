@@ -70,8 +70,7 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     let wanted = resolve(context, &status, outdated.unwrap_or(base), &payload).await?;
     let goal = wanted.goal();
     let warnings = warnings(&wanted);
-    let reply = context.node.order(MembersAction::Change(wanted), timeout).await?;
-    let report = accepted_report(context, reply)?;
+    let report = request_change(context, &status, wanted, timeout).await?;
     let change = Change { context: context.clone(), goal, index: report.index, warnings };
     if wants_json {
         let done = timeout_at(deadline, change.until_done(None)).await;
@@ -108,12 +107,27 @@ pub(super) async fn edit_members(
         return Ok(false);
     }
     let goal = wanted.goal();
-    let reply = context.node.order(MembersAction::Change(wanted), timeout).await?;
-    let index = accepted_report(context, reply)?.index;
+    let index = request_change(context, &status, wanted, timeout).await?.index;
     let change = Change { context: context.clone(), goal, index, warnings: Vec::new() };
     let done = tokio::time::timeout(timeout.as_duration(), change.until_done(None)).await;
     done.map_err(|_| change.outcome_unknown())??;
     Ok(true)
+}
+
+/// Sends a change to the leader. A change that only takes votes away is in force at once and cannot
+/// be cancelled, so the leader must not rely on a voter that has just failed.
+async fn request_change(
+    context: &Context,
+    status: &NodeStatus,
+    wanted: WantedMembers,
+    timeout: Span,
+) -> Result<ChangeReport, ApiError> {
+    let (voters, remaining) = (status.replica.membership.voters(), wanted.goal().voters);
+    let shrinks = (1..voters.len()).contains(&remaining.len()) && remaining.is_subset(voters);
+    if shrinks && !wanted.force {
+        context.node.probe_voters(&wanted.voters, timeout).await;
+    }
+    accepted_report(context, context.node.order(MembersAction::Change(wanted), timeout).await?)
 }
 
 /// `POST /v1/members/cancel`

@@ -1,14 +1,20 @@
-//! Dials a node that an operator wants to add, to learn its incarnation. Also sends single requests
-//! to members: for this node's next certificate, and for their status.
+//! Dials nodes before a membership change: a new node to learn its incarnation, and the remaining
+//! voters to learn whether they run. Also sends single requests to members: for this node's next
+//! certificate, and for their status.
 //!
-//! The leader decides whether a node is added.
+//! The leader decides whether the change is made.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
 use super::Node;
 use super::peer_auth::NodePeerAuth;
-use crate::base::NodeId;
+use crate::base::{NodeId, Span};
+use crate::engine::raft::Member;
 use crate::engine::wire::{
     Claim, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
 };
@@ -21,6 +27,8 @@ pub(super) struct Introducer {
     pub(super) cluster_name: String,
     pub(super) name: String,
     pub(super) peer_auth: Arc<NodePeerAuth>,
+    /// Time after which a leader counts a silent member as inactive.
+    pub(super) member_timeout: Span,
 }
 
 impl fmt::Debug for Introducer {
@@ -79,6 +87,33 @@ impl Node {
             HelloAnswer::Genesis(_) => Err(IntroductionError::Odd),
             HelloAnswer::Refused(refusal) => Err(IntroductionError::Refused(refusal)),
         }
+    }
+
+    /// Waits until the leader can judge whether a majority of `voters` runs, for `timeout` at most.
+    ///
+    /// The leader counts a voter as active for a while after it has failed. So this waits until a
+    /// majority has responded just now, or else until that time has passed.
+    pub async fn probe_voters(&self, voters: &BTreeMap<NodeId, Member>, timeout: Span) {
+        // The additional half covers the interval at which the leader reads its clock.
+        let noticed_after = self.shared.introducer.member_timeout.times(3).divided_by(2);
+        let deadline = Instant::now() + noticed_after.min(timeout).as_duration();
+        let own = self.status().replica.node;
+        let mut probes = JoinSet::new();
+        for (voter, Member { name, address }) in voters.clone() {
+            let node = self.clone();
+            probes.spawn(async move {
+                voter == own
+                    || node.introduce(&name, &address).await == Ok(Introduced { node: voter })
+            });
+        }
+        let mut responded = 0;
+        while let Ok(Some(probe)) = timeout_at(deadline, probes.join_next()).await {
+            responded += usize::from(matches!(probe, Ok(true)));
+            if 2 * responded > voters.len() {
+                return;
+            }
+        }
+        sleep_until(deadline).await;
     }
 
     /// Sends a request to the member at `address`, whose certificate must carry `name`, and returns

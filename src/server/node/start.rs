@@ -111,6 +111,7 @@ impl Node {
             cluster_name: options.cluster_name.clone(),
             name: options.name.clone(),
             peer_auth,
+            member_timeout: options.replica.raft.member_timeout(),
         };
         let node = spawn(options, replica, stores, links, introducer, (consensus, inbound));
         let shared = Arc::clone(&node.shared);

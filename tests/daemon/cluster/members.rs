@@ -221,6 +221,24 @@ fn learner_serves_all_requests_of_its_host() {
     results.verify(&socket);
 }
 
+/// The leader has heard from the failed voter a moment ago, so it still counts it as active.
+#[test]
+fn removing_a_healthy_voter_is_refused_right_after_another_has_failed() {
+    for signal in [Signal::KILL, Signal::STOP] {
+        let cluster = Cluster::start();
+        let leader = cluster.leader();
+        let [failed, healthy] = cluster.others(leader);
+        cluster.nodes[failed].signal(signal);
+        let body = format!(r#"{{"voters":["n{}","n{}"]}}"#, leader + 1, failed + 1);
+        let headers = [("Accept", "application/json")];
+        let refused = ask(cluster.socket(leader), "PUT /v1/members", &headers, body.as_bytes());
+        let refused = refused.expect(412).json();
+        let silent = format!("no answer from: n{}", failed + 1);
+        assert!(refused["detail"].as_str().unwrap().contains(&silent), "{refused}");
+        put(cluster.socket(healthy), "/v1/kv/k", "v").expect(201);
+    }
+}
+
 #[test]
 fn invalid_member_changes_are_refused_and_leadership_can_be_transferred() {
     let mut cluster = Cluster::start();
