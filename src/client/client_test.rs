@@ -334,6 +334,20 @@ async fn silent_watch_reconnects() {
 }
 
 #[tokio::test]
+async fn silence_before_a_future_revision_is_no_interruption() {
+    let (_kept, reply) = StreamHandle::new();
+    let first = Mutex::new(Some(reply));
+    let daemon = ScriptedDaemon::start(move |_| {
+        first.lock().unwrap().take().unwrap_or_else(|| Reply::problem(403, "forbidden", "no"))
+    });
+    let options = WatchOptions { from: Some(99), ..WatchOptions::default() };
+    let mut watch = Client::new(&daemon.socket).watch(Target::Key("k".into()), options);
+    watch.silence_max = Duration::from_millis(50);
+    assert_eq!(watch.step().await.unwrap_err().code(), Some(Code::Forbidden));
+    assert_eq!(daemon.seen()[1].target, "/v1/watch?key=k&from=99");
+}
+
+#[tokio::test]
 async fn the_first_connection_of_a_watch_fails_at_once() {
     let client = Client::new("/nowhere/at/all");
     let mut watch = client.watch(Target::Key("k".into()), WatchOptions::default());

@@ -64,6 +64,8 @@ pub struct Watch {
     options: WatchOptions,
     position: Position,
     lines: Option<Lines>,
+    /// True if the current connection has delivered a message.
+    has_begun: bool,
     was_connected: bool,
     /// True if a new snapshot must replace everything that was delivered before.
     must_resync: bool,
@@ -82,6 +84,7 @@ impl Client {
             options,
             position: Position { next: options.from, epoch: options.epoch, in_snapshot: false },
             lines: None,
+            has_begun: false,
             was_connected: false,
             must_resync: false,
             pause: None,
@@ -121,6 +124,7 @@ impl Watch {
                     WatchMessage::Error(problem) => Error::Problem(Box::new(problem)),
                     message => {
                         (self.pause, self.pauses) = (None, PAUSES);
+                        self.has_begun = true;
                         match self.take(message) {
                             Some(message) => return Ok(WatchStep::Message(message)),
                             None => continue,
@@ -129,6 +133,12 @@ impl Watch {
                 },
                 Ok(Ok(None)) => Error::Broken { detail: "the stream ended".to_owned() },
                 Ok(Err(error)) => error,
+                // A stream from a future revision is silent until then. A new connection shows
+                // whether the daemon still responds.
+                Err(_) if !self.has_begun => {
+                    self.lines = None;
+                    continue;
+                }
                 Err(_) => Error::TimedOut { waited: self.silence_max },
             };
             self.lines = None;
@@ -160,6 +170,7 @@ impl Watch {
         match self.client.stream(&self.call()).await {
             Ok(lines) => {
                 self.lines = Some(lines);
+                self.has_begun = false;
                 self.was_connected = true;
                 Ok(None)
             }

@@ -45,6 +45,14 @@ class Watches(Case):
                 self.other.put(self.name, "late")
             self.assertEqual(next_event(watch).text, "late")
 
+    def test_silence_before_a_future_revision_is_no_interruption(self) -> None:
+        start = self.client.put(self.name, "old").revision + 1_000_000
+        with (
+            self.client.watch(self.name, from_revision=start) as watch,
+            mock.patch("quorumd._watch._SILENCE_MAX", 0.05),
+        ):
+            self.assertRaises(TimeoutError, watch.step, 0.5)
+
     def test_a_gap_in_the_history_is_an_error_or_a_new_snapshot(self) -> None:
         old, new = f"{self.name}/old", f"{self.name}/new"
         self.client.put(old, "1")

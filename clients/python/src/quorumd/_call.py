@@ -252,6 +252,8 @@ class Lines:
     def __init__(self, response: Response, head_due: float) -> None:
         self.response = response
         self._head_due = head_due
+        # True after the first message.
+        self.has_begun = False
 
     async def accepted(self, deadline: float) -> None:
         try:
@@ -272,6 +274,7 @@ class Lines:
             message = parse(line)
             if message.get("type", message.get("state")) == "error" and "code" in message:
                 raise problem(message)
+            self.has_begun = True
             return message
         return None
 

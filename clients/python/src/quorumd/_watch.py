@@ -7,7 +7,7 @@ import logging
 from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
-from ._call import Call, Daemon, pauses
+from ._call import Call, Daemon, Lines, pauses
 from ._codec import Data, Duration, Json, deadline_after, decode
 from ._errors import Compacted, Error, TimedOut
 from ._stream import AsyncStream
@@ -100,24 +100,33 @@ class AsyncWatch(AsyncStream[T]):
         return None
 
     async def _receive(self, deadline: float) -> Json:
-        if not (lines := self._lines):
-            await sleep_until(min(deadline, self._connect_at))
-            if deadline < self._connect_at:
-                raise DeadlinePassed
-            lines = self._lines = await self._call().start(deadline)
-            if self._is_closed:
-                self._disconnect()
-        connection = lines.response.connection
         while True:
+            lines = self._lines or await self._reconnect(deadline)
+            await lines.accepted(deadline)
+            connection = lines.response.connection
             try:
                 document = await lines.expect(min(deadline, connection.used_at + _SILENCE_MAX))
                 self._pauses = pauses()
                 return document
             except DeadlinePassed:
                 if now() >= connection.used_at + _SILENCE_MAX:
-                    raise TimedOut(f"the daemon has sent nothing for {_SILENCE_MAX:g} s") from None
+                    if lines.has_begun:
+                        detail = f"the daemon has sent nothing for {_SILENCE_MAX:g} s"
+                        raise TimedOut(detail) from None
+                    # A stream from a future revision is silent until then. A new connection shows
+                    # whether the daemon still responds.
+                    self._disconnect()
                 if now() >= deadline:
                     raise
+
+    async def _reconnect(self, deadline: float) -> Lines:
+        await sleep_until(min(deadline, self._connect_at))
+        if deadline < self._connect_at:
+            raise DeadlinePassed
+        lines = self._lines = await self._call().start(deadline)
+        if self._is_closed:
+            self._disconnect()
+        return lines
 
 
 class KeyWatch(AsyncWatch[WatchMessage]):
