@@ -252,7 +252,8 @@ impl Enrolment {
         let learns = replica.members.iter().any(|it| it.node == replica.node && !it.voter);
         if learns {
             let sentence = "this node is a learner and does not use the key of the authority \
-                            (`ca`): remove the key from this host";
+                            (`ca`): make sure that a voter has the key, then remove it from this \
+                            host";
             notes.push(("ca_on_learner", sentence.to_owned()));
         }
         if signer.is_outdated(&self.node) {
