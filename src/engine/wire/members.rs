@@ -155,9 +155,9 @@ pub enum MembersRefusal {
     NotVoter,
     /// Without the requested voters that do not respond, nothing could be committed.
     #[error(
-        "of the {voters} requested voters, {} do not answer, and the rest are not a majority: the \
-         cluster could not commit anything; start them first, or use `force` if you know that they \
-         will return", silent.len()
+        "only {} of the {voters} requested voters would respond, which is not a majority: the \
+         cluster could not commit anything; start the others first, or force the change if you \
+         know that they will return", (*voters as usize).saturating_sub(silent.len())
     )]
     QuorumLost {
         /// The voters that do not respond.

@@ -125,7 +125,12 @@ async fn request_change(
     let (voters, remaining) = (status.replica.membership.voters(), wanted.goal().voters);
     let shrinks = (1..voters.len()).contains(&remaining.len()) && remaining.is_subset(voters);
     if shrinks && !wanted.force {
-        context.node.probe_voters(&wanted.voters, timeout).await;
+        let probes = context.node.probe_voters(&wanted.voters);
+        tokio::time::timeout(timeout.as_duration(), probes).await.map_err(|_| {
+            ApiError::unavailable(
+                "too few of the remaining voters have responded in time; nothing was changed",
+            )
+        })?;
     }
     accepted_report(context, context.node.order(MembersAction::Change(wanted), timeout).await?)
 }

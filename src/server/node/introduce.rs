@@ -89,14 +89,14 @@ impl Node {
         }
     }
 
-    /// Waits until the leader can judge whether a majority of `voters` runs, for `timeout` at most.
+    /// Waits until the leader can judge whether a majority of `voters` runs.
     ///
     /// The leader counts a voter as active for a while after it has failed. So this waits until a
     /// majority has responded just now, or else until that time has passed.
-    pub async fn probe_voters(&self, voters: &BTreeMap<NodeId, Member>, timeout: Span) {
+    pub async fn probe_voters(&self, voters: &BTreeMap<NodeId, Member>) {
         // The additional half covers the interval at which the leader reads its clock.
         let noticed_after = self.shared.introducer.member_timeout.times(3).divided_by(2);
-        let deadline = Instant::now() + noticed_after.min(timeout).as_duration();
+        let deadline = Instant::now() + noticed_after.as_duration();
         let own = self.status().replica.node;
         let mut probes = JoinSet::new();
         for (voter, Member { name, address }) in voters.clone() {

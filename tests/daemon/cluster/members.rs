@@ -224,15 +224,24 @@ fn learner_serves_all_requests_of_its_host() {
 /// The leader has heard from the failed voter a moment ago, so it still counts it as active.
 #[test]
 fn removing_a_healthy_voter_is_refused_right_after_another_has_failed() {
-    for signal in [Signal::KILL, Signal::STOP] {
+    for (signal, is_impatient) in
+        [(Signal::KILL, false), (Signal::STOP, false), (Signal::STOP, true)]
+    {
         let cluster = Cluster::start();
         let leader = cluster.leader();
         let [failed, healthy] = cluster.others(leader);
         cluster.nodes[failed].signal(signal);
         let body = format!(r#"{{"voters":["n{}","n{}"]}}"#, leader + 1, failed + 1);
         let headers = [("Accept", "application/json")];
-        let refused = ask(cluster.socket(leader), "PUT /v1/members", &headers, body.as_bytes());
-        let refused = refused.expect(412).json();
+        let change = |timeout| {
+            let request = format!("PUT /v1/members?timeout={timeout}");
+            ask(cluster.socket(leader), &request, &headers, body.as_bytes())
+        };
+        if is_impatient {
+            // This request ends before the leader has noticed the failure, and must change nothing.
+            assert_ne!(change("100ms").status, 200);
+        }
+        let refused = change("10s").expect(412).json();
         let silent = format!("no answer from: n{}", failed + 1);
         assert!(refused["detail"].as_str().unwrap().contains(&silent), "{refused}");
         put(cluster.socket(healthy), "/v1/kv/k", "v").expect(201);
@@ -270,7 +279,7 @@ fn invalid_member_changes_are_refused_and_leadership_can_be_transferred() {
     });
     let (code, _, err) = ctl(&cluster, stays, &["members", "set", "--voters", &pair]);
     assert_eq!(code, Some(4), "{err}");
-    assert!(err.contains("1 do not answer"), "{err}");
+    assert!(err.contains("only 1 of the 2"), "{err}");
     cluster.restart_node(away);
     let name = &cluster.nodes[stays].name;
     let moved = expect_success(&cluster, away, &["members", "transfer-leader", name]);
