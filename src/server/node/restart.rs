@@ -16,7 +16,7 @@ const SLOW_CLUSTER_WAIT: Span = limits::RESTART_TTL.divided_by(2);
 /// Time between two checks of the leases during that wait.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// An announcement that takes longer than this is repeated, to regain the time that it took.
-const LATE: Span = Span::from_secs(1);
+const LATE: Span = Span::from_millis(250);
 
 impl Node {
     /// Announces that this daemon stops, and resolves when the holders of short leases know that
@@ -31,8 +31,9 @@ impl Node {
         let RestartNotice { operation, linger } = notice;
         // The repetition runs within this delay, so it costs nothing if the cluster is still slow.
         let mut holders_informed = sleep(linger.as_duration());
-        let is_late = Clock.instant() > began + LATE;
-        if is_late && self.submit(operation, None, LATE.min(linger)).await.is_ok() {
+        let took = Clock.instant().since(began);
+        if took > LATE && self.submit(operation, None, took.min(linger)).await.is_ok() {
+            tracing::info!("the cluster was slow, so the restart was announced again");
             holders_informed = sleep(linger.as_duration());
         }
         holders_informed.await;
