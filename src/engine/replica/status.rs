@@ -142,7 +142,8 @@ pub enum RequestError {
     /// Not applied: the store has reached its quota.
     #[error(
         "the store has reached its quota, which counts old versions and deletions until they are \
-         compacted: delete keys and run `quorumctl compact`, or raise quota.store_bytes"
+         compacted: delete keys, then run `quorumctl compact REVISION` with the revision of the \
+         deletion; or raise quota.store_bytes and restart the daemons"
     )]
     QuotaExceeded,
     /// A read, a keepalive, a member report or a leadership transfer was not confirmed in time.

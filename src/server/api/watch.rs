@@ -199,7 +199,7 @@ impl Stream {
         let message = match delivery {
             Delivery::Changes { events, selection } => self.changes(&events, &selection),
             Delivery::Ended(WatchEnd::Compacted { compact_revision, .. }) => {
-                return (Some(self.error(ApiError::compacted(compact_revision))), true);
+                return (Some(self.error(ApiError::watch_compacted(compact_revision))), true);
             }
             Delivery::Ended(WatchEnd::Lagged { last_sent }) => {
                 return (Some(self.error(ApiError::lagged(last_sent))), true);

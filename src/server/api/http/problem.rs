@@ -200,6 +200,17 @@ impl ApiError {
         RequestError::NoLeader.into()
     }
 
+    /// 410: as [`compacted`](Self::compacted), for a watch. It needs the changes of its first
+    /// revision, of which the oldest readable revision has only the result.
+    pub fn watch_compacted(compact_revision: Revision) -> Self {
+        let mut failure = Self::compacted(compact_revision);
+        failure.0.problem.detail = format!(
+            "the revision was compacted, or belongs to another epoch; a watch can start after \
+             revision {compact_revision}"
+        );
+        failure
+    }
+
     /// Ends a stream whose reader is too slow.
     pub fn lagged(last_sent: Revision) -> Self {
         let detail = format!(
@@ -459,7 +470,7 @@ impl From<WatchError> for ApiError {
     fn from(error: WatchError) -> Self {
         match error {
             WatchError::Compacted { compact_revision, revision } => {
-                let mut failure = Self::compacted(compact_revision);
+                let mut failure = Self::watch_compacted(compact_revision);
                 failure.0.problem.revision = Some(revision.get());
                 failure
             }
