@@ -202,9 +202,9 @@ fn live_to_the_end(cluster: &mut Cluster) {
     }
     cluster.workload.is_stopped = true;
     cluster.begin_clients();
-    cluster.settle();
+    cluster.settle(Cluster::is_settled);
     cluster.write_everywhere();
-    cluster.settle();
+    cluster.settle(|cluster| cluster.is_settled() && cluster.is_led());
     cluster.check_end();
     cluster.check_members_index();
 }
@@ -270,10 +270,10 @@ impl Cluster {
         members.map(|id| place(id).expect("wiped members are replaced")).collect()
     }
 
-    /// Runs until nothing is pending any more, for at most 30 seconds.
-    fn settle(&mut self) {
+    /// Runs until `is_done`, for at most 30 seconds.
+    fn settle(&mut self, is_done: fn(&Self) -> bool) {
         let end = self.now + 30 * SECOND;
-        while self.now < end && !self.is_settled() {
+        while self.now < end && !is_done(self) {
             self.run_until(self.now + SECOND / 2);
         }
     }
@@ -300,6 +300,16 @@ impl Cluster {
             && kinds.into_iter().all(|kind| machine.queues(kind).next().is_none())
             && are_there
             && members.into_iter().all(is_done)
+    }
+
+    /// Returns true if no change of the leader is under way. A witness starts one without any
+    /// fault, when the last lease has ended.
+    fn is_led(&self) -> bool {
+        let Some(leader) = self.leader().map(|at| self.nodes[at].id) else { return false };
+        let processes = self.members().into_iter().filter_map(|at| self.nodes[at].process.as_ref());
+        processes.map(|process| process.replica.status()).all(|status| {
+            status.leader == Some(leader) && status.last_index == self.oracle.committed.last()
+        })
     }
 
     /// Checks that the members can be changed through every node. Format 1 cannot promise that.
