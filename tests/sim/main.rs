@@ -48,6 +48,7 @@ mod workload;
 
 use std::time::Duration;
 
+use quorumd::base::mutation;
 use run::Report;
 use trace::{Keep, Trace};
 
@@ -101,12 +102,16 @@ fn fixed_seeds() {
         ("lives ended", 1),
         ("formats raised", 1),
         ("backups restored", SEEDS / 4),
-        ("diverged", 1),
         ("member changes", SEEDS / 2),
         ("snapshots installed", SEEDS / 8),
     ];
     for (name, least) in least {
         assert!(total.get(name) > least, "{name}: only {} in all runs", total.get(name));
+    }
+    if mutation::AVAILABLE {
+        assert!(total.get("diverged") > 1, "diverged: only {} in all runs", total.get("diverged"));
+    } else {
+        eprintln!("NOT TESTED: members diverge only with `--features mutants`");
     }
 }
 

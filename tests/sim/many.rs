@@ -7,6 +7,8 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use quorumd::base::mutation;
+
 use crate::mutants;
 use crate::run::{self, Lean, Plan, Report};
 use crate::shrink;
@@ -160,9 +162,11 @@ pub fn fail(failure: Box<Failure>) -> ! {
     let shorter = shrink::shrink(failure);
     let (seed, without) = (shorter.plan.seed, shrink::left_out(&shorter.plan));
     let lean = shorter.plan.lean.name();
+    // Members diverge only with this feature, so it changes the run of a seed.
+    let features = if mutation::AVAILABLE { " --features mutants" } else { "" };
     let replay = format!(
-        "QUORUMD_SIM_LEAN={lean} QUORUMD_SIM_SEED={seed} cargo test --profile sim --test sim \
-         replay -- --nocapture"
+        "QUORUMD_SIM_LEAN={lean} QUORUMD_SIM_SEED={seed} cargo test --profile sim{features} \
+         --test sim replay -- --nocapture"
     );
     eprintln!("{}", shorter.trace);
     eprintln!("seed {seed} ({lean}) fails. Replay it, or its shortest form, with:\n{replay}");
