@@ -482,10 +482,7 @@ impl Raft {
         let current = self.term;
         assert!(term >= current, "the term would decrease from {current} to {term}");
         assert!(leader != Some(self.node), "node {} would follow itself", self.node);
-        let same_leader = term == current && leader.is_some() && leader == self.leader();
-        if !same_leader {
-            self.abort_reads();
-        }
+        self.abort_reads();
         mutant!(VoteForgottenInTerm, self.vote = None);
         if term > current {
             self.term = term;

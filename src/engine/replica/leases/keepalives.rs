@@ -158,13 +158,17 @@ impl Keepalives {
     }
 
     /// Queues the callers again whose keepalive was sent before `sent_before` and got no response,
-    /// and forgets the callers that have left.
+    /// and forgets the callers that have left. The response may only be late, so the callers wait
+    /// for both keepalives, and the first response counts.
     pub(crate) fn resend(&mut self, sent_before: Instant, callers: &Callers) {
         for way in self.unanswered.values_mut().filter(|way| way.sent < sent_before) {
-            self.queued.append(&mut way.callers);
+            way.callers.retain(|&(ticket, _)| callers.contains(ticket));
+            self.queued.extend(&way.callers);
         }
         self.queued.append(&mut self.held_back);
         self.queued.retain(|&(ticket, _)| callers.contains(ticket));
+        self.queued.sort_unstable();
+        self.queued.dedup();
     }
 
     fn is_host_due(&self, now: Instant) -> bool {

@@ -22,6 +22,8 @@ pub(super) mod reservations;
 #[cfg(test)]
 mod reservations_test;
 pub(super) mod routing;
+#[cfg(test)]
+mod slow_link_test;
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -4,11 +4,14 @@
 //! All linearizable reads that wait share one read index request to the leader, which a quorum
 //! confirms (`raft/`). A read completes once its read index is applied. Its caller then reads the
 //! view.
+//!
+//! Raft repeats a request under the same context until it is confirmed or aborted. A timer that
+//! replaced the request here would starve all reads while the leader is slower than the timer.
 
 use std::collections::BTreeMap;
 
 use super::callers::Callers;
-use crate::base::{Index, Instant, ReadContext, Revision};
+use crate::base::{Index, ReadContext, Revision};
 use crate::engine::replica::Ticket;
 
 /// Reads that have not completed yet. Some of their callers may have left.
@@ -18,7 +21,7 @@ use crate::engine::replica::Ticket;
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     unsent: Vec<Ticket>,
-    requested: BTreeMap<ReadContext, (Instant, Vec<Ticket>)>,
+    requested: BTreeMap<ReadContext, Vec<Ticket>>,
     confirmed: BTreeMap<Index, Vec<Ticket>>,
     revisions: BTreeMap<Revision, Vec<Ticket>>,
 }
@@ -40,36 +43,39 @@ impl Reads {
     }
 
     /// Notes that a read index request with `context` was sent for all reads that needed one.
-    pub(crate) fn requested(&mut self, context: ReadContext, now: Instant) {
+    pub(crate) fn requested(&mut self, context: ReadContext) {
         let tickets = std::mem::take(&mut self.unsent);
-        let earlier = self.requested.insert(context, (now, tickets));
+        let earlier = self.requested.insert(context, tickets);
         assert!(earlier.is_none(), "read context {context} was used twice");
     }
 
     /// Notes that the leader confirmed `context`: its reads complete once `index` is applied.
     pub(crate) fn confirmed(&mut self, context: ReadContext, index: Index) {
-        if let Some((_, tickets)) = self.requested.remove(&context) {
+        if let Some(tickets) = self.requested.remove(&context) {
             self.confirmed.entry(index).or_default().extend(tickets);
         }
     }
 
     /// Queues the reads of `context` again, because their read index request failed.
     pub(crate) fn aborted(&mut self, context: ReadContext) {
-        if let Some((_, tickets)) = self.requested.remove(&context) {
+        if let Some(tickets) = self.requested.remove(&context) {
             self.unsent.extend(tickets);
         }
     }
 
-    /// Queues again all reads whose read index was requested before `sent_before`, and forgets the
-    /// callers that have left.
-    pub(crate) fn resend(&mut self, sent_before: Instant, callers: &Callers) {
-        let lost = self.requested.extract_if(.., |_, (at, _)| *at < sent_before);
-        self.unsent.extend(lost.flat_map(|(_, (_, tickets))| tickets));
+    /// Queues all unconfirmed reads again, because the leader or the connection to it has changed.
+    pub(crate) fn restart(&mut self) {
+        self.unsent.extend(std::mem::take(&mut self.requested).into_values().flatten());
+    }
+
+    /// Forgets the callers that have left.
+    pub(crate) fn retain(&mut self, callers: &Callers) {
         self.unsent.retain(|&ticket| callers.contains(ticket));
         let keep = |tickets: &mut Vec<Ticket>| {
             tickets.retain(|&ticket| callers.contains(ticket));
             !tickets.is_empty()
         };
+        self.requested.retain(|_, tickets| keep(tickets));
         self.confirmed.retain(|_, tickets| keep(tickets));
         self.revisions.retain(|_, tickets| keep(tickets));
     }
@@ -113,9 +119,9 @@ mod tests {
     fn a_read_waits_for_its_index_and_not_for_another() {
         let mut reads = Reads::default();
         reads.queue(Ticket(1));
-        reads.requested(ReadContext(1), at(0));
+        reads.requested(ReadContext(1));
         reads.queue(Ticket(2));
-        reads.requested(ReadContext(2), at(1));
+        reads.requested(ReadContext(2));
         reads.confirmed(ReadContext(2), Index(9));
         reads.confirmed(ReadContext(1), Index(5));
         assert_eq!(reads.take_served(Index(4), Revision(1)), vec![]);
@@ -130,13 +136,13 @@ mod tests {
         reads.queue(Ticket(1));
         reads.queue(Ticket(2));
         reads.wait_for(Ticket(3), Revision(7));
-        reads.requested(ReadContext(1), at(0));
-        reads.resend(at(0), &callers);
+        reads.requested(ReadContext(1));
+        reads.retain(&callers);
         assert!(!reads.has_unsent(), "it may still be answered");
-        reads.resend(at(1), &callers);
+        reads.restart();
         reads.confirmed(ReadContext(1), Index(5));
         assert_eq!(reads.take_served(Index(9), Revision(9)), vec![], "a late answer is ignored");
-        reads.requested(ReadContext(2), at(1));
+        reads.requested(ReadContext(2));
         reads.confirmed(ReadContext(2), Index(5));
         assert_eq!(reads.take_served(Index(9), Revision(9)), vec![Ticket(2)]);
     }

@@ -60,15 +60,16 @@ impl Replica {
     /// Sends everything again that has no response. It may be lost with the previous leader or
     /// connection.
     pub(crate) fn resend_all(&mut self, now: Instant) {
+        self.reads.restart();
         self.resend(NEVER);
         self.keepalives.restart(now);
     }
 
     /// Sends everything again that was sent before `sent_before` and has no response. Requests keep
-    /// their numbers.
+    /// their numbers. Reads are repeated by Raft.
     pub(crate) fn resend(&mut self, sent_before: Instant) {
         self.requests.resend(sent_before);
-        self.reads.resend(sent_before, &self.callers);
+        self.reads.retain(&self.callers);
         self.keepalives.resend(sent_before, &self.callers);
         self.lease_times.resend(&self.callers);
         self.members.resend(sent_before);
@@ -244,7 +245,7 @@ impl Replica {
         if self.raft.read(now, context).is_err() {
             return;
         }
-        self.reads.requested(context, now);
+        self.reads.requested(context);
         if keepalives {
             self.admission.await_confirmation(context);
         }

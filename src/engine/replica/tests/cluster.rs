@@ -1,8 +1,8 @@
 //! A cluster of replicas with a network in memory, for the tests of this folder.
 //!
 //! Time advances only when a test advances it. Messages and writes are delivered in order and at
-//! once, unless the test cuts a link, pauses a node or slows down a disk. The simulator in
-//! `tests/sim` tests all other faults.
+//! once, unless the test cuts a link, pauses a node or slows down a disk or an uplink. The
+//! simulator in `tests/sim` tests all other faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -34,7 +34,10 @@ pub(crate) struct Cluster {
     pub(crate) paused: BTreeSet<NodeId>,
     /// The duration of each write on nodes with a slow disk.
     pub(crate) slow: BTreeMap<NodeId, Span>,
-    disks: VecDeque<(Instant, NodeId, Event)>,
+    /// How late the messages of nodes with a slow uplink arrive.
+    pub(crate) latency: BTreeMap<NodeId, Span>,
+    /// The writes and messages of those nodes, each with the time at which it completes.
+    delayed: VecDeque<(Instant, NodeId, Event)>,
     pub(crate) replies: BTreeMap<(NodeId, Ticket), Result<MembersReply, RequestError>>,
     /// The names of nodes whose name is not `n` followed by their number.
     pub(crate) names: BTreeMap<NodeId, String>,
@@ -75,7 +78,8 @@ impl Cluster {
             cut: BTreeSet::new(),
             paused: BTreeSet::new(),
             slow: BTreeMap::new(),
-            disks: VecDeque::new(),
+            latency: BTreeMap::new(),
+            delayed: VecDeque::new(),
             replies: BTreeMap::new(),
             names: BTreeMap::new(),
             checks_senders: false,
@@ -118,7 +122,7 @@ impl Cluster {
     pub(crate) fn deliver_some(&mut self, most: usize) {
         let mut delivered = 0;
         loop {
-            self.finish_writes();
+            self.deliver_delayed();
             let nodes: Vec<NodeId> = self.replicas.keys().copied().collect();
             for node in nodes {
                 if !self.paused.contains(&node) {
@@ -139,20 +143,19 @@ impl Cluster {
             {
                 continue;
             }
-            let now = self.clocks();
-            let replica = self.replicas.get_mut(&to).expect("the node was just looked up");
-            replica.handle(now, Event::PeerMessage { from, message });
+            let arrival = self.now + self.latency.get(&from).copied().unwrap_or(Span::ZERO);
+            self.delayed.push_back((arrival, to, Event::PeerMessage { from, message }));
         }
     }
 
-    fn finish_writes(&mut self) {
+    fn deliver_delayed(&mut self) {
         let now = self.clocks();
-        let (done, rest) = std::mem::take(&mut self.disks)
+        let (done, rest) = std::mem::take(&mut self.delayed)
             .into_iter()
             .partition::<VecDeque<_>, _>(|(at, ..)| *at <= now.instant);
-        self.disks = rest;
+        self.delayed = rest;
         for (_, node, event) in done {
-            self.replicas.get_mut(&node).expect("only members write").handle(now, event);
+            self.replicas.get_mut(&node).expect("only members get events").handle(now, event);
         }
     }
 
@@ -200,7 +203,7 @@ impl Cluster {
                     Action::Send { to, message } => self.network.push_back((node, to, message)),
                     Action::Write { token, .. } => match self.slow.get(&node) {
                         Some(&takes) => {
-                            self.disks.push_back((self.now + takes, node, Event::Written(token)));
+                            self.delayed.push_back((self.now + takes, node, Event::Written(token)));
                         }
                         None => completed.push(Event::Written(token)),
                     },
@@ -279,8 +282,8 @@ impl Cluster {
             self.settle();
             let running = self.replicas.iter().filter(|(node, _)| !self.paused.contains(node));
             let next = running.filter_map(|(_, replica)| replica.next_deadline()).min();
-            let written = self.disks.iter().map(|(at, ..)| *at).min();
-            let next = next.into_iter().chain(written).min();
+            let delayed = self.delayed.iter().map(|(at, ..)| *at).min();
+            let next = next.into_iter().chain(delayed).min();
             match next {
                 Some(next) if next <= end => {
                     stuck = if next > self.now { 0 } else { stuck + 1 };
