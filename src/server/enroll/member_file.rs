@@ -164,6 +164,7 @@ pub(super) async fn keep(node: Node, mut options: LiveOptions) {
     loop {
         let (file, status) = (options.borrow_and_update().member_file.clone(), node.status());
         let pause = PAUSE_PER_MEMBER.mul_f64(status.replica.members.len() as f64);
+        let recorded = status.replica.membership.clone();
         let updated = tokio::task::spawn_blocking(move || file.update(&status).map(drop)).await;
         let error = updated.ok().and_then(Result::err);
         if let Some(error) = error.as_ref().filter(|_| !has_failed) {
@@ -171,8 +172,14 @@ pub(super) async fn keep(node: Node, mut options: LiveOptions) {
         }
         has_failed = error.is_some();
         sleep(pause).await;
+        // The status also changes in an election, when the host has more urgent work.
+        let members_changed = async {
+            while node.status().replica.membership == recorded {
+                follower.changed().await;
+            }
+        };
         tokio::select! {
-            () = follower.changed() => {}
+            () = members_changed => {}
             Ok(()) = options.changed() => {}
             () = sleep(CHECK_INTERVAL) => {}
         }
