@@ -57,7 +57,7 @@ fn page(answer: &CaAnswer) -> String {
     let text = |text: &str| escaped(text.as_bytes());
     let pin = answer.pin.as_deref().map_or("unknown".to_owned(), text);
     let signers: Vec<String> = answer.signers.iter().map(|name| text(name)).collect();
-    let signers = if signers.is_empty() { "nobody".to_owned() } else { signers.join(", ") };
+    let signers = if signers.is_empty() { "no voter".to_owned() } else { signers.join(", ") };
     let mut lines = vec![format!("authority: {pin}"), format!("key held by: {signers}")];
     let next = answer.next_pin.as_deref().map(text).unwrap_or_default();
     lines.extend(answer.phase.map(|phase| match phase {

@@ -69,7 +69,7 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
         payload.index.map(Index).filter(|index| *index != status.replica.membership_index);
     let wanted = resolve(context, &status, outdated.unwrap_or(base), &payload).await?;
     let goal = wanted.goal();
-    let warnings = warnings(&wanted);
+    let warnings = warnings(&wanted, &context.services.enrolment.ca().signers);
     let report = request_change(context, &status, wanted, timeout).await?;
     let change = Change { context: context.clone(), goal, index: report.index, warnings };
     if wants_json {
@@ -349,14 +349,22 @@ fn voter_named(membership: &Membership, name: &str) -> Option<NodeId> {
     voters.find(|node| membership.members()[*node].name == name).copied()
 }
 
-fn warnings(wanted: &WantedMembers) -> Vec<String> {
-    let voters = wanted.voters.len();
+/// Returns the drawbacks of a change. `signers` are the current voters that have the CA key.
+fn warnings(wanted: &WantedMembers, signers: &[String]) -> Vec<String> {
+    let (voters, mut warnings) = (wanted.voters.len(), Vec::new());
     if let Some(fewer) = voters.checked_sub(1).filter(|fewer| !fewer.is_multiple_of(2)) {
-        return vec![format!(
+        warnings.push(format!(
             "{voters} voters tolerate no more failures than {fewer}: use an odd number of voters"
-        )];
+        ));
     }
-    Vec::new()
+    if !signers.is_empty() && !wanted.voters.values().any(|voter| signers.contains(&voter.name)) {
+        warnings.push(format!(
+            "hosts can join and renew their certificates only if a voter has the CA key: copy it \
+             from {}, as `quorumctl doctor` describes",
+            signers.join(" or ")
+        ));
+    }
+    warnings
 }
 
 /// An accepted change that is not complete yet.

@@ -242,8 +242,10 @@ impl Enrolment {
         }
         let Ok(Some(signer)) = signer else {
             if options.renewed.is_some() && status.replica.ready && self.signers().is_empty() {
-                let sentence = "no voter has the key of the authority: copy it from your safe \
-                                place to a voter, or run `quorumd new-authority` there";
+                let sentence = "no voter has the key of the authority: copy the directory `ca` \
+                                from a former voter or your safe place to a voter, add \
+                                `ca: {dir: ca}` to its configuration, and run `quorumctl reload`; \
+                                if the key is lost, run `quorumd new-authority` on a voter";
                 notes.push(("ca_missing", sentence.to_owned()));
             }
             return notes;
@@ -252,8 +254,8 @@ impl Enrolment {
         let learns = replica.members.iter().any(|it| it.node == replica.node && !it.voter);
         if learns {
             let sentence = "this node is a learner and does not use the key of the authority \
-                            (`ca`): make sure that a voter has the key, then remove it from this \
-                            host";
+                            (`ca`): make sure that a voter has the key, then remove the key and \
+                            the `ca` setting from this host";
             notes.push(("ca_on_learner", sentence.to_owned()));
         }
         if signer.is_outdated(&self.node) {

@@ -153,7 +153,8 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
     ("starting", "programs on that host cannot use the cluster yet",
         RunOn::There, "journalctl -u quorumd -n 50"),
     ("store_nearly_full",
-        "at the limit, only reads and deletions work; old versions count until they are compacted",
+        "at the limit, only reads and deletions work; delete keys and free their old versions \
+         with `quorumctl compact REVISION`, or raise quota.store_bytes and restart the daemons",
         RunOn::Any, "quorumctl list --keys-only"),
     ("voter_cannot_write", "writes fail if that voter is needed for a quorum",
         RunOn::Any, "quorumctl status --cluster"),

@@ -85,6 +85,28 @@ fn removing_voters_names_the_consequence_and_the_removed_host_knows() {
 }
 
 #[test]
+fn demoting_the_only_voter_with_the_ca_key_says_how_to_repair_that() {
+    let mut hosts = Hosts::init(&[]);
+    hosts.join_new_host("web2", true);
+    let [web1, web2] = &hosts.nodes[..] else { panic!("there are two hosts") };
+    wait_until("web2 is added", || web2.get("/v1/members").json()["phase"].is_null().then_some(()));
+    let on_web2 = |line: &str| {
+        let output = quorumctl(&web2.socket).args(line.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", said(&output));
+        said(&output)
+    };
+    let demoted = on_web2("members demote web1");
+    assert!(demoted.contains("CA key") && demoted.contains("from web1"), "{demoted}");
+    let status = on_web2("ca status");
+    assert!(status.contains("key held by: no voter"), "{status}");
+    until_problem(web2, "ca_missing", "`ca: {dir: ca}`");
+    until_problem(web1, "ca_on_learner", "the `ca` setting");
+    let promoted = on_web2("members promote web1");
+    assert!(!promoted.contains("CA key"), "{promoted}");
+    wait_until("web1 signs again", || problem(web2, "ca_missing").is_none().then_some(()));
+}
+
+#[test]
 fn every_file_that_gives_power_is_reported_if_it_is_open() {
     let mut hosts = Hosts::init(&[]);
     let node = &hosts.nodes[0];
