@@ -77,6 +77,14 @@ impl LeaseRecords {
             confirmed: Vec::new(),
         }
     }
+
+    /// Continues with the state of a snapshot. If the snapshot has other members,
+    /// [`Replica::notice_members`] then discards the renewal times.
+    pub(super) fn install(&mut self, machine: &StateMachine, now: Instant) {
+        let mut times = std::mem::take(&mut self.times);
+        times.install(machine.leases(), now);
+        *self = Self { times, membership: self.membership, ..Self::of(machine, now) };
+    }
 }
 
 impl Replica {
@@ -126,8 +134,7 @@ impl Replica {
     /// Notes that this node has caught up since its start.
     pub(super) fn leases_caught_up(&mut self) {
         if !self.leadership.leads {
-            // The grants that it applied on the way count from now, unless the leader knows better.
-            self.leases.times.may_have_missed(self.now);
+            self.leases.times.caught_up(self.now);
         }
         self.cancel_former_waiters();
     }

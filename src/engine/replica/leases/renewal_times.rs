@@ -31,6 +31,8 @@ pub(crate) struct RenewalTimes {
     left_out: BTreeSet<(LeaseId, LeaseId)>,
     /// Any lease may have been renewed until this time, without this node knowing.
     unseen_until: Option<Instant>,
+    /// When this node learned of old grants, unless the leader has reported their ages since.
+    caught_up_at: Option<Instant>,
 }
 
 /// A lease as far as its expiry is concerned.
@@ -85,6 +87,23 @@ impl RenewalTimes {
         }
         times.may_have_missed(now);
         times
+    }
+
+    /// Replaces the leases by those of a snapshot. Those that this node has followed keep their
+    /// times, because it learns of renewals from heartbeats and not from the skipped entries.
+    pub(crate) fn install<'a>(&mut self, leases: impl Iterator<Item = &'a Lease>, now: Instant) {
+        let former = std::mem::replace(self, Self::unknown(leases, now));
+        self.replace_all(|id, timed, _| match former.get(id) {
+            Some(followed) if followed.generation == timed.generation => former.renewed(id),
+            _ => now,
+        });
+        self.caught_up(now);
+    }
+
+    /// Notes that this node has learned of grants late, so that the leader knows earlier times for
+    /// those leases. The times of all others stay, because the next election may need them.
+    pub(crate) fn caught_up(&mut self, now: Instant) {
+        self.caught_up_at = (!self.leases.is_empty()).then_some(now);
     }
 
     /// Starts the full time of a lease whose grant or change was applied at `now`.
@@ -162,7 +181,7 @@ impl RenewalTimes {
 
     /// Returns true if the leader knows better times.
     pub(crate) fn is_estimate(&self) -> bool {
-        self.unseen_until.is_some()
+        self.unseen_until.is_some() || self.caught_up_at.is_some()
     }
 
     /// Takes over the leader's times, which it reported after a quorum had confirmed it. They cover
@@ -170,6 +189,7 @@ impl RenewalTimes {
     pub(crate) fn correct(&mut self, leader: &ReportedTimes, asked: Instant) {
         if self.unseen_until.is_none_or(|unseen| unseen < asked) {
             self.lower(leader, asked);
+            self.caught_up_at.take_if(|caught_up| *caught_up < asked);
         }
     }
 
@@ -298,6 +318,24 @@ mod tests {
         times.end(CHILD);
         times.end(HOST);
         assert_eq!(times, RenewalTimes::default());
+    }
+
+    #[test]
+    fn a_snapshot_restarts_only_the_leases_that_were_not_followed() {
+        let mut times = begun_at(0);
+        times.renew(HOST, &[CHILD], at(2));
+        times.install(leases().iter(), at(5));
+        assert_eq!((times.renewed(HOST), times.renewed(CHILD)), (at(2), at(0)));
+
+        times.may_have_missed(at(6));
+        let [host, child] = leases();
+        let new = lease_record(9, Span::from_secs(10), Bind::None, None);
+        times.install([host, Lease { generation: 2, ..child }, new].iter(), at(8));
+        assert_eq!([HOST, CHILD, LeaseId(9)].map(|id| times.renewed(id)), [at(6), at(8), at(8)]);
+        for (asked, is_estimate) in [(7, true), (9, false)] {
+            times.correct(&ReportedTimes::default(), at(asked));
+            assert_eq!(times.is_estimate(), is_estimate, "ages requested at {asked} s");
+        }
     }
 
     #[test]

@@ -22,7 +22,6 @@ use std::collections::BTreeSet;
 
 use crate::base::{Index, Instant, LeaseId, NodeId, RequestId};
 use crate::engine::raft::LogStart;
-use crate::engine::replica::leases::LeaseRecords;
 use crate::engine::replica::snapshots::receiver::OfferContext;
 use crate::engine::replica::snapshots::sender::Step;
 use crate::engine::replica::{Action, Replica, RequestError, SnapshotDone, SnapshotJob, View};
@@ -236,7 +235,7 @@ impl Replica {
         self.state_installed((term, index));
         self.admission.reset();
         self.expiry = None;
-        self.leases = LeaseRecords::of(&machine, now);
+        self.leases.install(&machine, now);
         self.digests = Default::default();
         let history = History::of(self.options.watch_history(), &machine);
         let former = {
