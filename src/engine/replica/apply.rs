@@ -94,8 +94,7 @@ impl Replica {
             }
             Some(revision) => {
                 view.history.trim(revision);
-                // A watch may start at the compacted revision.
-                self.begin_grace(revision.previous(), now);
+                self.begin_grace(revision, now);
             }
             // This follows a compaction, whose own revision may contain the forgotten values.
             None if matches!(command.operation, Operation::Forget { .. }) => {

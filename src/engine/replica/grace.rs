@@ -11,7 +11,7 @@ use crate::base::{Instant, Revision, limits};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Grace {
     pub(super) ends: Instant,
-    /// The last revision that is freed when the period ends.
+    /// The compacted revision when the period began.
     last: Revision,
     /// The same for all compactions so far. The later ones begin their period when this one ends.
     latest: Revision,
@@ -24,7 +24,7 @@ impl Grace {
 }
 
 impl Replica {
-    /// Frees the revisions up to `last` after a grace period.
+    /// Begins the grace period of a compaction at `last`.
     pub(super) fn begin_grace(&mut self, last: Revision, now: Instant) {
         let grace = self.grace.get_or_insert(Grace::begin(last, now));
         grace.latest = grace.latest.max(last);
@@ -41,6 +41,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use crate::base::{Span, limits};
+    use crate::engine::replica::Options;
     use crate::engine::replica::tests::cluster::{Cluster, put};
     use crate::engine::state::{Condition, Operation, Selection};
 
@@ -71,6 +72,25 @@ mod tests {
     #[test]
     fn compacted_values_are_freed_except_the_revision_at_which_a_watch_may_start() {
         assert_eq!(kept_after_compaction(None), [1; 3]);
+    }
+
+    #[test]
+    fn a_deletion_larger_than_the_history_is_freed_without_another_write() {
+        let options = Options { history_bytes: 1_500_000, ..Options::default() };
+        let mut cluster = Cluster::with(3, &options);
+        let (leader, second) = (cluster.elect(), Span::from_secs(1));
+        for key in 0..20 {
+            cluster.submit(leader, put(&key.to_string(), &"x".repeat(100_000)), second);
+        }
+        let (selection, condition) = (Selection::Prefix("".into()), Condition::None);
+        cluster.submit(leader, Operation::Delete { selection, condition }, second);
+        let kept = |cluster: &Cluster| -> Vec<usize> {
+            cluster.replicas.values().map(|replica| replica.view().history.len()).collect()
+        };
+        cluster.advance(limits::WATCH_GRACE);
+        assert_eq!(kept(&cluster), [1; 3], "watchers have time to read the deletion");
+        cluster.advance(limits::WATCH_GRACE.times(2));
+        assert_eq!(kept(&cluster), [0; 3]);
     }
 
     #[test]

@@ -121,9 +121,12 @@ impl History {
         self.forgotten = self.forgotten.max(compact_revision);
     }
 
-    /// Drops revisions up to `last`, which [`trim`](Self::trim) has kept, until the history takes
-    /// little memory.
-    pub fn end_grace(&mut self, last: Revision) {
+    /// Drops the revisions that [`trim`](Self::trim) has kept, until the history takes little
+    /// memory. A watch may start at `compact_revision`, so that revision stays unless it is
+    /// forgotten, or so large that the next write would push it out anyway.
+    pub fn end_grace(&mut self, compact_revision: Revision) {
+        let stays = compact_revision > self.forgotten && self.bytes <= self.options.bytes_max;
+        let last = if stays { compact_revision.previous() } else { compact_revision };
         while self.floor < last && self.bytes > limits::WATCH_GRACE_BYTES {
             self.drop_oldest();
         }
