@@ -411,8 +411,7 @@ impl Change {
                 ChangeProgress::Joint => Some(MembersMessage::Joint {
                     index: status.replica.membership_index.get(),
                     waits: status.replica.leader.is_none().then(|| {
-                        "this node has no leader: a majority of the voters must be running"
-                            .to_owned()
+                        "no leader yet; an election needs a majority of the voters".to_owned()
                     }),
                 }),
                 ChangeProgress::NotReceived => None,

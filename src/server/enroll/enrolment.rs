@@ -243,17 +243,18 @@ impl Enrolment {
         let Ok(Some(signer)) = signer else {
             if options.renewed.is_some() && status.replica.ready && self.signers().is_empty() {
                 let sentence = "no voter has the key of the authority: copy the directory `ca` \
-                                from a former voter or your safe place to a voter, add \
-                                `ca: {dir: ca}` to its configuration, and run `quorumctl reload`; \
-                                if the key is lost, run `quorumd new-authority` on a voter";
+                                from a former voter or your safe place next to a voter's \
+                                quorumd.yaml, add `ca: {dir: ca}` to that file, and run \
+                                `quorumctl reload`; if the key is lost, run \
+                                `quorumd new-authority` on a voter";
                 notes.push(("ca_missing", sentence.to_owned()));
             }
             return notes;
         };
         let replica = &status.replica;
         let learns = replica.members.iter().any(|it| it.node == replica.node && !it.voter);
-        if learns {
-            let sentence = "this node is a learner and does not use the key of the authority \
+        if learns || replica.removed.is_some() {
+            let sentence = "this node is not a voter and does not use the key of the authority \
                             (`ca`): make sure that a voter has the key, then remove the key and \
                             the `ca` setting from this host";
             notes.push(("ca_on_learner", sentence.to_owned()));

@@ -112,7 +112,7 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
         RunOn::Any, "quorumctl ca rotate"),
     ("ca_missing", "no host can join, and the cluster stops when its certificates expire",
         RunOn::Any, "quorumctl ca status"),
-    ("ca_on_learner", "with this learner, an attacker could create certificates",
+    ("ca_on_learner", "with this host, an attacker could create certificates",
         RunOn::Any, "quorumctl ca status"),
     ("ca_outdated", "the host cannot sign certificates", RunOn::Any, "quorumctl ca status"),
     ("ca_rotation_stuck", "the old authority stays trusted",
@@ -153,8 +153,9 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
     ("starting", "programs on that host cannot use the cluster yet",
         RunOn::There, "journalctl -u quorumd -n 50"),
     ("store_nearly_full",
-        "at the limit, only reads and deletions work; delete keys and free their old versions \
-         with `quorumctl compact REVISION`, or raise quota.store_bytes and restart the daemons",
+        "at the limit, only reads and deletions work; delete keys and erase their old versions \
+         with `quorumctl forget --prefix PREFIX`, or raise quota.store_bytes and restart the \
+         daemons",
         RunOn::Any, "quorumctl list --keys-only"),
     ("voter_cannot_write", "writes fail if that voter is needed for a quorum",
         RunOn::Any, "quorumctl status --cluster"),

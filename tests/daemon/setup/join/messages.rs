@@ -104,6 +104,10 @@ fn demoting_the_only_voter_with_the_ca_key_says_how_to_repair_that() {
     let promoted = on_web2("members promote web1");
     assert!(!promoted.contains("CA key"), "{promoted}");
     wait_until("web1 signs again", || problem(web2, "ca_missing").is_none().then_some(()));
+    let removed = on_web2("members remove web1");
+    assert!(removed.contains("CA key"), "{removed}");
+    until_problem(web1, "removed", "");
+    assert!(problem(web1, "ca_on_learner").is_some(), "a removed host must not keep the key");
 }
 
 #[test]
