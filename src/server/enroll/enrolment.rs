@@ -255,8 +255,9 @@ impl Enrolment {
         let learns = replica.members.iter().any(|it| it.node == replica.node && !it.voter);
         if learns || replica.removed.is_some() {
             let sentence = "this node is not a voter and does not use the key of the authority \
-                            (`ca`): make sure that a voter has the key, then remove the key and \
-                            the `ca` setting from this host";
+                            (`ca`): once `quorumctl ca status` on a voter lists another holder, \
+                            remove the key and the `ca` setting from this host, and run \
+                            `quorumctl reload`";
             notes.push(("ca_on_learner", sentence.to_owned()));
         }
         if signer.is_outdated(&self.node) {
