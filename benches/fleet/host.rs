@@ -10,15 +10,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
 use crate::api::{Api, retry};
-use crate::hosts::VOTERS;
 use crate::process;
 
 /// The files of one host, and its running `quorumd` command. Dropping it kills the command.
 pub struct Host {
     pub name: String,
     address: Ipv4Addr,
-    /// Counts from 1.
-    number: usize,
     program: PathBuf,
     directory: PathBuf,
     child: Option<Child>,
@@ -32,7 +29,7 @@ struct Status {
 }
 
 impl Host {
-    /// Creates the directory of a host under `parent`.
+    /// Creates the directory of a host under `parent`. `number` counts from 1.
     pub fn create(program: &Path, parent: &Path, number: usize) -> Result<Self> {
         let name = format!("host{number}");
         let directory = parent.join(&name);
@@ -41,7 +38,7 @@ impl Host {
         // port of a daemon while it restarts.
         let address = Ipv4Addr::from(u32::from(Ipv4Addr::new(127, 1, 0, 0)) + number as u32);
         let program = program.to_owned();
-        Ok(Self { name, address, number, program, directory, child: None, ended_cpu_seconds: 0.0 })
+        Ok(Self { name, address, program, directory, child: None, ended_cpu_seconds: 0.0 })
     }
 
     pub fn socket(&self) -> PathBuf {
@@ -55,7 +52,7 @@ impl Host {
     /// Starts `quorumd init` or `quorumd join`, with `arguments` and the settings of this host.
     pub fn start_setup(&mut self, arguments: &[&str]) -> Result<()> {
         let listen = TcpListener::bind((self.address, 0))?.local_addr()?;
-        let mut command = self.command();
+        let mut command = Command::new(&self.program);
         command.args(arguments).args(["--name", &self.name, "--listen", &listen.to_string()]);
         command.arg("--config-dir").arg(self.directory.join("etc"));
         command.arg("--data-dir").arg(self.directory.join("data"));
@@ -65,18 +62,10 @@ impl Host {
 
     /// Starts the daemon. It ends with this program, even if this program is killed.
     pub fn start_daemon(&mut self) -> Result<()> {
-        let mut command = self.command();
+        let mut command = Command::new(&self.program);
         command.args(["run", "--exit-with-parent", &std::process::id().to_string()]);
         command.arg("--config").arg(self.directory.join("etc/quorumd.yaml"));
         self.spawn(command)
-    }
-
-    /// Learners run at a lower priority. The voters and this program each work for all hosts, and
-    /// would otherwise get no more of the shared cores than one of hundreds of learners.
-    fn command(&self) -> Command {
-        let mut command = Command::new("nice");
-        command.args(["-n", if self.number <= VOTERS { "0" } else { "10" }]).arg(&self.program);
-        command
     }
 
     fn spawn(&mut self, mut command: Command) -> Result<()> {
