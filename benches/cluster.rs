@@ -51,7 +51,7 @@ mod system;
 #[path = "cluster/zookeeper.rs"]
 mod zookeeper;
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -61,10 +61,13 @@ use tokio::task::LocalSet;
 
 use crate::results::Results;
 use crate::rows::Row;
+use crate::scenario::Window;
 use crate::system::{System, Turn};
 
 /// Marks the table and the picture after `--allow-busy`.
 const BUSY_WARNING: &str = "Trial with --allow-busy: other work may have distorted these figures.";
+/// Marks the picture if the hypervisor has disturbed one of its values.
+const STEAL_WARNING: &str = "The hypervisor has disturbed some of these measurements.";
 
 /// Measures a cluster of three daemons on this machine
 #[derive(Parser)]
@@ -91,7 +94,12 @@ struct Arguments {
     runs: u32,
     /// Duration of each measurement in seconds. A shorter one may miss the saving of the state
     #[arg(long, value_name = "N", default_value_t = 4)]
+    #[arg(value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
+    /// Number of attempts at a measurement, if the hypervisor takes processor time away meanwhile
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    #[arg(value_parser = value_parser!(u32).range(1..))]
+    attempts: u32,
     /// Duration of the load that warms ZooKeeper up in each run
     #[arg(long, value_name = "SECONDS", default_value_t = 40)]
     warm_up: u64,
@@ -128,7 +136,14 @@ fn main() -> Result<()> {
     let rows = arguments.rows()?;
     prepare(&arguments)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let results = LocalSet::new().block_on(&runtime, measure(&arguments, &rows))?;
+    let results = LocalSet::new().block_on(&runtime, async {
+        tokio::select! {
+            biased;
+            // Dropping the measurement stops its servers and removes their files.
+            _ = tokio::signal::ctrl_c() => bail!("interrupted"),
+            results = measure(&arguments, &rows) => results,
+        }
+    })?;
     publish(&arguments, &rows, &results)
 }
 
@@ -139,6 +154,11 @@ fn prepare(arguments: &Arguments) -> Result<()> {
     }
     if !arguments.allow_busy {
         machine::require_idle()?;
+    }
+    if let Some(file) = &arguments.svg {
+        // An existing picture stays as it is until the results are complete.
+        let opened = File::options().create(true).append(true).open(file);
+        opened.with_context(|| format!("cannot write {}", file.display()))?;
     }
     // Each client needs an open file.
     process::raise_open_files_limit()?;
@@ -151,8 +171,10 @@ async fn measure(arguments: &Arguments, rows: &[Row]) -> Result<Results> {
     let mut turns = arguments.turns();
     for run in 1..=arguments.runs {
         if rows.iter().any(|row| row.figure.has_limit()) {
-            let time = Duration::from_secs(arguments.seconds);
-            results.limits.push(limit::measure(&arguments.dir, time)?);
+            let Window { time, attempts } = arguments.window();
+            let next =
+                async || machine::sample(async { limit::measure(&arguments.dir, time) }).await;
+            results.limits.push(machine::least_disturbed(attempts, next).await?);
         }
         for turn in &turns {
             let name = turn.system.name();
@@ -173,10 +195,16 @@ async fn measure(arguments: &Arguments, rows: &[Row]) -> Result<Results> {
 fn publish(arguments: &Arguments, rows: &[Row], results: &Results) -> Result<()> {
     let warning = arguments.allow_busy.then_some(BUSY_WARNING);
     print!("{}", results.table(rows));
+    let disturbances = results.disturbances(rows);
+    if !disturbances.is_empty() {
+        println!("\nDisturbed by the hypervisor:\n- {}", disturbances.join("\n- "));
+    }
     if let Some(warning) = warning {
         println!("\n{warning}");
     }
     if let Some(file) = &arguments.svg {
+        let drawn = rows.iter().filter(|row| row.drawn);
+        let warning = warning.or(results.disturbances(drawn).first().map(|_| STEAL_WARNING));
         fs::write(file, picture::draw(rows, results, warning))
             .with_context(|| format!("cannot write {}", file.display()))?;
     }
@@ -202,6 +230,10 @@ impl Arguments {
         Ok(rows)
     }
 
+    fn window(&self) -> Window {
+        Window { time: Duration::from_secs(self.seconds), attempts: self.attempts }
+    }
+
     /// Returns the turns of one run.
     fn turns(&self) -> Vec<Turn<'_>> {
         let programs = [
@@ -210,10 +242,9 @@ impl Arguments {
             (System::Baseline, self.baseline.as_ref()),
             (System::Quorumd, Some(&self.quorumd)),
         ];
-        let (time, warm_up) =
-            (Duration::from_secs(self.seconds), Duration::from_secs(self.warm_up));
+        let (window, warm_up) = (self.window(), Duration::from_secs(self.warm_up));
         let turns = programs.into_iter().filter_map(|(system, program)| {
-            Some(Turn { system, program: program?, directory: &self.dir, time, warm_up })
+            Some(Turn { system, program: program?, directory: &self.dir, window, warm_up })
         });
         turns.collect()
     }

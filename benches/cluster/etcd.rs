@@ -1,5 +1,4 @@
-//! Runs a cluster of three etcd processes with TLS between them, and uses its API as etcd's own
-//! clients do.
+//! Runs a cluster of three etcd processes with TLS between them, and uses its gRPC API.
 
 use std::fs;
 use std::path::Path;
@@ -49,6 +48,10 @@ impl Cluster for Etcd {
 
     fn pids(&self) -> Result<Vec<u32>> {
         Ok(self.servers.pids())
+    }
+
+    fn require_running(&self) -> Result<()> {
+        self.servers.require_running()
     }
 
     fn restart(&mut self) -> Result<()> {
@@ -124,6 +127,10 @@ impl Cluster for EtcdPorts {
 
     fn pids(&self) -> Result<Vec<u32>> {
         self.0.pids()
+    }
+
+    fn require_running(&self) -> Result<()> {
+        self.0.require_running()
     }
 
     fn restart(&mut self) -> Result<()> {

@@ -3,10 +3,13 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::Child;
 
 use anyhow::{Context, Result};
 use rustix::fs::{major, minor};
-use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
+use rustix::process::{
+    Pid, Resource, Signal, WaitId, WaitIdOptions, getrlimit, kill_process, setrlimit, waitid,
+};
 
 /// Returns the processor time that a process has used, in seconds.
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
@@ -44,6 +47,12 @@ pub fn disk_bytes(directory: &Path) -> Result<f64> {
         }
     }
     Ok(f64::NAN)
+}
+
+/// Returns true if a child process has ended. Its exit status stays available.
+pub fn has_ended(child: &Child) -> Result<bool> {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    Ok(waitid(WaitId::Pid(Pid::from_child(child)), options)?.is_some())
 }
 
 /// Kills a process with SIGKILL.

@@ -1,17 +1,18 @@
 //! Derives the quantities in the table from the raw results of a measurement.
 
 use crate::footprint::Footprint;
-use crate::scenario::Measured;
+use crate::scenario::{KEEPALIVE_RATE, Measured};
 
 /// A quantity that is derived from the result of a scenario.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Quantity {
-    /// Processor cores that all nodes use.
-    Cores,
     /// Processor time of all nodes for each operation.
     CpuPerOperation,
     /// Bytes written to the disk for each operation.
     DiskPerOperation,
+    /// Processor cores that all nodes use for keepalives. It is scaled to the intended rate, so
+    /// that a system gains nothing by falling behind.
+    KeepaliveCores,
     /// Resident memory of a node, on average.
     Memory,
     /// The time that half of the operations did not exceed.
@@ -28,7 +29,7 @@ impl Quantity {
     /// Returns the unit of [`Quantity::of`].
     pub fn unit(self) -> &'static str {
         match self {
-            Self::Cores => "cores",
+            Self::KeepaliveCores => "cores",
             Self::CpuPerOperation => "µs",
             Self::DiskPerOperation => "KB",
             Self::Memory => "MB",
@@ -43,9 +44,9 @@ impl Quantity {
         let quantile = |part: usize| times.get(times.len() * part / 100).copied();
         let count = times.len() as f64;
         Some(match self {
-            Self::Cores => cpu_seconds / seconds,
             Self::CpuPerOperation => cpu_seconds * 1e6 / count,
             Self::DiskPerOperation => disk_bytes / 1e3 / count,
+            Self::KeepaliveCores => cpu_seconds / count * KEEPALIVE_RATE,
             Self::Memory => *resident_mb,
             Self::P50 | Self::WriteP50 => quantile(50)?,
             Self::P99 => quantile(99)?,

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
 use crate::http1::Http;
+use crate::process::has_ended;
 use crate::service::{Cluster, Session, node_directory};
 
 /// A cluster of quorumd processes that this program started.
@@ -92,6 +93,11 @@ impl Cluster for Quorumd {
 
     fn pids(&self) -> Result<Vec<u32>> {
         Ok(self.nodes()?.iter().map(|node| node.pid).collect())
+    }
+
+    fn require_running(&self) -> Result<()> {
+        ensure!(!has_ended(&self.dev)?, "`{} dev` has ended", self.program.display());
+        Ok(())
     }
 
     fn restart(&mut self) -> Result<()> {

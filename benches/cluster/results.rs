@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::machine::Sample;
 use crate::report::{number, table};
 use crate::rows::{Better, Row};
 use crate::system::{Outcome, System};
@@ -23,7 +24,7 @@ const HEADERS: [&str; 10] = [
 #[derive(Default)]
 pub struct Results {
     /// The physical limit of a write in each run, in milliseconds.
-    pub limits: Vec<f64>,
+    pub limits: Vec<Sample<f64>>,
     /// The outcome of each run, by system.
     pub outcomes: BTreeMap<System, Vec<Outcome>>,
 }
@@ -35,14 +36,15 @@ pub struct Series(Vec<f64>);
 impl Results {
     /// Returns the values of one system in a row.
     pub fn of(&self, system: System, row: &Row) -> Series {
-        let value = |outcome: &Outcome| outcome.value(system.figure(row)?);
+        let value = |outcome: &Outcome| outcome.value(row.figure);
         let outcomes = self.outcomes.get(&system).into_iter().flatten();
         Series(outcomes.map(|outcome| value(outcome).unwrap_or(f64::NAN)).collect())
     }
 
     /// Returns the values of the physical limit, if it applies to the row.
     pub fn limit(&self, row: &Row) -> Series {
-        if row.figure.has_limit() { Series(self.limits.clone()) } else { Series::default() }
+        let limits = self.limits.iter().filter(|_| row.figure.has_limit());
+        Series(limits.map(|limit| limit.value).collect())
     }
 
     /// Returns a Markdown table, without the columns that are empty.
@@ -53,6 +55,26 @@ impl Results {
         let select = |line: &[String; 10]| used.iter().map(|at| line[*at].clone()).collect();
         let headers: Vec<String> = select(&HEADERS.map(str::to_owned));
         table(&headers, &lines.iter().map(select).collect::<Vec<_>>())
+    }
+
+    /// Returns a line for each value that the hypervisor has disturbed in all attempts.
+    pub fn disturbances<'a>(&self, rows: impl IntoIterator<Item = &'a Row>) -> Vec<String> {
+        let mut lines = Vec::new();
+        let mut add = |name: &str, run: u32, steal: Option<f64>| {
+            lines.extend(steal.map(|steal| format!("{name}, run {run}: {steal:.1} % steal time")));
+        };
+        for (run, limit) in (1..).zip(&self.limits) {
+            add("limit", run, limit.disturbance());
+        }
+        for row in rows {
+            for (system, outcomes) in &self.outcomes {
+                let name = format!("{}, {}", row.name, system.name());
+                for (run, outcome) in (1..).zip(outcomes) {
+                    add(&name, run, outcome.disturbance(row.figure));
+                }
+            }
+        }
+        lines
     }
 
     /// Returns the cells of a row, in the order of [`HEADERS`].

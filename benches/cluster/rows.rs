@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::footprint::Store;
 use crate::quantity::Quantity::{
-    Cores, CpuPerOperation, DiskPerOperation, Memory, P50, P99, Rate, WriteP50,
+    CpuPerOperation, DiskPerOperation, KeepaliveCores, Memory, P50, P99, Rate, WriteP50,
 };
 use crate::quantity::{Quantity, StoreQuantity};
 use crate::report::number;
@@ -57,7 +57,7 @@ pub fn comparison() -> Vec<Row> {
         row("hand-over of one lock, 32 waiters: p50", OneLock(32), WriteP50),
         row("write until 1 watcher has it: p50", Watch(1, Follower), WriteP50),
         row("write until 1,000 watchers have it: p50", Watch(1_000, Voters), P50).drawn(),
-        row("1,500 keepalives per second: server CPU", Keepalives, Cores).drawn(),
+        row("1,500 keepalives per second: server CPU", Keepalives, KeepaliveCores).drawn(),
         row("leader killed: first write", LeaderKilled, P50),
         etcd_row("etcd clients, 64 put: rate", Load(Put, 64, Voters), Rate),
         etcd_row("etcd clients, 64 put: p99", Load(Put, 64, Voters), P99),

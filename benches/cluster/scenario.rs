@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 
+use crate::machine::{Sample, least_disturbed, sample};
 use crate::process::{cpu_seconds, disk_bytes, kill, resident_mb};
 use crate::service::{Cluster, Session};
 
@@ -32,8 +34,10 @@ const LEASES: usize = 5_000;
 const KEEPERS: usize = 30;
 /// Time to live of these leases.
 const KEPT_TTL: Duration = Duration::from_secs(10);
-/// Pause of each keeper between two keepalives: 30 keepers send 1,500 in a second.
+/// Pause of each keeper between two keepalives.
 const KEEPALIVE_PAUSE: Duration = Duration::from_millis(20);
+/// Number of keepalives that all keepers send in a second, if the cluster keeps up.
+pub const KEEPALIVE_RATE: f64 = KEEPERS as f64 / KEEPALIVE_PAUSE.as_secs_f64();
 /// Longest time until a cluster acknowledges a write, or until all clients of a scenario have
 /// started. The benchmark fails if it takes longer.
 const READY_MAX: Duration = Duration::from_secs(300);
@@ -77,6 +81,15 @@ pub enum Place {
     Voters,
 }
 
+/// How a scenario is measured.
+#[derive(Clone, Copy)]
+pub struct Window {
+    /// Duration of one measurement.
+    pub time: Duration,
+    /// Largest number of measurements, if the hypervisor disturbs them.
+    pub attempts: u32,
+}
+
 /// The result of a scenario.
 pub struct Measured {
     /// Durations of all operations in milliseconds, in ascending order.
@@ -93,8 +106,18 @@ pub struct Measured {
 
 type Times = Rc<RefCell<Vec<Duration>>>;
 
-/// Waits until all nodes of a new cluster are ready.
+/// Waits until all nodes of a new cluster are ready. Fails at once if a server ends.
 pub async fn wait_until_ready<C: Cluster>(cluster: &C) -> Result<()> {
+    let mut ready = pin!(write_to_all(cluster));
+    loop {
+        match timeout(READY_PAUSE, &mut ready).await {
+            Ok(result) => return result,
+            Err(_) => cluster.require_running()?,
+        }
+    }
+}
+
+async fn write_to_all<C: Cluster>(cluster: &C) -> Result<()> {
     for voter in 0..3 {
         first_write(cluster, &[voter]).await?;
     }
@@ -109,7 +132,7 @@ pub async fn wait_until_ready<C: Cluster>(cluster: &C) -> Result<()> {
 }
 
 /// Runs puts, gets, locks and watches for `time` in all, and discards the results.
-pub async fn warm_up<C: Cluster>(cluster: &mut C, directory: &Path, time: Duration) -> Result<()> {
+pub async fn warm_up<C: Cluster>(cluster: &C, directory: &Path, time: Duration) -> Result<()> {
     let tenths = [
         (Scenario::Load(Work::Lock, 32, Place::Voters), 2),
         (Scenario::Watch(32, Place::Voters), 1),
@@ -117,7 +140,7 @@ pub async fn warm_up<C: Cluster>(cluster: &mut C, directory: &Path, time: Durati
         (Scenario::Load(Work::Put, 64, Place::Voters), 5),
     ];
     for (scenario, tenths) in tenths {
-        scenario.run(cluster, directory, time * tenths / 10).await?;
+        scenario.run(cluster, directory, Window { time: time * tenths / 10, attempts: 1 }).await?;
     }
     Ok(())
 }
@@ -128,43 +151,29 @@ pub fn memory_per_node<C: Cluster>(cluster: &C) -> Result<f64> {
 }
 
 impl Scenario {
-    /// Runs the scenario and measures the cluster for `time`. `directory` is on the disk of the
-    /// cluster.
+    /// Runs the scenario and measures the cluster. `directory` is on the disk of the cluster.
     pub async fn run<C: Cluster>(
         self,
-        cluster: &mut C,
+        cluster: &C,
         directory: &Path,
-        time: Duration,
-    ) -> Result<Measured> {
-        let time = if matches!(self, Self::Idle | Self::LeaderKilled) { IDLE_TIME } else { time };
+        window: Window,
+    ) -> Result<Sample<Measured>> {
         let leader = leader(cluster).await?;
+        if self == Self::LeaderKilled {
+            // A cluster has only one leader to lose, so this measurement is not repeated.
+            return sample(kill_leader(cluster, directory, leader)).await;
+        }
+        let time = if self == Self::Idle { IDLE_TIME } else { window.time };
         let times = Times::default();
         let start = timeout(READY_MAX, self.start(cluster, leader, &times));
         let mut clients = start.await.context("a server has not responded to a new client")??;
         sleep(WARM_UP).await;
-        times.borrow_mut().clear();
 
-        let pids = cluster.pids()?;
-        let cpu = || pids.iter().map(|pid| cpu_seconds(*pid)).sum::<Result<f64>>();
-        let (begin, cpu_before, disk_before) = (Instant::now(), cpu()?, disk_bytes(directory)?);
+        let next = async || sample(measure(cluster, directory, &times, time)).await;
         tokio::select! {
-            () = sleep(time) => {}
+            measured = least_disturbed(window.attempts, next) => measured,
             Some(ended) = clients.join_next() => bail!("a client has failed: {ended:?}"),
         }
-        let mut times = times.take();
-        let seconds = begin.elapsed().as_secs_f64();
-        let cpu_seconds = cpu()? - cpu_before;
-        let disk_bytes = disk_bytes(directory)? - disk_before;
-        let resident_mb = memory_per_node(cluster)?;
-        drop(clients);
-
-        if self == Self::LeaderKilled {
-            kill(pids[leader])?;
-            times = vec![first_write(cluster, &[(leader + 1) % 3, (leader + 2) % 3]).await?];
-        }
-        times.sort_unstable();
-        let times = times.iter().map(|time| time.as_secs_f64() * 1e3).collect();
-        Ok(Measured { times, seconds, cpu_seconds, resident_mb, disk_bytes })
     }
 
     /// Starts the clients. They run until the returned set is dropped.
@@ -179,7 +188,7 @@ impl Scenario {
             Self::Idle | Self::LeaderKilled => {}
             Self::Keepalives => {
                 for (session, leases) in grant_leases(cluster).await? {
-                    clients.spawn_local(keep_alive(session, leases));
+                    clients.spawn_local(keep_alive(session, leases, times.clone()));
                 }
             }
             Self::Load(work, count, place) => {
@@ -226,6 +235,40 @@ impl Place {
             Self::Voters => client % 3,
         }
     }
+}
+
+/// Measures a cluster for `time`, while its clients add to `times`.
+async fn measure<C: Cluster>(
+    cluster: &C,
+    directory: &Path,
+    times: &Times,
+    time: Duration,
+) -> Result<Measured> {
+    let pids = cluster.pids()?;
+    let cpu = || pids.iter().map(|pid| cpu_seconds(*pid)).sum::<Result<f64>>();
+    times.borrow_mut().clear();
+    let (begin, cpu_before, disk_before) = (Instant::now(), cpu()?, disk_bytes(directory)?);
+    sleep(time).await;
+    Ok(Measured {
+        seconds: begin.elapsed().as_secs_f64(),
+        cpu_seconds: cpu()? - cpu_before,
+        disk_bytes: disk_bytes(directory)? - disk_before,
+        resident_mb: memory_per_node(cluster)?,
+        times: sorted_millis(times.take()),
+    })
+}
+
+/// Lets the cluster idle, kills its leader, and measures the time until the next write.
+async fn kill_leader<C: Cluster>(cluster: &C, directory: &Path, leader: usize) -> Result<Measured> {
+    let idle = measure(cluster, directory, &Times::default(), IDLE_TIME).await?;
+    kill(cluster.pids()?[leader])?;
+    let took = first_write(cluster, &[(leader + 1) % 3, (leader + 2) % 3]).await?;
+    Ok(Measured { times: sorted_millis(vec![took]), ..idle })
+}
+
+fn sorted_millis(mut times: Vec<Duration>) -> Vec<f64> {
+    times.sort_unstable();
+    times.iter().map(|time| time.as_secs_f64() * 1e3).collect()
 }
 
 async fn leader<C: Cluster>(cluster: &C) -> Result<usize> {
@@ -352,11 +395,13 @@ async fn grant_leases<C: Cluster>(cluster: &C) -> Result<Vec<(C::Session, Vec<St
 }
 
 /// Renews the leases in turn.
-async fn keep_alive<S: Session>(mut session: S, leases: Vec<String>) -> Result<()> {
+async fn keep_alive<S: Session>(mut session: S, leases: Vec<String>, times: Times) -> Result<()> {
     let mut ticks = interval(KEEPALIVE_PAUSE);
     for lease in leases.iter().cycle() {
         ticks.tick().await;
+        let sent = Instant::now();
         session.keepalive(lease).await?;
+        times.borrow_mut().push(sent.elapsed());
     }
     Ok(())
 }

@@ -1,28 +1,30 @@
 //! Starts, restarts and kills the three server processes of etcd or ZooKeeper.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 
+use crate::process::has_ended;
 use crate::service::node_name;
 
 /// Three running servers, which are killed when this value is dropped.
 pub struct Servers {
     commands: [Command; 3],
     children: Vec<Child>,
+    logs: [PathBuf; 3],
 }
 
 impl Servers {
     /// Starts the servers. Each writes its errors to a file in `directory`.
     pub fn start(mut commands: [Command; 3], directory: &Path) -> Result<Self> {
-        for (node, command) in commands.iter_mut().enumerate() {
-            let log = File::create(directory.join(format!("{}.log", node_name(node))))?;
-            command.stdout(Stdio::null()).stderr(log);
+        let logs = [0, 1, 2].map(|node| directory.join(format!("{}.log", node_name(node))));
+        for (command, log) in commands.iter_mut().zip(&logs) {
+            command.stdout(Stdio::null()).stderr(File::create(log)?);
         }
-        let mut servers = Self { commands, children: Vec::new() };
+        let mut servers = Self { commands, children: Vec::new(), logs };
         servers.restart()?;
         Ok(servers)
     }
@@ -30,6 +32,16 @@ impl Servers {
     /// Returns the process ids, in the order of the nodes.
     pub fn pids(&self) -> Vec<u32> {
         self.children.iter().map(Child::id).collect()
+    }
+
+    /// Fails if a server has ended. The error quotes its log, which is removed with the cluster.
+    pub fn require_running(&self) -> Result<()> {
+        for (child, log) in self.children.iter().zip(&self.logs) {
+            if has_ended(child)? {
+                bail!("a server has ended:\n{}", String::from_utf8_lossy(&fs::read(log)?));
+            }
+        }
+        Ok(())
     }
 
     /// Kills the servers that still run, and starts all three.

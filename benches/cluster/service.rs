@@ -16,6 +16,8 @@ pub trait Cluster {
     async fn session(&self, node: usize) -> Result<Self::Session>;
     /// Returns the process ids of the nodes. Fails until all nodes are ready.
     fn pids(&self) -> Result<Vec<u32>>;
+    /// Fails if a process of the cluster has ended.
+    fn require_running(&self) -> Result<()>;
     /// Starts all nodes again with their data, after they were killed.
     fn restart(&mut self) -> Result<()>;
 }

@@ -9,9 +9,10 @@ use tempfile::TempDir;
 
 use crate::etcd::{Etcd, EtcdPorts};
 use crate::footprint::{Footprint, Store};
+use crate::machine::Sample;
 use crate::quorumd::Quorumd;
 use crate::rows::{Figure, Row};
-use crate::scenario::{Measured, Scenario, wait_until_ready, warm_up};
+use crate::scenario::{Measured, Scenario, Window, wait_until_ready, warm_up};
 use crate::service::Cluster;
 use crate::zookeeper::ZooKeeper;
 
@@ -31,8 +32,7 @@ pub struct Turn<'a> {
     pub program: &'a Path,
     /// The directory in which each cluster gets its own.
     pub directory: &'a Path,
-    /// Duration of each scenario.
-    pub time: Duration,
+    pub window: Window,
     /// Duration of ZooKeeper's warm-up. The other systems have no JIT compiler, and need none.
     pub warm_up: Duration,
 }
@@ -40,8 +40,8 @@ pub struct Turn<'a> {
 /// The raw results of a turn.
 #[derive(Default)]
 pub struct Outcome {
-    native: BTreeMap<Scenario, Measured>,
-    etcd_clients: BTreeMap<Scenario, Measured>,
+    native: BTreeMap<Scenario, Sample<Measured>>,
+    etcd_clients: BTreeMap<Scenario, Sample<Measured>>,
     stores: BTreeMap<Store, Footprint>,
 }
 
@@ -64,27 +64,22 @@ impl System {
         }
     }
 
-    /// Returns the figure to measure for a row, or `None` if the row does not apply to the system.
-    pub fn figure(self, row: &Row) -> Option<Figure> {
-        match (self, row.figure) {
-            (Self::Etcd, Figure::EtcdClients(scenario, quantity)) => {
-                Some(Figure::Native(scenario, quantity))
+    /// Returns true if the system has such a figure.
+    fn has(self, figure: Figure) -> bool {
+        match figure {
+            Figure::EtcdClients(..) | Figure::Native(Scenario::Keepalives, _) => {
+                self != Self::ZooKeeper
             }
-            (
-                Self::ZooKeeper,
-                Figure::EtcdClients(..) | Figure::Native(Scenario::Keepalives, _),
-            )
-            | (
-                Self::Etcd | Self::ZooKeeper,
-                Figure::Footprint(Store::Purged(..) | Store::LargeValues(_), _),
-            ) => None,
-            (_, figure) => Some(figure),
+            Figure::Footprint(Store::Purged(..) | Store::LargeValues(_), _) => {
+                matches!(self, Self::Baseline | Self::Quorumd)
+            }
+            Figure::Native(..) | Figure::Footprint(Store::Restarted(_), _) => true,
         }
     }
 
     fn plan(self, rows: &[Row]) -> Plan {
         let mut plan = Plan::default();
-        for figure in rows.iter().filter_map(|row| self.figure(row)) {
+        for figure in rows.iter().map(|row| row.figure).filter(|figure| self.has(*figure)) {
             match figure {
                 Figure::Native(scenario, _) => plan.native.insert(scenario),
                 Figure::EtcdClients(scenario, _) => plan.etcd_clients.insert(scenario),
@@ -96,12 +91,21 @@ impl System {
 }
 
 impl Outcome {
+    /// Returns the steal time during the measurement of a figure, if it has disturbed it.
+    pub fn disturbance(&self, figure: Figure) -> Option<f64> {
+        match figure {
+            Figure::Native(scenario, _) => self.native.get(&scenario)?.disturbance(),
+            Figure::EtcdClients(scenario, _) => self.etcd_clients.get(&scenario)?.disturbance(),
+            Figure::Footprint(..) => None,
+        }
+    }
+
     /// Returns the value of a figure, if it was measured.
     pub fn value(&self, figure: Figure) -> Option<f64> {
         match figure {
-            Figure::Native(scenario, quantity) => quantity.of(self.native.get(&scenario)?),
+            Figure::Native(scenario, quantity) => quantity.of(&self.native.get(&scenario)?.value),
             Figure::EtcdClients(scenario, quantity) => {
-                quantity.of(self.etcd_clients.get(&scenario)?)
+                quantity.of(&self.etcd_clients.get(&scenario)?.value)
             }
             Figure::Footprint(store, quantity) => quantity.of(self.stores.get(&store)?),
         }
@@ -115,15 +119,18 @@ impl Turn<'_> {
     /// Measures the rows that apply to the system.
     pub async fn run(&self, rows: &[Row]) -> Result<Outcome> {
         let plan = self.system.plan(rows);
-        match self.system {
-            System::Etcd => self.measure(Etcd::start, &plan).await,
-            System::ZooKeeper => self.measure(ZooKeeper::start, &plan).await,
-            System::Baseline | System::Quorumd => {
-                let mut outcome = self.measure(Quorumd::start, &plan).await?;
-                outcome.etcd_clients = self.scenarios(EtcdPorts::start, &plan.etcd_clients).await?;
-                Ok(outcome)
-            }
-        }
+        let (outcome, etcd_clients) = match self.system {
+            System::Etcd => (
+                self.measure(Etcd::start, &plan).await?,
+                self.scenarios(Etcd::start, &plan.etcd_clients).await?,
+            ),
+            System::ZooKeeper => (self.measure(ZooKeeper::start, &plan).await?, BTreeMap::new()),
+            System::Baseline | System::Quorumd => (
+                self.measure(Quorumd::start, &plan).await?,
+                self.scenarios(EtcdPorts::start, &plan.etcd_clients).await?,
+            ),
+        };
+        Ok(Outcome { etcd_clients, ..outcome })
     }
 
     /// Measures the scenarios of the system's own API, and then each store in a new cluster.
@@ -144,21 +151,21 @@ impl Turn<'_> {
         &self,
         start: Start<C>,
         scenarios: &BTreeSet<Scenario>,
-    ) -> Result<BTreeMap<Scenario, Measured>> {
+    ) -> Result<BTreeMap<Scenario, Sample<Measured>>> {
         let mut results = BTreeMap::new();
         if scenarios.is_empty() {
             return Ok(results);
         }
         let directory = self.new_directory()?;
-        let mut cluster = self.start(start, directory.path()).await?;
+        let cluster = self.start(start, directory.path()).await?;
         let first_busy = scenarios.iter().find(|scenario| **scenario != Scenario::Idle);
         for scenario in scenarios {
             if self.system == System::ZooKeeper && Some(scenario) == first_busy {
                 eprintln!("  warm-up");
-                warm_up(&mut cluster, directory.path(), self.warm_up).await?;
+                warm_up(&cluster, directory.path(), self.warm_up).await?;
             }
             eprintln!("  {scenario:?}");
-            let measured = scenario.run(&mut cluster, directory.path(), self.time).await?;
+            let measured = scenario.run(&cluster, directory.path(), self.window).await?;
             results.insert(*scenario, measured);
         }
         Ok(results)

@@ -78,6 +78,10 @@ impl Cluster for ZooKeeper {
         Ok(self.servers.pids())
     }
 
+    fn require_running(&self) -> Result<()> {
+        self.servers.require_running()
+    }
+
     fn restart(&mut self) -> Result<()> {
         self.servers.restart()
     }
