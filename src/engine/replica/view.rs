@@ -6,7 +6,7 @@ use crate::base::LeaseId;
 use crate::engine::state::StateMachine;
 use crate::engine::watch::History;
 
-/// The view of a replica: readers see it under a lock. It changes only within
+/// The view of a replica: readers see it under a lock. Its content changes only within
 /// [`Replica::poll`](crate::engine::replica::Replica::poll).
 #[derive(Debug)]
 pub struct View {

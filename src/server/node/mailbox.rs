@@ -39,6 +39,8 @@ pub(super) enum Mail {
     CheckThreads(oneshot::Sender<()>),
     /// Return unused memory, and let the writer thread return unused space of `raft.log`.
     Shrink { log_bytes_min: u64 },
+    /// Begin the planned pass of `defragment.rs`.
+    Defragment,
     /// Stop after everything before this item was handled.
     Stop,
     /// An event without a response.
@@ -100,6 +102,12 @@ impl Mailbox {
     pub(super) fn shrink(&self, log_bytes_min: u64) {
         // The next request follows soon.
         let _ = self.ask(Mail::Shrink { log_bytes_min });
+    }
+
+    /// Asks the replica thread to defragment its memory, even if the mailbox is full.
+    pub(super) fn defragment(&self) {
+        // If the node has stopped, there is nothing to do.
+        self.send(Mail::Defragment);
     }
 
     /// Asks the replica thread to stop.

@@ -26,6 +26,7 @@ mod bootstrap;
 mod clock;
 mod consensus_thread;
 mod courier;
+mod defragment;
 mod disk;
 mod diverged_file;
 mod error;

@@ -11,6 +11,7 @@ use tokio::sync::mpsc::{Receiver, UnboundedSender};
 use tokio::sync::oneshot;
 
 use super::courier::Responses;
+use super::defragment::Defragmenter;
 use super::error::Ended;
 use super::handle::NodeInner;
 use super::mailbox::{Inbox, Mail, MembersResult, RequestResult};
@@ -21,7 +22,7 @@ use super::writer::Write;
 use super::{Clock, NodeStatus, PeerStatus, StorageStatus, diverged_file, heap};
 use crate::base::{Instant, NodeId, Span};
 use crate::engine::raft::{Member, PersistToken};
-use crate::engine::replica::{Action, Event, Replica, ReplicaStatus, Ticket, View};
+use crate::engine::replica::{Action, Event, Replica, ReplicaStatus, SnapshotJob, Ticket, View};
 use crate::server::peer::{Inbound, Links, Target};
 
 /// Maximum number of events between two polls of the replica. Large enough that many requests share
@@ -78,6 +79,7 @@ pub(super) struct Runner {
     pub(super) waiting: HashMap<Ticket, oneshot::Sender<RequestResult>>,
     pub(super) waiting_orders: HashMap<Ticket, oneshot::Sender<MembersResult>>,
     pub(super) status_due: Instant,
+    pub(super) defragmenter: Defragmenter,
     pub(super) pauses: Pauses,
     pub(super) round_trips: RoundTrips,
 }
@@ -91,7 +93,9 @@ impl Runner {
         let mut timer = std::pin::pin!(tokio::time::sleep(std::time::Duration::ZERO));
         let mut stop_by = None;
         loop {
-            let deadline = self.replica.next_deadline().into_iter().chain(stop_by).min();
+            let deadlines =
+                [self.replica.next_deadline(), self.defragmenter.next_deadline(), stop_by];
+            let deadline = deadlines.into_iter().flatten().min();
             if let Some(deadline) = deadline {
                 let at =
                     tokio::time::Instant::now() + deadline.since(Clock.instant()).as_duration();
@@ -130,6 +134,7 @@ impl Runner {
             }
             let actions = self.replica.poll(Clock.now());
             self.perform_all(actions)?;
+            self.defragment(start);
             if Clock.instant() >= self.status_due {
                 self.refresh_status();
             }
@@ -182,9 +187,11 @@ impl Runner {
             }
             Mail::Shrink { log_bytes_min } => {
                 heap::collect();
+                self.send_to_saver(Work::Shrink);
                 // Closed only if the writer has failed, which itself ends the process.
                 let _ = self.writes.send(Write::Shrink { bytes_min: log_bytes_min });
             }
+            Mail::Defragment => self.defragmenter.begin_pass(Clock.instant()),
             Mail::Stop => return true,
             Mail::OneWay(event) => {
                 if let Event::Abandon(ticket) = &event {
@@ -239,15 +246,17 @@ impl Runner {
                 }
                 let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
                 self.shared.wakeups.publish(&published, &view.machine);
+                self.defragmenter.store_changed(view.machine.history_bytes());
             }
             Action::Save(changes) => {
-                // Closed only if the saver has failed, which itself ends the process.
-                let _ = self.saves.send(Work::Save(changes));
+                self.send_to_saver(Work::Save(changes));
+                self.plan_defragmentation();
             }
-            Action::Snapshot(job) => {
-                // Closed only if the saver has failed, which itself ends the process.
-                let _ = self.saves.send(Work::Snapshot(job));
+            Action::Snapshot(job @ SnapshotJob::Free(_)) => {
+                self.send_to_saver(Work::Snapshot(job));
+                self.plan_defragmentation();
             }
+            Action::Snapshot(job) => self.send_to_saver(Work::Snapshot(job)),
             Action::Send { to, message } => {
                 self.round_trips.sent(to, &message, Clock.instant());
                 // A message to a node without a link is dropped.
@@ -259,6 +268,26 @@ impl Runner {
             }
         }
         Ok(())
+    }
+
+    fn send_to_saver(&self, work: Work) {
+        // Closed only if the saver has failed, which itself ends the process.
+        let _ = self.saves.send(work);
+    }
+
+    /// If the store has shrunk, defragments it after the saver's current work.
+    fn plan_defragmentation(&mut self) {
+        let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
+        if self.defragmenter.plan_pass(view.machine.history_bytes()) {
+            self.send_to_saver(Work::Defragment);
+        }
+    }
+
+    fn defragment(&mut self, now: Instant) {
+        if self.defragmenter.next_deadline().is_some_and(|due| due <= now) {
+            let mut view = self.shared.view.write().unwrap_or_else(PoisonError::into_inner);
+            self.defragmenter.step(&mut view, Clock.instant());
+        }
     }
 
     fn refresh_status(&mut self) {

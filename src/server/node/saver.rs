@@ -21,6 +21,10 @@ pub(super) enum Work {
     Save(UnsavedRows),
     /// Run a snapshot job.
     Snapshot(SnapshotJob),
+    /// Let the replica thread defragment its memory, now that earlier work shares no more values.
+    Defragment,
+    /// Return unused memory. The state of a snapshot lives in pages of this thread.
+    Shrink,
 }
 
 /// The saver thread and all that it owns.
@@ -65,6 +69,14 @@ impl Saver {
                         Err(error) => return Err(Ended::Storage(error)),
                     };
                     done.map(Event::Snapshot)
+                }
+                Work::Defragment => {
+                    self.mailbox.defragment();
+                    continue;
+                }
+                Work::Shrink => {
+                    heap::collect();
+                    continue;
                 }
             };
             if event.is_some_and(|event| !self.mailbox.send_always(event)) {

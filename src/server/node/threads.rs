@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::mpsc;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread;
 
 use tokio::sync::mpsc::{Receiver, unbounded_channel};
 use tokio::sync::watch;
 
 use super::consensus_thread::ConsensusThread;
+use super::defragment::Defragmenter;
 use super::error::Ended;
 use super::handle::NodeInner;
 use super::introduce::Introducer;
@@ -94,11 +95,16 @@ pub(super) fn spawn(
         waiting: HashMap::new(),
         waiting_orders: HashMap::new(),
         status_due: Clock.instant(),
+        defragmenter: Defragmenter::new(store_bytes(&shared)),
         pauses: Pauses::default(),
         round_trips: RoundTrips::default(),
     };
     finish_when_stopped(vec![consensus.run(runner), writer, saver], &shared);
     Node { shared }
+}
+
+fn store_bytes(shared: &NodeInner) -> u64 {
+    shared.view.read().unwrap_or_else(PoisonError::into_inner).machine.history_bytes()
 }
 
 fn facts(options: &Options) -> Facts {

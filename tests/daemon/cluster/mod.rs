@@ -6,6 +6,7 @@ pub mod divergence;
 pub mod handover;
 pub mod kill;
 pub mod members;
+pub mod memory;
 pub mod never_back;
 pub mod partition;
 pub mod pause;

@@ -33,16 +33,19 @@ pub const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Repeats `condition` until it returns a value, and returns that value. Panics after
 /// [`WAIT_TIMEOUT`]. `what` says what the test waits for, such as "the node is ready".
 #[track_caller]
-pub fn wait_until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+pub fn wait_until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+    wait_within(WAIT_TIMEOUT, what, condition)
+}
+
+/// Like [`wait_until`], for something that the manual allows to take as long as `limit`.
+#[track_caller]
+pub fn wait_within<T>(limit: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + limit;
     loop {
         if let Some(found) = condition() {
             return found;
         }
-        assert!(
-            Instant::now() < deadline,
-            "timed out after {WAIT_TIMEOUT:?}, waiting until {what}"
-        );
+        assert!(Instant::now() < deadline, "timed out after {limit:?}, waiting until {what}");
         std::thread::sleep(POLL_INTERVAL);
     }
 }

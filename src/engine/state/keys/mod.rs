@@ -11,6 +11,7 @@
 pub(super) mod author;
 pub(super) mod compact;
 pub(super) mod query;
+mod reallocate;
 pub(super) mod trail;
 #[cfg(test)]
 mod trail_test;
