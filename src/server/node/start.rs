@@ -101,11 +101,12 @@ impl Node {
         starting.waits(StartPhase::Loading);
         let (state_store, machine) = open_state(&options.data_dir, &mut raft_store, &mut log)?;
         let identity = log.identity.clone();
+        let saved_bytes = machine.as_ref().map_or(0, StateMachine::history_bytes);
         let recovery = Recovery { log, machine };
         let seed = Rng::new(random_u64());
         let replica = Replica::recover(recovery, options.replica.clone(), seed, Clock.instant())?;
         peer_auth.set_known_peers(replica.shared_known_peers());
-        let stores = Stores { raft: raft_store, state: state_store, identity };
+        let stores = Stores { raft: raft_store, state: state_store, saved_bytes, identity };
         let introducer = Introducer {
             tls,
             cluster_name: options.cluster_name.clone(),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::mpsc;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::thread;
 
 use tokio::sync::mpsc::{Receiver, unbounded_channel};
@@ -31,6 +31,8 @@ use crate::server::peer::{Inbound, Links};
 pub(super) struct Stores {
     pub(super) raft: RaftStore,
     pub(super) state: StateStore,
+    /// The size of the store that was loaded from `state`, before the log was replayed.
+    pub(super) saved_bytes: u64,
     pub(super) identity: Identity,
 }
 
@@ -95,16 +97,12 @@ pub(super) fn spawn(
         waiting: HashMap::new(),
         waiting_orders: HashMap::new(),
         status_due: Clock.instant(),
-        defragmenter: Defragmenter::new(store_bytes(&shared)),
+        defragmenter: Defragmenter::new(stores.saved_bytes),
         pauses: Pauses::default(),
         round_trips: RoundTrips::default(),
     };
     finish_when_stopped(vec![consensus.run(runner), writer, saver], &shared);
     Node { shared }
-}
-
-fn store_bytes(shared: &NodeInner) -> u64 {
-    shared.view.read().unwrap_or_else(PoisonError::into_inner).machine.history_bytes()
 }
 
 fn facts(options: &Options) -> Facts {

@@ -99,3 +99,22 @@ fn memory_returns_on_a_member_that_learns_of_the_deletion_from_a_snapshot() {
     assert!(lagging.log().contains("a state from the leader was installed"), "{}", lagging.log());
     assert_memory_returns(lagging, idle_bytes);
 }
+
+#[test]
+fn keys_are_repacked_after_a_deletion_that_is_replayed_at_startup() {
+    let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let node = &mut cluster.nodes[0];
+    // The last value exceeds the 32 MiB after which the state is saved.
+    for number in 0..34 {
+        node.put(&key(number), &"v".repeat(1_000_000)).expect(201);
+    }
+    wait_within(RETURNED_WITHIN, "the keys are saved", || {
+        has_saved_all_entries(node).then_some(())
+    });
+    delete_and_forget_most_keys(node);
+    assert!(node.stop().success());
+    cluster.restart_node(0);
+    wait_within(RETURNED_WITHIN, "the keys are repacked", || {
+        cluster.nodes[0].log().contains("repacked the remaining keys").then_some(())
+    });
+}
