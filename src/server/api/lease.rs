@@ -164,7 +164,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision"])?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let (status, promise) = (context.node.status(), context.node.promise_for_holder(lease));
+    let (status, promise) = (context.node.status(), context.node.promise(lease));
     let (answer, store_version) = {
         let view = context.node.view();
         let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
@@ -381,9 +381,8 @@ impl LeaseStates {
                     message = LeaseMessage { ttl_ms: first.ttl_ms, bind: first.bind, ..message };
                     message.revision = first.revision;
                 }
-                let valid_for = Span::from_millis(message.valid_for_ms);
-                self.context.node.validity_reported(self.lease, valid_for);
-                reported = Some((lease_report.state, now, valid_for.as_duration()));
+                let valid_for = Span::from_millis(message.valid_for_ms).as_duration();
+                reported = Some((lease_report.state, now, valid_for));
                 sender.send(self.framing.encode(None, &message)).await;
             }
             if lease_report.state == LeaseState::Lost {

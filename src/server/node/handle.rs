@@ -9,7 +9,6 @@ use tokio::sync::{oneshot, watch};
 use super::error::Ended;
 use super::introduce::Introducer;
 use super::mailbox::{Mail, Mailbox, RequestResult};
-use super::restart::UninformedHolders;
 use super::timings::{Timings, observe};
 use super::wakeups::Wakeups;
 use super::{Clock, NodeStatus, Subscription, Topic, Watcher};
@@ -48,7 +47,6 @@ pub(super) struct NodeInner {
     pub(super) status: RwLock<Arc<NodeStatus>>,
     pub(super) timings: Timings,
     pub(super) draining: AtomicBool,
-    pub(super) uninformed_holders: UninformedHolders,
     pub(super) introducer: Introducer,
     pub(super) tickets: AtomicU64,
     pub(super) ended: watch::Sender<Option<Arc<Ended>>>,
@@ -180,7 +178,7 @@ impl Node {
         let outcome = self.ask(|ticket| Event::Keepalive { ticket, lease, deadline }).await?;
         match outcome {
             Outcome::Refused(Refusal::LeaseNotFound { .. }) => Ok(None),
-            _ => Ok(self.promise_for_holder(lease)),
+            _ => Ok(self.promise(lease)),
         }
     }
 
@@ -201,11 +199,6 @@ impl Node {
     /// for it.
     pub fn promise(&self, lease: LeaseId) -> Option<Promise> {
         self.view().promises.promise(lease, Clock.instant())
-    }
-
-    /// Like [`promise`](Self::promise), for a response to the holder of the lease.
-    pub(crate) fn promise_for_holder(&self, lease: LeaseId) -> Option<Promise> {
-        self.promise(lease).inspect(|promise| self.validity_reported(lease, promise.valid_for))
     }
 
     /// Sends a membership request to the leader, and returns the reply. For a leadership

@@ -1,39 +1,22 @@
-//! Announces a planned restart, and decides how long the stop waits for the cluster to accept it
-//! and for the holders of leases to learn of it.
+//! Announces a planned restart, and decides how long the stop waits for the cluster to accept it.
 //!
 //! `replica/leases/restart.rs` defines the announcement.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::{Clock, Node};
-use crate::base::{Instant, LeaseId, NodeId, Span, limits};
-use crate::engine::replica::{PromiseState, RequestError, RestartNotice};
+use crate::base::{Span, limits};
+use crate::engine::replica::{RequestError, RestartNotice};
 
 /// Longest wait for a slow cluster. The announcement counts from its submission, so a later one
 /// would leave too little time for the restart.
 const SLOW_CLUSTER_WAIT: Span = limits::RESTART_TTL.divided_by(2);
-/// Time from the start of the stop until it no longer waits for slow holders. The longest short
-/// lease delays every stop by as much, so the other holders keep enough time for the restart.
-const SLOW_HOLDER_WAIT: Span = limits::RESTART_TTL.divided_by(5);
-/// Time between two checks of the leases during these waits.
+/// Time between two checks of the leases during that wait.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// An announcement that takes longer than this is repeated, to regain the time that it took.
 const LATE: Span = Span::from_millis(250);
-
-/// The leases whose holders have not received the extended deadline yet, each with the longest
-/// validity that an ordinary renewal gives. Empty until the daemon stops.
-#[derive(Debug, Default)]
-pub(super) struct UninformedHolders(Mutex<BTreeMap<LeaseId, Span>>);
-
-impl UninformedHolders {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<LeaseId, Span>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 impl Node {
     /// Announces that this daemon stops, and resolves when the holders of short leases know that
@@ -42,8 +25,6 @@ impl Node {
     pub async fn announce_restart(&self, within: Span) {
         let (node, began) = (self.status().replica.node, Clock.instant());
         let Some(notice) = self.view().restart_notice(node, began) else { return };
-        // Before the submission, because streams report the extension as soon as it is applied.
-        self.track_holders(node);
         if let Err(reason) = self.submit_restart_notice(&notice, within).await {
             return tracing::warn!(reason, "short leases may not outlast a restart");
         }
@@ -56,41 +37,6 @@ impl Node {
             holders_informed = sleep(linger.as_duration());
         }
         holders_informed.await;
-        self.wait_for_slow_holders(began + SLOW_HOLDER_WAIT).await;
-    }
-
-    /// Notes that the holder of `lease` is being told that the lease is valid for this time.
-    pub(crate) fn validity_reported(&self, lease: LeaseId, valid_for: Span) {
-        let mut uninformed = self.shared.uninformed_holders.lock();
-        if uninformed.get(&lease).is_some_and(|&ordinary| valid_for > ordinary) {
-            uninformed.remove(&lease);
-        }
-    }
-
-    fn track_holders(&self, node: NodeId) {
-        let view = self.view();
-        let short = view.machine.leases().filter(|it| it.node == node && it.waits_for_restart());
-        *self.shared.uninformed_holders.lock() =
-            short.map(|it| (it.id, it.ttl.less(limits::promise_margin(it.ttl)))).collect();
-    }
-
-    /// Keeps serving until every holder has the extended deadline. A holder that got no CPU time
-    /// during the usual delay would otherwise give up its lease while the daemon is down.
-    async fn wait_for_slow_holders(&self, until: Instant) {
-        let must_wait = || Clock.instant() < until && self.has_uninformed_holder();
-        if must_wait() {
-            tracing::info!("waiting for the holders of short leases to learn of the restart");
-        }
-        while must_wait() {
-            sleep(CHECK_INTERVAL.min(until.since(Clock.instant()).as_duration())).await;
-        }
-    }
-
-    fn has_uninformed_holder(&self) -> bool {
-        let (view, now) = (self.view(), Clock.instant());
-        self.shared.uninformed_holders.lock().keys().any(|&lease| {
-            view.promises.promise(lease, now).is_some_and(|it| it.state != PromiseState::Lost)
-        })
     }
 
     /// Waits until the cluster has accepted the announcement. The error is a reason for the log.

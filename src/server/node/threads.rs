@@ -16,7 +16,6 @@ use super::handle::NodeInner;
 use super::introduce::Introducer;
 use super::mailbox::Mailbox;
 use super::pauses::Pauses;
-use super::restart::UninformedHolders;
 use super::runner::{Facts, Gauges, Runner, collect};
 use super::saver::Saver;
 use super::timings::{RoundTrips, Timings};
@@ -143,7 +142,6 @@ fn share(
         status: RwLock::new(Arc::new(first)),
         timings: Timings::default(),
         draining: AtomicBool::new(false),
-        uninformed_holders: UninformedHolders::default(),
         introducer,
         tickets: AtomicU64::new(0),
         ended: watch::Sender::new(None),

@@ -299,7 +299,7 @@ impl Waiting {
             name: self.waiter.queue.name.clone(),
             token: self.waiter.token.get(),
             lease: HexId(self.waiter.lease.get()),
-            valid_for_ms: valid_for(node.promise_for_holder(self.waiter.lease).or(Some(promise))),
+            valid_for_ms: valid_for(node.promise(self.waiter.lease).or(Some(promise))),
             revision: seen.revision.get(),
         };
         Ok(json(StatusCode::OK, &response, seen))

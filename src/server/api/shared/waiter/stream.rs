@@ -55,7 +55,6 @@ impl Waiting {
             if is_due {
                 guard.report_to(connection);
                 sender.send(framing.encode(None, &self.held(report, seen.revision))).await;
-                self.context.node.validity_reported(self.waiter.lease, promise.valid_for);
                 let valid_for = Duration::from_millis(promise.valid_for.as_millis());
                 reported = Some((report.state, now, valid_for));
             }
