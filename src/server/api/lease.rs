@@ -117,7 +117,7 @@ pub(super) async fn keepalive(context: &Context, request: ApiRequest) -> ApiResu
     let response = KeepaliveAnswer {
         lease: HexId(lease.get()),
         ttl_ms: ttl.ok_or_else(ApiError::lease_not_found)?.as_millis(),
-        valid_for_ms: valid_for(context.node.promise(lease).or(Some(promise))),
+        valid_for_ms: valid_for(context.node.promise_for_holder(lease).or(Some(promise))),
     };
     let store_version = StoreVersion::of(&context.node.view());
     Ok(json(StatusCode::OK, &response, store_version))
@@ -164,7 +164,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision"])?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let (status, promise) = (context.node.status(), context.node.promise(lease));
+    let (status, promise) = (context.node.status(), context.node.promise_for_holder(lease));
     let (answer, store_version) = {
         let view = context.node.view();
         let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;

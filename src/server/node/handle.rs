@@ -2,13 +2,14 @@
 //! be dropped at any await.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use tokio::sync::{oneshot, watch};
 
 use super::error::Ended;
 use super::introduce::Introducer;
 use super::mailbox::{Mail, Mailbox, RequestResult};
+use super::polls::Polls;
 use super::timings::{Timings, observe};
 use super::wakeups::Wakeups;
 use super::{Clock, NodeStatus, Subscription, Topic, Watcher};
@@ -47,6 +48,7 @@ pub(super) struct NodeInner {
     pub(super) status: RwLock<Arc<NodeStatus>>,
     pub(super) timings: Timings,
     pub(super) draining: AtomicBool,
+    pub(super) polls: Mutex<Polls>,
     pub(super) introducer: Introducer,
     pub(super) tickets: AtomicU64,
     pub(super) ended: watch::Sender<Option<Arc<Ended>>>,
@@ -199,6 +201,20 @@ impl Node {
     /// for it.
     pub fn promise(&self, lease: LeaseId) -> Option<Promise> {
         self.view().promises.promise(lease, Clock.instant())
+    }
+
+    /// Like [`promise`](Self::promise), for a holder that polls. A planned stop waits for it.
+    pub(crate) fn promise_for_holder(&self, lease: LeaseId) -> Option<Promise> {
+        let (view, now) = (self.view(), Clock.instant());
+        let promise = view.promises.promise(lease, now)?;
+        if view.machine.lease(lease).is_some_and(|it| it.waits_for_restart()) {
+            self.polls().note(lease, now + promise.valid_for, now);
+        }
+        Some(promise)
+    }
+
+    pub(super) fn polls(&self) -> MutexGuard<'_, Polls> {
+        self.shared.polls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a membership request to the leader, and returns the reply. For a leadership

@@ -40,6 +40,7 @@ mod mailbox;
 mod node_test;
 mod pauses;
 mod peer_auth;
+mod polls;
 mod restart;
 mod runner;
 mod saver;

@@ -142,6 +142,7 @@ fn share(
         status: RwLock::new(Arc::new(first)),
         timings: Timings::default(),
         draining: AtomicBool::new(false),
+        polls: Mutex::default(),
         introducer,
         tickets: AtomicU64::new(0),
         ended: watch::Sender::new(None),

@@ -8,9 +8,13 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::harness::{Cluster, Process, quorumctl, test_directory, wait_for, wait_until};
+use crate::support::harness::{
+    Cluster, Options, Process, quorumctl, test_directory, wait_for, wait_until,
+};
 use crate::support::http::{Stream, get, post, put};
 use crate::support::workload::Load;
+
+const WAITS_FOR_HOLDERS: &str = "waiting for the holders of short leases";
 
 /// A writer that measures how long its writes take.
 struct Writer {
@@ -161,6 +165,48 @@ fn planned_restart_stops_waiting_for_the_cluster_when_a_lease_is_at_risk() {
     assert_eq!(cluster.nodes[node].stop().code(), Some(0));
     let log = cluster.nodes[node].log();
     assert!(log.contains("a lease is at risk, and the cluster has not responded"), "{log}");
+}
+
+/// On a busy host, a holder may get no CPU time during the usual delay of the stop.
+#[test]
+fn planned_restart_waits_for_a_holder_that_polls_late() {
+    let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let node = &mut cluster.nodes[0];
+    let granted = post(&node.socket, "/v1/leases", r#"{"ttl":"3s","bind":"process"}"#);
+    let lease = granted.expect(201).json()["lease"].as_str().unwrap().to_owned();
+    let _events = Stream::open(&node.socket, &format!("GET /v1/leases/{lease}/events"), &[], b"");
+    let poll = || node.get(&format!("/v1/leases/{lease}?consistency=local")).expect(200).json();
+    poll();
+
+    node.signal(Signal::TERM);
+    wait_until("the usual delay is over", || {
+        let log = node.log();
+        (log.contains(WAITS_FOR_HOLDERS) || log.contains(": stopped")).then_some(())
+    });
+    let polled = poll();
+    assert!(polled["valid_for_ms"].as_u64() > Some(3_000), "{polled}");
+    assert_eq!(node.until_ended().code(), Some(0));
+}
+
+#[test]
+fn planned_restart_is_announced_again_after_waiting_for_a_holder() {
+    let mut cluster = Cluster::start();
+    let granted = post(cluster.socket(0), "/v1/leases", r#"{"ttl":"3s","bind":"process"}"#);
+    let lease = granted.expect(201).json()["lease"].as_str().unwrap().to_owned();
+    cluster.nodes[0].get(&format!("/v1/leases/{lease}")).expect(200);
+
+    assert_eq!(cluster.nodes[0].stop().code(), Some(0));
+    let listed = cluster.nodes[1].get("/v1/leases").expect(200);
+    assert!(listed.text().matches("the daemon restarts").count() >= 2, "{}", listed.text());
+}
+
+#[test]
+fn planned_restart_does_not_wait_for_a_lease_that_nobody_polls() {
+    let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let node = &mut cluster.nodes[0];
+    post(&node.socket, "/v1/leases", r#"{"ttl":"3s","bind":"process"}"#).expect(201);
+    assert_eq!(node.stop().code(), Some(0));
+    assert!(!node.log().contains(WAITS_FOR_HOLDERS), "{}", node.log());
 }
 
 /// Grants a lease that is bound to this process, and returns the stream of its events.
