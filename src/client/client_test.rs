@@ -489,33 +489,44 @@ async fn a_lease_whose_grant_had_no_response_is_revoked() {
     assert_eq!(seen[1].header("idempotency-key"), Some(seen[0].header("idempotency-key").unwrap()));
 }
 
-/// Holds a lease of 2.8 s whose keepalives take 0.8 s. `read` is the response to a local read.
-/// Returns how much of the lease is left when a keepalive is confirmed.
-async fn left_after_a_late_keepalive(read: fn() -> Reply) -> Duration {
-    let daemon = ScriptedDaemon::start(move |seen| match seen.method.as_str() {
-        "POST" => Reply::Late(Duration::from_millis(800), Box::new(lease_answer(60_000))),
-        _ => read(),
-    });
+fn late_keepalive() -> Reply {
+    Reply::Late(Duration::from_millis(800), Box::new(lease_answer(60_000)))
+}
+
+/// Starts a daemon with these responses to keepalives and to local reads.
+fn daemon_with_lease(keepalive: fn() -> Reply, read: fn() -> Reply) -> ScriptedDaemon {
+    ScriptedDaemon::start(move |seen| if seen.method == "POST" { keepalive() } else { read() })
+}
+
+/// Holds a lease that has 20 s left. Returns the seconds that are left after its first extension.
+async fn seconds_left_when_extended(daemon: &ScriptedDaemon, ttl_ms: u64) -> u64 {
     let micros = (BootInstant::now() + Duration::from_secs(20)).since_boot().as_secs() * 1_000_000;
     let note = serde_json::json!({
-        "name": {"key": "l"}, "token": 7, "lease": "a1", "ttl_ms": 2_800, "valid_until_us": micros,
+        "name": {"key": "l"}, "token": 7, "lease": "a1", "ttl_ms": ttl_ms, "valid_until_us": micros,
     });
     let mut hold = Client::new(&daemon.socket).adopt_hold(serde_json::from_value(note).unwrap());
     let state = hold.changed().await;
     assert_eq!(state.condition, Condition::Held);
-    let keepalives = daemon.seen().iter().filter(|seen| seen.method == "POST").count();
-    assert!(keepalives > 1, "the next keepalive must not wait for the late one");
-    state.valid_until.remaining()
+    state.valid_until.remaining().as_secs()
 }
 
 #[tokio::test]
-async fn a_late_keepalive_counts_and_a_local_read_makes_up_for_its_wait() {
-    let (alone, with_read) = tokio::join!(
-        left_after_a_late_keepalive(|| Reply::Silence),
-        left_after_a_late_keepalive(|| lease_answer(600_000)),
-    );
-    assert!((30..60).contains(&alone.as_secs()), "{alone:?}");
-    assert!(with_read.as_secs() > 500, "{with_read:?}");
+async fn a_late_keepalive_counts_and_does_not_delay_the_next() {
+    let daemon = daemon_with_lease(late_keepalive, || Reply::Silence);
+    assert!((30..60).contains(&seconds_left_when_extended(&daemon, 2_800).await));
+    assert!(daemon.seen().iter().filter(|seen| seen.method == "POST").count() > 1);
+}
+
+#[tokio::test]
+async fn a_local_read_makes_up_for_the_wait_of_a_late_keepalive() {
+    let daemon = daemon_with_lease(late_keepalive, || lease_answer(600_000));
+    assert!(seconds_left_when_extended(&daemon, 15_000).await > 500);
+}
+
+#[tokio::test]
+async fn a_local_read_finds_an_extension_while_keepalives_get_no_response() {
+    let daemon = daemon_with_lease(|| Reply::Silence, || lease_answer(600_000));
+    assert!(seconds_left_when_extended(&daemon, 2_800).await > 500);
 }
 
 #[tokio::test]

@@ -210,20 +210,27 @@ impl Lease {
         &self,
         handle: impl Fn(Result<BootInstant, Error>) -> Option<T>,
     ) -> T {
-        let mut open = JoinSet::new();
+        let (mut open, mut reads) = (JoinSet::new(), JoinSet::new());
         let mut due = interval(self.confirm_every());
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            tokio::select! {
+            let result = tokio::select! {
                 _ = due.tick(), if open.len() < OPEN_CONFIRMATIONS_MAX => {
+                    // Keepalives wait for a leader, but a stopping daemon may have extended the
+                    // lease. Only a keepalive can tell that the lease has ended.
+                    if !self.is_bound && !open.is_empty() && reads.is_empty() {
+                        let lease = self.clone();
+                        reads.spawn(async move { lease.read_validity().await });
+                    }
                     let lease = self.clone();
                     open.spawn(async move { lease.confirm().await });
+                    None
                 }
-                Some(ended) = open.join_next() => {
-                    if let Some(value) = ended.ok().and_then(&handle) {
-                        return value;
-                    }
-                }
+                Some(ended) = open.join_next() => ended.ok(),
+                Some(ended) = reads.join_next() => ended.ok().filter(Result::is_ok),
+            };
+            if let Some(value) = result.and_then(&handle) {
+                return value;
             }
         }
     }

@@ -82,7 +82,33 @@ class Scripted(unittest.TestCase):
         hold = quorumd.Client(serve(self, answer)).adopt_hold(note)
         self.assertEqual(hold.changed().condition, "held")
         self.assertGreater(hold.valid_until(), end)
-        self.assertGreater(len(requests), 1)
+        self.assertGreater(sum(request.startswith(b"POST") for request in requests), 1)
+        hold.release()
+
+    def test_a_local_read_finds_an_extension_while_keepalives_get_no_response(self) -> None:
+        lease = document(
+            lease="1f", ttl_ms=2800, valid_for_ms=600_000, bind="none", node="a", uid=0
+        )
+
+        def answer(connection: socket.socket) -> None:
+            with connection, contextlib.suppress(OSError):
+                if connection.recv(65536).startswith(b"POST"):
+                    connection.recv(1)
+                else:
+                    connection.sendall(lease)
+
+        note = quorumd.HoldNote(
+            name="a",
+            token=2,
+            place="p",
+            lease="1f",
+            ttl=2.8,
+            grace=0,
+            valid_until=quorumd.now() + 10,
+        )
+        hold = quorumd.Client(serve(self, answer)).adopt_hold(note)
+        self.assertEqual(hold.changed().condition, "held")
+        self.assertGreater(hold.remaining(), 500)
         hold.release()
 
     def test_answers_of_another_program(self) -> None:

@@ -142,6 +142,9 @@ class Follower:
     def _start_confirmation(self) -> None:
         """Uses another thread, so that a late response still counts and delays nothing else."""
         self._confirm_at = now() + self._lease.confirm_every
+        if self._open_confirmations and not self._lease.is_bound:
+            with contextlib.suppress(RuntimeError):
+                in_thread(self._read_extension)
         if len(self._open_confirmations) < _OPEN_CONFIRMATIONS_MAX:
             self._open_confirmations.add(confirmation := object())
             try:
@@ -158,11 +161,19 @@ class Follower:
                 self._standing.lose(LEASE_ENDED)
             _log.debug("lease %s was not confirmed: %s", self._lease.id, error)
         else:
-            self._standing.update(
-                lambda old: self._with_risk(replace(old, valid_until=max(old.valid_until, until)))
-            )
+            self._extend(until)
         finally:
             self._open_confirmations.remove(confirmation)
+
+    async def _read_extension(self) -> None:
+        """Keepalives wait for a leader, but a stopping daemon may have extended the lease."""
+        with contextlib.suppress(Error):
+            self._extend(await self._lease.read_validity(now() + self._lease.confirm_every))
+
+    def _extend(self, until: float) -> None:
+        self._standing.update(
+            lambda old: self._with_risk(replace(old, valid_until=max(old.valid_until, until)))
+        )
 
     async def _read(self, deadline: float) -> None:
         if not self._call or self._standing.state().loss:

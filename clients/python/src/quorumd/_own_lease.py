@@ -84,10 +84,14 @@ class OwnLease:
     async def confirm(self, deadline: float) -> float:
         """Returns until when the lease is valid. Renews it if the daemon does not."""
         if self.is_bound:
-            call = self._call("GET").read("local", retry_for=0)
-            return (await call.with_validity(LeaseView, deadline)).valid_until
+            return await self.read_validity(deadline)
         call = self._call("POST", "/keepalive")
         return (await call.with_validity(KeepaliveAnswer, deadline)).valid_until
+
+    async def read_validity(self, deadline: float) -> float:
+        """Returns until when the lease is valid. Needs no leader."""
+        call = self._call("GET").read("local", retry_for=0)
+        return (await call.with_validity(LeaseView, deadline)).valid_until
 
     async def revoke(self, within: float, retry_for: float = 0) -> None:
         """Ends the lease. If that fails or is interrupted, it continues in the background."""
