@@ -2,6 +2,7 @@
 //!
 //! It checks everything that it can before it changes anything.
 
+use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -238,25 +239,13 @@ async fn serve_until_stopped(
     let config = reloader.config();
     tracing::info!(signal, "stopping; a second signal stops immediately");
     notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
-    let grace = config.shutdown_grace.as_duration();
-    let election = config.election_timeout.times(2);
-    let orderly_stop = async {
-        node.announce_restart(election).await;
-        let deadline = Instant::now() + grace;
-        // The cluster should have another leader before any part of this node stops.
-        node.transfer_leadership(election).await;
-        node.drain();
+    let stop_server = async {
         // This fails only if the server has already ended.
         let _ = stop.send(());
-        if timeout_at(deadline, &mut server).await.is_err() {
-            tracing::warn!("shutdown_grace has passed: closing connections with open requests");
-        }
-        if timeout_at(deadline + STOP_MARGIN, node.stop()).await.is_err() {
-            tracing::warn!("the node's threads did not end in time");
-        }
+        let _ = server.await;
     };
     tokio::select! {
-        () = orderly_stop => {}
+        () = stop_in_order(node, config, stop_server) => {}
         ended = node.ended() => return Err(Failure::from(ended.as_ref())),
         signal = signals.next() => {
             return Err(anyhow!("stopped at once by a second signal ({signal})").into());
@@ -266,8 +255,37 @@ async fn serve_until_stopped(
     Ok(())
 }
 
+/// Protects the leases of this host, finishes the current requests, and stops the node.
+async fn stop_in_order(node: &Node, config: &Config, stop_server: impl Future<Output = ()>) {
+    let election = config.election_timeout.times(2);
+    node.announce_restart(election).await;
+    let deadline = Instant::now() + config.shutdown_grace.as_duration();
+    // The cluster should have another leader before any part of this node stops.
+    tokio::select! {
+        () = node.transfer_leadership(election) => {}
+        () = node.until_stop_is_urgent() => {}
+    }
+    node.drain();
+    let fail_requests = async {
+        node.until_stop_is_urgent().await;
+        tracing::info!("no majority is reachable: ending open requests, to restart in time");
+        node.stop().await;
+        std::future::pending::<Infallible>().await
+    };
+    tokio::select! {
+        biased;
+        stopped = timeout_at(deadline, stop_server) => if stopped.is_err() {
+            tracing::warn!("shutdown_grace has passed: closing connections with open requests");
+        },
+        never = fail_requests => match never {},
+    }
+    if timeout_at(deadline + STOP_MARGIN, node.stop()).await.is_err() {
+        tracing::warn!("the node's threads did not end in time");
+    }
+}
+
 /// Reports each phase of the start to `systemctl status`. Runs until it is dropped.
-async fn report_start(starting: &Starting) -> std::convert::Infallible {
+async fn report_start(starting: &Starting) -> Infallible {
     let mut changes = starting.subscribe();
     loop {
         let line = changes.borrow_and_update().phase.sentence();
@@ -281,7 +299,7 @@ async fn report_start(starting: &Starting) -> std::convert::Infallible {
 
 /// Logs each change of the node's status, and reports it to `systemctl status`. Runs until it is
 /// dropped.
-async fn report_status(node: &Node) -> std::convert::Infallible {
+async fn report_status(node: &Node) -> Infallible {
     let mut follower = node.follow(Topic::Status);
     let mut last_line = String::new();
     loop {

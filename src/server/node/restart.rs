@@ -1,5 +1,5 @@
-//! Announces a planned restart, and decides how long the stop waits for the cluster to accept it
-//! and for the holders of leases to learn of it.
+//! Decides how long a planned stop waits: for the cluster to accept the announcement of the
+//! restart, for the holders of leases to learn of it, and for a majority that has gone.
 //!
 //! `replica/leases/restart.rs` defines the announcement.
 
@@ -8,18 +8,18 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{Clock, Node};
-use crate::base::{Instant, NodeId, Span, limits};
+use crate::base::{LeaseId, NodeId, Span, limits};
 use crate::engine::replica::{RequestError, RestartNotice};
 
 /// Longest wait for a slow cluster. The announcement counts from its submission, so a later one
 /// would leave too little time for the restart.
 const SLOW_CLUSTER_WAIT: Span = limits::RESTART_TTL.divided_by(2);
-/// Time from the start of the stop until it no longer waits for holders that poll late.
-const SLOW_HOLDER_WAIT: Span = Span::from_secs(2);
-/// Time between two checks of the leases during these waits.
+/// Time between two checks of the leases during a wait.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// An announcement that takes longer than this is repeated, to regain the time that it took.
 const LATE: Span = Span::from_millis(250);
+/// Once the stop has taken this long, no further delay begins for a holder that polls late.
+const SLOW_HOLDER_WAIT: Span = Span::from_secs(2);
 
 impl Node {
     /// Announces that this daemon stops, and resolves when the holders of short leases know that
@@ -32,41 +32,47 @@ impl Node {
             return tracing::warn!(reason, "short leases may not outlast a restart");
         }
         self.polls().extended();
-        let RestartNotice { operation, linger } = notice;
-        // The repetition runs within this delay, so it costs nothing if the cluster is still slow.
-        let mut holders_informed = sleep(linger.as_duration());
         let took = Clock.instant().since(began);
-        if took > LATE && self.submit(operation.clone(), None, took.min(linger)).await.is_ok() {
-            tracing::info!("the cluster was slow, so the restart was announced again");
-            holders_informed = sleep(linger.as_duration());
+        if took > LATE {
+            tracing::info!("the cluster was slow, so the restart is announced again");
+            self.repeat_and_linger(&notice, took.min(notice.linger)).await;
+        } else {
+            sleep(notice.linger.as_duration()).await;
         }
-        holders_informed.await;
-        // This wait must not shorten the time that the other holders have for the restart.
-        let waited = self.wait_for_slow_holders(node, began + SLOW_HOLDER_WAIT).await;
-        if waited > LATE && self.submit(operation, None, waited.min(linger)).await.is_ok() {
-            sleep(linger.as_duration()).await;
+        // A holder that got no CPU time during the delay would give up its lease while the daemon
+        // is down. Without a new announcement, waiting for it would use up the others' extension.
+        while let Some(lease) = self.lease_of_slow_holder(node) {
+            if Clock.instant().since(began) >= SLOW_HOLDER_WAIT {
+                return tracing::info!(%lease, "stopping although a holder lacks the extension");
+            }
+            tracing::info!(%lease, "waiting for the holder of a lease to learn of the restart");
+            self.repeat_and_linger(&notice, notice.linger).await;
         }
     }
 
-    /// Waits until every holder that polls has the extended deadline, and returns how long that
-    /// took. A holder that got no CPU time during the usual delay would otherwise give up its lease
-    /// while the daemon is down.
-    async fn wait_for_slow_holders(&self, node: NodeId, until: Instant) -> Span {
-        let began = Clock.instant();
-        let must_wait = || Clock.instant() < until && self.has_slow_holder(node);
-        if must_wait() {
-            tracing::info!("waiting for the holders of short leases to learn of the restart");
-        }
-        while must_wait() {
+    /// Resolves when leases depend on a quick restart, and the stop would wait for the cluster in
+    /// vain. This happens to the last daemons when all hosts restart at once.
+    pub(crate) async fn until_stop_is_urgent(&self) {
+        while !(self.status().is_isolated() && self.view().awaits_next_boot(Clock.instant())) {
             sleep(CHECK_INTERVAL).await;
         }
-        Clock.instant().since(began)
     }
 
-    fn has_slow_holder(&self, node: NodeId) -> bool {
+    /// Repeats the announcement, and gives the holders time to fetch their new deadlines.
+    async fn repeat_and_linger(&self, notice: &RestartNotice, within: Span) {
+        // The repetition runs within this delay, so it costs nothing if the cluster is slow.
+        let mut holders_informed = sleep(notice.linger.as_duration());
+        if self.submit(notice.operation.clone(), None, within).await.is_ok() {
+            holders_informed = sleep(notice.linger.as_duration());
+        }
+        holders_informed.await;
+    }
+
+    /// Returns a lease of `node` whose holder polls, but has not fetched the extension.
+    fn lease_of_slow_holder(&self, node: NodeId) -> Option<LeaseId> {
         let (view, polls) = (self.view(), self.polls());
         let mut leases = polls.unextended(Clock.instant()).filter_map(|id| view.machine.lease(id));
-        leases.any(|lease| lease.node == node)
+        leases.find(|lease| lease.node == node).map(|lease| lease.id)
     }
 
     /// Waits until the cluster has accepted the announcement. The error is a reason for the log.

@@ -140,7 +140,7 @@ impl Runner {
             }
             self.pauses.add(start, Clock.instant());
             stop_by = stop_by.or(stop.then(|| start + LAST_REQUESTS_WAIT));
-            if stop_by.is_some_and(|end| start >= end || self.replica.status().pending == 0) {
+            if stop_by.is_some_and(|end| start >= end || !self.expects_responses()) {
                 let last = Box::new(self.replica.last_write());
                 // Closed only if the writer has failed, which itself ends the process.
                 let _ = self.writes.send(Write::Batch(PersistToken::default(), last));
@@ -151,6 +151,12 @@ impl Runner {
                 tokio::task::yield_now().await;
             }
         }
+    }
+
+    /// Returns true if requests are pending that the cluster can still complete.
+    fn expects_responses(&self) -> bool {
+        let status = self.shared.status.read().unwrap_or_else(PoisonError::into_inner);
+        self.replica.status().pending > 0 && !status.is_isolated()
     }
 
     /// Handles an event or a message of `peer/`.

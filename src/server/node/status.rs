@@ -51,6 +51,17 @@ pub struct NodeStatus {
     pub draining: bool,
 }
 
+impl NodeStatus {
+    /// Returns true if this node is connected neither to a leader nor to a majority of the voters,
+    /// so that none of its requests can complete.
+    pub(super) fn is_isolated(&self) -> bool {
+        let replica = &self.replica;
+        let has_link = |node| self.links.iter().any(|it| it.node == node && it.connected.is_some());
+        !replica.leader.is_some_and(has_link)
+            && !replica.membership.is_quorum(|node| node == replica.node || has_link(node))
+    }
+}
+
 /// The status of a node's disk.
 #[derive(Clone, Debug)]
 pub struct StorageStatus {

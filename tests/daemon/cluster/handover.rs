@@ -1,5 +1,6 @@
 //! Tests that a planned stop of the daemon costs no request and no short lease.
 
+use std::io::BufReader;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,10 +12,10 @@ use rustix::process::Signal;
 use crate::support::harness::{
     Cluster, Options, Process, quorumctl, test_directory, wait_for, wait_until,
 };
-use crate::support::http::{Stream, get, post, put};
+use crate::support::http::{Stream, get, post, put, read_answer, request, send};
 use crate::support::workload::Load;
 
-const WAITS_FOR_HOLDERS: &str = "waiting for the holders of short leases";
+const WAITS_FOR_HOLDERS: &str = "waiting for the holder of a lease";
 
 /// A writer that measures how long its writes take.
 struct Writer {
@@ -188,16 +189,20 @@ fn planned_restart_waits_for_a_holder_that_polls_late() {
     assert_eq!(node.until_ended().code(), Some(0));
 }
 
+/// The wait for a stuck holder must not use up the extension of the other holders.
 #[test]
-fn planned_restart_is_announced_again_after_waiting_for_a_holder() {
+fn planned_restart_is_announced_again_for_each_further_delay() {
     let mut cluster = Cluster::start();
     let granted = post(cluster.socket(0), "/v1/leases", r#"{"ttl":"3s","bind":"process"}"#);
     let lease = granted.expect(201).json()["lease"].as_str().unwrap().to_owned();
     cluster.nodes[0].get(&format!("/v1/leases/{lease}")).expect(200);
 
     assert_eq!(cluster.nodes[0].stop().code(), Some(0));
+    let log = cluster.nodes[0].log();
+    let delays = log.matches(WAITS_FOR_HOLDERS).count();
+    assert!(delays > 0, "{log}");
     let listed = cluster.nodes[1].get("/v1/leases").expect(200);
-    assert!(listed.text().matches("the daemon restarts").count() >= 2, "{}", listed.text());
+    assert!(listed.text().matches("the daemon restarts").count() > delays, "{}", listed.text());
 }
 
 #[test]
@@ -207,6 +212,24 @@ fn planned_restart_does_not_wait_for_a_lease_that_nobody_polls() {
     post(&node.socket, "/v1/leases", r#"{"ttl":"3s","bind":"process"}"#).expect(201);
     assert_eq!(node.stop().code(), Some(0));
     assert!(!node.log().contains(WAITS_FOR_HOLDERS), "{}", node.log());
+}
+
+/// When all hosts restart at once, the last daemon has open requests that no leader will complete.
+#[test]
+fn planned_restart_ends_requests_that_have_no_leader() {
+    let mut cluster = Cluster::start();
+    let granted = post(cluster.socket(0), "/v1/leases", r#"{"ttl":"10m"}"#).expect(201).json();
+    let keepalive = format!("POST /v1/leases/{}/keepalive", granted["lease"].as_str().unwrap());
+    cluster.others(0).iter().for_each(|&other| cluster.nodes[other].kill());
+    let node = &mut cluster.nodes[0];
+    let open = [keepalive.as_str(), "GET /v1/kv/a", "PUT /v1/kv/a"]
+        .map(|line| send(&node.socket, &request(&format!("{line}?timeout=10m"), &[], b"")));
+    wait_until("the requests wait", || (node.status()?["pending"].as_u64()? >= 3).then_some(()));
+
+    assert_eq!(node.stop().code(), Some(0));
+    assert!(!node.log().contains("shutdown_grace has passed"), "{}", node.log());
+    let codes = open.map(|it| read_answer(&mut BufReader::new(it.unwrap()), false).unwrap().code());
+    assert_eq!(codes, ["unavailable", "unavailable", "outcome_unknown"]);
 }
 
 /// Grants a lease that is bound to this process, and returns the stream of its events.
