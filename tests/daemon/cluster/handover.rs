@@ -173,8 +173,7 @@ fn planned_restart_stops_waiting_for_the_cluster_when_a_lease_is_at_risk() {
 fn planned_restart_waits_for_a_holder_that_polls_late() {
     let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let node = &mut cluster.nodes[0];
-    let granted = post(&node.socket, "/v1/leases", r#"{"ttl":"3s","bind":"process"}"#);
-    let lease = granted.expect(201).json()["lease"].as_str().unwrap().to_owned();
+    let lease = grant_bound_lease(&node.socket, "3s");
     let _events = Stream::open(&node.socket, &format!("GET /v1/leases/{lease}/events"), &[], b"");
     let poll = || node.get(&format!("/v1/leases/{lease}?consistency=local")).expect(200).json();
     poll();
@@ -193,8 +192,7 @@ fn planned_restart_waits_for_a_holder_that_polls_late() {
 #[test]
 fn planned_restart_is_announced_again_for_each_further_delay() {
     let mut cluster = Cluster::start();
-    let granted = post(cluster.socket(0), "/v1/leases", r#"{"ttl":"3s","bind":"process"}"#);
-    let lease = granted.expect(201).json()["lease"].as_str().unwrap().to_owned();
+    let lease = grant_bound_lease(cluster.socket(0), "3s");
     cluster.nodes[0].get(&format!("/v1/leases/{lease}")).expect(200);
 
     assert_eq!(cluster.nodes[0].stop().code(), Some(0));
@@ -209,7 +207,7 @@ fn planned_restart_is_announced_again_for_each_further_delay() {
 fn planned_restart_does_not_wait_for_a_lease_that_nobody_polls() {
     let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let node = &mut cluster.nodes[0];
-    post(&node.socket, "/v1/leases", r#"{"ttl":"3s","bind":"process"}"#).expect(201);
+    grant_bound_lease(&node.socket, "3s");
     assert_eq!(node.stop().code(), Some(0));
     assert!(!node.log().contains(WAITS_FOR_HOLDERS), "{}", node.log());
 }
@@ -232,11 +230,16 @@ fn planned_restart_ends_requests_that_have_no_leader() {
     assert_eq!(codes, ["unavailable", "unavailable", "outcome_unknown"]);
 }
 
-/// Grants a lease that is bound to this process, and returns the stream of its events.
-fn follow_new_lease(socket: &Path, ttl: &str) -> Stream {
+/// Grants a lease that is bound to this process, and returns its id.
+fn grant_bound_lease(socket: &Path, ttl: &str) -> String {
     let request = format!(r#"{{"ttl":"{ttl}","bind":"process"}}"#);
     let granted = post(socket, "/v1/leases", &request).expect(201).json();
-    let events = format!("GET /v1/leases/{}/events", granted["lease"].as_str().unwrap());
+    granted["lease"].as_str().unwrap().to_owned()
+}
+
+/// Grants a bound lease, and returns the stream of its events.
+fn follow_new_lease(socket: &Path, ttl: &str) -> Stream {
+    let events = format!("GET /v1/leases/{}/events", grant_bound_lease(socket, ttl));
     Stream::open(socket, &events, &[], b"")
 }
 
