@@ -9,6 +9,7 @@
 pub mod mutation;
 
 mod duration;
+mod feature;
 #[cfg(test)]
 pub(crate) mod fuzz_test;
 mod ids;
@@ -19,6 +20,7 @@ mod rng;
 pub(crate) mod scripts_test;
 mod time;
 
+pub use feature::Feature;
 pub use ids::{
     Boot, ClusterId, Epoch, Index, LeaseId, NodeId, ReadContext, RequestId, Revision, Sequence,
     Term, Token,

@@ -28,11 +28,12 @@ const CRATE_FOLDERS: &[(&str, &[&str])] = &[
 pub fn check_code(source: &Source) -> Vec<Violation> {
     let mut violations = Vec::new();
     let tests = [
-        ("#[ignore", "an ignored test proves nothing: fix it or remove it"),
+        ("#[ignore]", "an ignored test must say when it runs: `#[ignore = \"on request: …\"]`"),
         ("should_panic", "`should_panic` accepts any panic: assert on the error"),
     ];
     find(source, &source.code, &tests, &mut violations);
     violations.extend(check_crate_folders(source));
+    violations.extend(check_format_comparisons(source));
     if layers::is_pure(&source.path) {
         violations.extend(check_pure(source));
     }
@@ -57,6 +58,24 @@ fn check_crate_folders(source: &Source) -> Vec<Violation> {
             let line = line_of(&source.production_code, named.position);
             let text = format!("`{name}` is used in {allowed_folders:?} only");
             violations.push(Violation::new(&source.path, line, text));
+        }
+    }
+    violations
+}
+
+/// Tests may compare formats with numbers, because that checks the table of features.
+fn check_format_comparisons(source: &Source) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for (at, line) in source.production_code.lines().enumerate() {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let compares = words.windows(3).any(|words| {
+            ["format", "format()", "format.current"].iter().any(|name| words[0].ends_with(name))
+                && ["<", "<=", "==", "!=", ">=", ">"].contains(&words[1])
+                && words[2].starts_with(|digit| matches!(digit, '1'..='9'))
+        });
+        if compares {
+            let text = "a format is compared with a number: name a feature of `base/feature.rs`";
+            violations.push(Violation::new(&source.path, at + 1, text));
         }
     }
     violations
@@ -172,6 +191,13 @@ mod tests {
     fn tests_that_prove_nothing_fire() {
         assert_fires("tests/x.rs", "#[test]\n#[ignore]\nfn f() {}", "ignored");
         assert_fires("src/engine/raft/x_test.rs", "#[should_panic]\nfn f() {}", "should_panic");
+    }
+
+    #[test]
+    fn a_bare_format_number_fires() {
+        assert_fires("src/engine/state/x.rs", "if self.format >= 2 {}", "name a feature");
+        assert_fires("src/server/api/x.rs", "let a = machine.format() < 3;", "name a feature");
+        assert_silent("src/engine/state/x.rs", "if Feature::Authors.is_in(self.format) {}");
     }
 
     #[test]

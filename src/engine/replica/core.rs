@@ -33,7 +33,7 @@ use super::{
     Action, Event, KnownPeers, MemberStatus, Now, Options, Published, ReplicaStatus, RequestError,
     Ticket, UnavailableReason, View,
 };
-use crate::base::{Boot, ClusterId, Index, Instant, NodeId, ReadContext, Term};
+use crate::base::{Boot, ClusterId, Feature, Index, Instant, NodeId, ReadContext, Term};
 use crate::engine::raft::{Body, HardState, Message, Raft, Role};
 use crate::engine::state::{IdempotencyKey, Operation, Outcome};
 use crate::engine::wire::{ForwardRefusal, PeerMessage, Unfitness};
@@ -372,7 +372,7 @@ impl Replica {
         uid: Option<u32>,
         now: Instant,
     ) {
-        let uid = uid.filter(|_| self.format.current >= 2);
+        let uid = uid.filter(|_| Feature::Authors.is_in(self.format.current));
         // The others would apply the write, and this node would not learn its outcome. A holder
         // may release all the same, because its successor waits for that.
         let submitted = match (self.falls_behind(), &operation) {

@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Action, Replica};
-use crate::base::{Index, Instant, NodeId, Span};
+use crate::base::{Feature, Index, Instant, NodeId, Span};
 use crate::engine::state::StateMachine;
 use crate::engine::wire::{DigestReport, PeerMessage};
 
@@ -125,7 +125,7 @@ impl Replica {
         let report = report_of(machine);
         self.digests.note_recent(report);
         let is_due = report.index.get().is_multiple_of(self.options.digest_every.max(1));
-        if is_due && (self.leadership.leads || machine.format() < 3) {
+        if is_due && (self.leadership.leads || !Feature::DigestRequests.is_in(machine.format())) {
             self.report_digest(report);
         }
     }
@@ -152,7 +152,7 @@ impl Replica {
         }
         self.digests.note(from, report);
         self.digests.reported_at.insert(from, self.now);
-        if self.raft.leader() == Some(from) && self.format.current >= 3 {
+        if self.raft.leader() == Some(from) && Feature::DigestRequests.is_in(self.format.current) {
             self.digests.requested.insert(report.index);
             if self.digests.requested.len() > DIGESTS_KEPT {
                 self.digests.requested.pop_first();
@@ -179,7 +179,7 @@ impl Replica {
         while let Some(report) = self.digests.take_requested() {
             self.report_digest(report);
         }
-        if self.leadership.leads && self.format.current >= 3 {
+        if self.leadership.leads && Feature::DigestRequests.is_in(self.format.current) {
             let is_idle = self.digests.started.is_some_and(|(index, _)| index == current.index);
             self.start_comparison(now, if is_idle { REPEAT_INTERVAL } else { COMPARE_INTERVAL });
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use super::Replica;
 use super::leases::expiry::ExpiryTable;
-use crate::base::{Instant, NodeId, Span};
+use crate::base::{Feature, Instant, NodeId, Span};
 use crate::engine::raft::Role;
 use crate::engine::wire::{PeerMessage, Unfitness};
 
@@ -87,7 +87,7 @@ impl Replica {
             return;
         }
         self.transfer.reported_at = Some(now);
-        let has_reason = self.format.current >= 3;
+        let has_reason = Feature::UnfitReasons.is_in(self.format.current);
         let report =
             if has_reason { PeerMessage::Unfit { reason } } else { PeerMessage::UnfitToLead };
         self.send(leader, report);

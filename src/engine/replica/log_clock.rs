@@ -11,7 +11,7 @@
 //! it is hours behind, so entries then carry the wall clock too, for the times that people see.
 
 use super::Now;
-use crate::base::{Instant, Span, WallMillis};
+use crate::base::{Feature, Instant, Span, WallMillis};
 use crate::engine::state::Stamp;
 
 /// After this time, the clock continues from a new base. A wrong wall clock can therefore move it
@@ -24,7 +24,7 @@ const AGREES_WITHIN_MILLIS: u64 = 100;
 /// Returns the stamp of an entry, given both clocks and the format in which the members write.
 pub(super) fn stamp(log: WallMillis, wall: WallMillis, format: u32) -> Stamp {
     let differs = log.0.abs_diff(wall.0) > AGREES_WITHIN_MILLIS;
-    Stamp { log, wall: (differs && format >= 2).then_some(wall) }
+    Stamp { log, wall: (differs && Feature::WallStamps.is_in(format)).then_some(wall) }
 }
 
 /// The clock of one leader. Each new leader starts with a new one.

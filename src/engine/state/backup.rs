@@ -27,7 +27,7 @@ use super::keys::{Content, Keys, Version};
 use super::machine::Effects;
 use super::{BackupRecord, Limit, Outcome, Refusal, Selection, StateMachine};
 use crate::base::{
-    Epoch, JOB_KEY_PREFIX, REBOOT_KEY, RESERVED_END, RESERVED_START, Revision, WallMillis,
+    Epoch, Feature, JOB_KEY_PREFIX, REBOOT_KEY, RESERVED_END, RESERVED_START, Revision, WallMillis,
     is_reserved, limits,
 };
 
@@ -195,7 +195,8 @@ impl StateMachine {
             Selection::Prefix(Bytes::from_static(JOB_KEY_PREFIX.as_bytes())),
             Selection::Key(Bytes::from_static(REBOOT_KEY.as_bytes())),
         ];
-        let selections = RECORDS.iter().filter(|_| self.format >= 3);
+        let selections =
+            RECORDS.iter().filter(|_| Feature::RestoreKeepsActivity.is_in(self.format));
         selections.flat_map(|selection| self.keys.selected(selection)).filter_map(
             |(key, history)| history.newest().content.as_ref()?.lease.is_none().then_some(key),
         )

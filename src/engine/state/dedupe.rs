@@ -17,7 +17,7 @@ use super::digest::{Digest, idempotency_hash, requests_hash, sequence_hash, sinc
 use super::fingerprint::fingerprint;
 use super::idempotency::{is_overdue, outcome_bytes};
 use super::{Command, IdempotencyKey, Outcome, Refusal, Remembered, Row, RowKey, StateMachine};
-use crate::base::{Boot, Index, NodeId, RequestId, Sequence, WallMillis, limits};
+use crate::base::{Boot, Feature, Index, NodeId, RequestId, Sequence, WallMillis, limits};
 
 /// The applied requests of one boot of one node.
 ///
@@ -132,7 +132,7 @@ impl StateMachine {
     pub fn remembers_requests_since(&self, node: NodeId) -> Index {
         match self.requests.get(&node) {
             Some(requests) => requests.since,
-            None if self.format >= 3 => self.members_index,
+            None if Feature::ForgetRemovedNodes.is_in(self.format) => self.members_index,
             None => Index(0),
         }
     }
@@ -165,7 +165,11 @@ impl StateMachine {
             }
             _ => outcome.clone(),
         };
-        let fingerprint = if self.format >= 2 { fingerprint(&command.operation) } else { 0 };
+        let fingerprint = if Feature::Fingerprints.is_in(self.format) {
+            fingerprint(&command.operation)
+        } else {
+            0
+        };
         let remembered = Remembered { wall: self.wall, outcome: stored, fingerprint };
         self.digest.add(idempotency_hash(key, &remembered));
         self.unsaved.set(RowKey::Idempotency(key.clone()), Row::Idempotency(remembered.clone()));

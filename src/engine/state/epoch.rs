@@ -15,7 +15,7 @@
 
 use super::machine::Effects;
 use super::{Outcome, StateMachine};
-use crate::base::{Epoch, Revision, WallMillis, limits};
+use crate::base::{Epoch, Feature, Revision, WallMillis, limits};
 
 const RANDOM_BITS: u32 = 20;
 const RANDOM_MASK: u64 = (1 << RANDOM_BITS) - 1;
@@ -75,7 +75,7 @@ impl StateMachine {
     pub fn founded(epoch: Option<Epoch>) -> Self {
         let mut machine = Self::new(Epoch(1));
         if epoch.is_some() {
-            machine.format = 2;
+            machine.format = Feature::UniqueEpochs.first_format();
             mutant!(FoundingRepeatsNumbers, return machine);
             machine.enter_epoch(epoch);
         }

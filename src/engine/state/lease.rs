@@ -21,7 +21,7 @@ use super::rows::lease_row;
 use super::{
     Bind, Lease, LeaseChange, Limit, NewLease, Operation, Outcome, Refusal, RowKey, StateMachine,
 };
-use crate::base::{Boot, LeaseId, NodeId, RequestId, Revision, Term, limits, mix, unmix};
+use crate::base::{Boot, Feature, LeaseId, NodeId, RequestId, Revision, Term, limits, mix, unmix};
 
 /// All leases.
 ///
@@ -92,7 +92,11 @@ impl Leases {
     ) -> Result<(), Refusal> {
         let Some(id) = lease else { return Ok(()) };
         let lease = self.find(id).ok_or(Refusal::LeaseNotFound { lease: id })?;
-        let max = if format < 2 { limits::LEASE_KEYS_FORMAT_1_MAX } else { limits::LEASE_KEYS_MAX };
+        let max = if Feature::EtcdLimits.is_in(format) {
+            limits::LEASE_KEYS_MAX
+        } else {
+            limits::LEASE_KEYS_FORMAT_1_MAX
+        };
         if lease.keys.len() >= max && !lease.keys.contains(key) {
             return Err(Refusal::TooLarge(Limit::LeaseKeys));
         }
@@ -296,7 +300,11 @@ impl StateMachine {
         by: Option<u32>,
         effects: &mut Effects,
     ) -> Outcome {
-        let may_end = |lease: &Lease| by.is_some() || lease.node == request.node || self.format < 3;
+        let may_end = |lease: &Lease| {
+            by.is_some()
+                || lease.node == request.node
+                || !Feature::OwnRevocations.is_in(self.format)
+        };
         let found: BTreeSet<LeaseId> = leases
             .iter()
             .copied()

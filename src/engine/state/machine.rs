@@ -21,7 +21,7 @@ use super::{
     RevisionEvents, Stamp, UnsavedRows,
 };
 use crate::base::{
-    Epoch, Index, LeaseId, NodeId, RequestId, Revision, Term, Token, WallMillis, limits,
+    Epoch, Feature, Index, LeaseId, NodeId, RequestId, Revision, Term, Token, WallMillis, limits,
 };
 
 /// The replicated state of a cluster at one applied index.
@@ -148,7 +148,9 @@ impl StateMachine {
         self.wall = self.wall.max(log);
         self.drop_old_outcomes();
         self.drop_abandoned_restore();
-        let author = (self.format >= 2).then(|| Author::of(command, wall.unwrap_or(self.wall)));
+        let author = Feature::Authors
+            .is_in(self.format)
+            .then(|| Author::of(command, wall.unwrap_or(self.wall)));
         let mut effects =
             Effects { wall, author, cause: EndCause::of(command), ..Effects::default() };
         let outcome = match self.check_duplicate(command) {
@@ -186,10 +188,10 @@ impl StateMachine {
     /// Marks an entry that changes the members as applied.
     pub fn change_members(&mut self, index: Index, term: Term, is_member: impl Fn(NodeId) -> bool) {
         self.skip(index, term);
-        if self.format >= 2 {
+        if Feature::MembersIndex.is_in(self.format) {
             self.members_index = index;
         }
-        if self.format >= 3 {
+        if Feature::ForgetRemovedNodes.is_in(self.format) {
             self.forget_removed_nodes(is_member);
         }
     }
@@ -334,7 +336,7 @@ impl StateMachine {
     /// Returns the index of the last applied entry that changed the members or the format. `None`
     /// in format 1, which does not store it.
     pub fn members_index(&self) -> Option<Index> {
-        (self.format >= 2).then_some(self.members_index)
+        Feature::MembersIndex.is_in(self.format).then_some(self.members_index)
     }
 
     /// Returns the clock of the log: the greatest stamp of an applied entry.

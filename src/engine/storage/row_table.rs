@@ -8,6 +8,8 @@ use std::borrow::Cow;
 
 use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 
+use crate::base::Feature;
+
 /// The rows of the state. Encoded keys sort like `RowKey`.
 pub(super) const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
 /// The parts of split rows, by the key of the row and the number of the part. The table exists only
@@ -39,7 +41,7 @@ impl<'a> RowWriter<'a> {
         format: u32,
     ) -> Result<u64, redb::Error> {
         let parts = value.chunks_exact(PART_BYTES - key.len());
-        if format < 3 || parts.len() == 0 {
+        if !Feature::SplitRows.is_in(format) || parts.len() == 0 {
             let former = self.rows.insert(key, value)?;
             return former.map_or(Ok(0), |it| remove_parts(self.transaction, key, it.value()));
         }

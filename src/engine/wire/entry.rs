@@ -9,7 +9,7 @@ use super::command::check_epoch;
 use super::seal::{open, seal};
 use super::values::Size;
 use super::{Genesis, WireError};
-use crate::base::{Index, NodeId, Term, limits};
+use crate::base::{Feature, Index, NodeId, Term, limits};
 use crate::engine::raft::{Entry, Goal, HardState, Member, Membership, Payload};
 
 const BATCH_VERSION: u8 = 1;
@@ -91,7 +91,10 @@ fn check_genesis(genesis: Genesis) -> Result<Genesis, WireError> {
     if genesis.cluster.0 == 0 {
         return Err(WireError::Malformed("a cluster identity of zero"));
     }
-    if genesis.format.is_some_and(|format| format < 3 || genesis.epoch.is_none()) {
+    if genesis
+        .format
+        .is_some_and(|format| !Feature::InitialFormat.is_in(format) || genesis.epoch.is_none())
+    {
         return Err(WireError::Malformed("a first format below 3, or without an epoch"));
     }
     check_epoch(genesis.epoch).map(|()| genesis)

@@ -14,7 +14,7 @@
 //!   earlier release wrote. It writes the one that the replicated state names
 //!   (`StateMachine::format`), which all members can read: see `replica/members/upgrade.rs`. This
 //!   holds for commands, rows, the log and frames. So a new field or operation needs a new
-//!   `FORMAT`, and a condition where it is written.
+//!   `FORMAT`, a row in `base/feature.rs`, and a check of that feature where it is written.
 //! - **Data on disk** also carries a version byte and a checksum.
 //! - **Frames** carry no version. Only hellos, requests for certificates and the responses to both
 //!   may contain unknown fields. Otherwise nodes of different versions could not connect.

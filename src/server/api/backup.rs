@@ -22,7 +22,7 @@ use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::page::read_page;
 use super::shared::split::end_split_block;
-use crate::base::{Epoch, Revision, Span, WallMillis, limits};
+use crate::base::{Epoch, Feature, Revision, Span, WallMillis, limits};
 use crate::client::messages::RestoreAnswer;
 use crate::engine::replica::RequestError;
 use crate::engine::state::{
@@ -227,7 +227,7 @@ impl Upload {
             return Err(ApiError::invalid("the backup has an impossible revision or epoch"));
         }
         let machine = &self.context.node.view().machine;
-        if machine.format() >= 2 {
+        if Feature::UniqueEpochs.is_in(machine.format()) {
             return Ok(Some(start));
         }
         let next_revision = machine.revision().get() + limits::RESTORE_REVISIONS;
@@ -255,7 +255,7 @@ impl Upload {
 
     /// Returns the writes for the jobs of which the block knows a later run than the cluster.
     fn prepare_activity_records(&self, records: &mut [BackupRecord]) -> Vec<Operation> {
-        if self.context.node.view().machine.format() < 3 {
+        if !Feature::RestoreKeepsActivity.is_in(self.context.node.view().machine.format()) {
             return Vec::new();
         }
         records.iter_mut().for_each(activity::forget_reboots);

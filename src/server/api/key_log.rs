@@ -8,7 +8,7 @@ use super::shared::context::Context;
 use super::shared::page::limit;
 use super::shared::permit::read_key;
 use super::shared::views::node_name;
-use crate::base::{Revision, Span, limits};
+use crate::base::{Feature, Revision, Span, limits};
 use crate::client::messages::{
     ForgetAnswer, HexId, KeyChange as ChangeView, KeyChangeKind, LogAnswer,
 };
@@ -127,7 +127,7 @@ async fn erase(
         refused @ Outcome::Refused(_) => return Ok(refused),
         outcome => outcome,
     };
-    if node.view().machine.format() < 2 {
+    if !Feature::RetainedVersions.is_in(node.view().machine.format()) {
         return Ok(compacted);
     }
     node.submit(Operation::Forget { selection: selection.clone() }, None, timeout).await

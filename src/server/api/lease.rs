@@ -20,7 +20,7 @@ use super::shared::page::limit;
 use super::shared::permit::{AccessPermit, Requester};
 use super::shared::validity::{ENDED, LeaseReport, report_due, valid_for, wait_for_deadline};
 use super::shared::views::node_name;
-use crate::base::{LeaseId, Revision, Span, limits};
+use crate::base::{Feature, LeaseId, Revision, Span, limits};
 use crate::client::messages::{
     Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, KeyName, LeaseAnswer,
     LeaseMessage, LeaseState, LeaseView, LeasesAnswer, RevokeAnswer,
@@ -142,7 +142,7 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         return Err(ApiError::forbidden(detail));
     }
     let (by, has_cause) = (request.subject.uid(), has_failed || !cause.is_empty());
-    let operation = if has_cause && context.node.view().machine.format() >= 3 {
+    let operation = if has_cause && Feature::EndCauses.is_in(context.node.view().machine.format()) {
         Operation::RevokeWithCause { lease, by, cause, has_failed }
     } else {
         Operation::RevokeLeases { leases: vec![lease], by: Some(by) }

@@ -7,9 +7,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::outbox::Outbox;
 use super::window::Window;
+use crate::base::Feature;
 use crate::engine::wire::{
-    FRAGMENTS_FORMAT, PeerMessage, WireError, encode_fragment_into, encode_frame_into,
-    encode_receipt_into, encode_receipt_request_into,
+    PeerMessage, WireError, encode_fragment_into, encode_frame_into, encode_receipt_into,
+    encode_receipt_request_into,
 };
 
 /// Frames are gathered up to this many bytes before they are written.
@@ -27,7 +28,7 @@ pub(super) struct Framer {
 impl Framer {
     /// `format` is the newest one that both nodes can read.
     pub(super) fn new(format: u32, now: Instant) -> Self {
-        let window = (format >= FRAGMENTS_FORMAT).then(|| Window::new(now));
+        let window = Feature::Fragments.is_in(format).then(|| Window::new(now));
         Self { window, unfinished: None, receipts_owed: 0 }
     }
 
@@ -128,7 +129,7 @@ mod tests {
     #[test]
     fn an_urgent_message_overtakes_an_append_that_waits_for_receipts() {
         let (outbox, mut decoder) = (Outbox::new(8), LinkDecoder::default());
-        let mut framer = Framer::new(FRAGMENTS_FORMAT, Instant::now());
+        let mut framer = Framer::new(Feature::Fragments.first_format(), Instant::now());
         assert!(outbox.push(append(0, 1 << 20)));
         let first = written(&mut framer, &outbox, &mut decoder);
         assert!(first.iter().all(|frame| *frame == LinkFrame::ReceiptRequest), "{first:?}");
@@ -143,7 +144,7 @@ mod tests {
     #[test]
     fn a_small_append_is_one_frame_and_waits_for_nothing() {
         let (outbox, mut decoder) = (Outbox::new(8), LinkDecoder::default());
-        let mut framer = Framer::new(FRAGMENTS_FORMAT, Instant::now());
+        let mut framer = Framer::new(Feature::Fragments.first_format(), Instant::now());
         assert_eq!(written(&mut framer, &outbox, &mut decoder), [LinkFrame::ReceiptRequest]);
         assert!(outbox.push(append(0, 100)));
         let mut buffer = BytesMut::new();

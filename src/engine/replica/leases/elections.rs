@@ -4,7 +4,7 @@
 
 use super::expiry::ExpiryTable;
 use super::renewal_times::ReportedTimes;
-use crate::base::{Index, Instant, Span, limits};
+use crate::base::{Feature, Index, Instant, Span, limits};
 use crate::engine::raft::{Body, Campaign, Message, Role};
 use crate::engine::replica::Replica;
 use crate::engine::wire::{KeepaliveRequest, PeerMessage};
@@ -79,10 +79,12 @@ impl Replica {
     /// Adds what this node knows about leases to a heartbeat or a vote.
     pub(crate) fn with_leases(&mut self, mut message: Message) -> PeerMessage {
         match &mut message.body {
-            Body::VoteResponse { leaderless, .. } if self.format.current < 2 => {
+            Body::VoteResponse { leaderless, .. }
+                if !Feature::LeaderlessTime.is_in(self.format.current) =>
+            {
                 *leaderless = Span::ZERO;
             }
-            _ if self.format.current < 3 => {}
+            _ if !Feature::LeaseAges.is_in(self.format.current) => {}
             Body::Heartbeat { .. } if self.raft.membership().is_voter(message.to) => {
                 let waiting = self.admission.unconfirmed().filter(|it| !it.leases.is_empty());
                 let named = waiting.clone().map(|it| it.leases.len() + it.except.len());

@@ -27,7 +27,7 @@ pub(super) mod waiter;
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
-use crate::base::{Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits};
+use crate::base::{Feature, Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits};
 use crate::engine::raft::Role;
 use crate::engine::replica::leases::elections::Vote;
 use crate::engine::replica::leases::entries::{Effect, LeaseEntries};
@@ -158,7 +158,7 @@ impl Replica {
     /// Sends the keepalives that are due.
     pub(super) fn route_keepalives(&mut self, now: Instant) {
         let Some(leader) = self.leadership.leader else { return };
-        if self.format.current < 3 && self.falls_behind().is_some() {
+        if !Feature::KeepaliveEntries.is_in(self.format.current) && self.falls_behind().is_some() {
             // The leader would not say which leases the missing entries affect.
             return self.keepalives.hold_back(now);
         }
@@ -172,10 +172,12 @@ impl Replica {
         let wants_ages = self.raft.role() == Role::Follower
             && is_settled
             && (lacks_grants || self.leases.times.is_estimate());
-        let state = match self.format.current {
-            ..3 => SenderState::Unreported,
-            _ if wants_ages => SenderState::WantsAges(applied),
-            _ => SenderState::Applied(applied),
+        let state = if !Feature::KeepaliveEntries.is_in(self.format.current) {
+            SenderState::Unreported
+        } else if wants_ages {
+            SenderState::WantsAges(applied)
+        } else {
+            SenderState::Applied(applied)
         };
         let Some(request) = self.keepalives.take_due(&view.promises, state, now) else { return };
         drop(view);
@@ -301,7 +303,9 @@ impl Replica {
     /// would renew them forever. Since then, the leader may count from a renewal that waits for an
     /// entry.
     pub(super) fn revoke_run_out(&mut self, view: &View, leases: impl Iterator<Item = LeaseId>) {
-        let leases = leases.filter(|&it| self.format.current < 3 || self.keepalives.is_behind(it));
+        let leases = leases.filter(|&it| {
+            !Feature::KeepaliveEntries.is_in(self.format.current) || self.keepalives.is_behind(it)
+        });
         // An earlier boot may have told the holder that the lease outlasts an announced restart.
         let is_over = |&lease: &LeaseId| {
             view.promises.has_run_out(lease) && view.machine.restarts_before(lease).next().is_none()
@@ -324,10 +328,11 @@ impl Replica {
 
     /// Removes the queue entry of a waiter that has disconnected.
     pub(super) fn withdraw(&mut self, queue: QueueName, token: Token, now: Instant) {
-        let operation = match self.format.current {
+        let operation = if Feature::Withdraw.is_in(self.format.current) {
+            Operation::Withdraw { queue, token }
+        } else {
             // This keeps a lock that the waiter got meanwhile: it may know that from another node.
-            ..3 => Operation::CancelWait { queue, token },
-            _ => Operation::Withdraw { queue, token },
+            Operation::CancelWait { queue, token }
         };
         self.requests.submit_own(operation, now);
     }

@@ -5,7 +5,7 @@
 //! announcement. The next start cannot withdraw it, because the holders rely on the extended lease
 //! deadlines.
 
-use crate::base::{Instant, LeaseId, NodeId, Span, limits};
+use crate::base::{Feature, Instant, LeaseId, NodeId, Span, limits};
 use crate::engine::replica::{PromiseState, Replica, View};
 use crate::engine::state::{Bind, Lease, NewLease, Operation};
 
@@ -25,7 +25,7 @@ impl View {
     /// Returns how `node` announces its restart, or `None` if no lease needs that.
     pub fn restart_notice(&self, node: NodeId, now: Instant) -> Option<RestartNotice> {
         let longest = self.short_leases(node, now).map(|lease| lease.ttl).max()?;
-        (self.machine.format() >= 2).then(|| RestartNotice {
+        Feature::RestartNotices.is_in(self.machine.format()).then(|| RestartNotice {
             operation: Operation::GrantLease(NewLease {
                 ttl: limits::RESTART_TTL,
                 bind: Bind::Restart,

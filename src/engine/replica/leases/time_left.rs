@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::{Instant, LeaseId, NodeId, Span};
+use crate::base::{Feature, Instant, LeaseId, NodeId, Span};
 use crate::engine::replica::requests::callers::Callers;
 use crate::engine::replica::{Replica, Ticket};
 use crate::engine::state::{Outcome, Refusal};
@@ -32,7 +32,7 @@ impl Replica {
     pub(crate) fn request_lease_time(&mut self, ticket: Ticket, lease: LeaseId) {
         let context = self.next_context().get();
         self.lease_times.open.insert(context, (ticket, lease));
-        if self.format.current >= 2 {
+        if Feature::LeaseTimeRequests.is_in(self.format.current) {
             self.lease_times.unsent.push(context);
         } else {
             // The leader may not understand the question.

@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{ClusterId, Index, NodeId, Rng, WallMillis};
+use crate::base::{ClusterId, Feature, Index, NodeId, Rng, WallMillis};
 use crate::engine::raft::{Member, Membership};
 use crate::engine::state::EpochStart;
 use crate::engine::wire::{Claim, ClaimedState, Genesis, HelloAnswer, HelloRefusal};
@@ -218,7 +218,8 @@ impl Bootstrap {
         let cluster = ClusterId(rng.next_u64() | 1);
         let epoch = EpochStart::draw(self.began, rng.next_u64()).epoch;
         let format = self.formats.values().copied().min().unwrap_or(1);
-        let (epoch, format) = ((format >= 2).then_some(epoch), (format >= 3).then_some(format));
+        let epoch = Feature::UniqueEpochs.is_in(format).then_some(epoch);
+        let format = Feature::InitialFormat.is_in(format).then_some(format);
         BootstrapStep::Adopt(Genesis { cluster, membership, index: Index(0), epoch, format })
     }
 }

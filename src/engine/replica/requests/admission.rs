@@ -12,8 +12,8 @@ use bytes::Bytes;
 use super::group_commit::Group;
 use super::reservations::{Origin, PREFIX, Reservations};
 use crate::base::{
-    Instant, LeaseId, NodeId, ReadContext, RequestId, Sequence, WallMillis, is_activity_record,
-    limits,
+    Feature, Instant, LeaseId, NodeId, ReadContext, RequestId, Sequence, WallMillis,
+    is_activity_record, limits,
 };
 use crate::engine::replica::Now;
 use crate::engine::replica::log_clock::LogClock;
@@ -95,7 +95,7 @@ impl Admission {
         machine: &StateMachine,
         pressure: Pressure,
     ) -> Result<(), ForwardRefusal> {
-        if machine.format() < 2 && exceeds_format_1(&command.operation) {
+        if !Feature::EtcdLimits.is_in(machine.format()) && exceeds_format_1(&command.operation) {
             return Err(ForwardRefusal::Malformed);
         }
         if pressure.disk_full {

@@ -6,7 +6,7 @@
 //! still know every earlier entry of this request when the new entry is applied. Otherwise the
 //! leader refuses the request as if it did not lead, and the node tries again.
 
-use crate::base::{Index, NodeId};
+use crate::base::{Feature, Index, NodeId};
 use crate::engine::replica::Replica;
 use crate::engine::wire::ForwardRefusal;
 
@@ -14,7 +14,11 @@ impl Replica {
     /// Returns the applied index that this node sends with its requests.
     pub(crate) fn forwarded_index(&self) -> Index {
         let machine = &self.view().machine;
-        if machine.format() >= 3 { machine.applied_index() } else { Index(0) }
+        if Feature::ForgetRemovedNodes.is_in(machine.format()) {
+            machine.applied_index()
+        } else {
+            Index(0)
+        }
     }
 
     /// Returns true if the state would detect a duplicate among the requests of a node that has

@@ -8,7 +8,7 @@
 //! voters is dead. So a voter also gets an unconfirmed snapshot, but only if nothing was committed
 //! during the whole wait, and no voter disputes the leader's state.
 
-use crate::base::{Index, Instant, NodeId};
+use crate::base::{Feature, Index, Instant, NodeId};
 use crate::engine::replica::Replica;
 use crate::engine::wire::SnapshotOffer;
 
@@ -47,7 +47,9 @@ impl Replica {
         let timeout = self.options.raft.election_timeout;
         let (index, (since, commit)) = (held.offer.start.index, held.since);
         self.compare_new_digests(now);
-        let offer = if self.format.current < 3 || self.digests.agreed() >= index {
+        let offer = if !Feature::DigestRequests.is_in(self.format.current)
+            || self.digests.agreed() >= index
+        {
             Some(held.offer)
         } else if now.since(since) < timeout.times(WAIT_TIMEOUTS) {
             self.start_comparison(now, timeout.divided_by(2));
@@ -70,8 +72,9 @@ impl Replica {
             None
         };
         let is_stalled = self.commit_waits.is_some_and(|(since, _)| now.since(since) >= timeout);
-        let is_needed =
-            self.format.current >= 3 && is_stalled && self.raft.membership().is_voter(to);
+        let is_needed = Feature::NeededSnapshots.is_in(self.format.current)
+            && is_stalled
+            && self.raft.membership().is_voter(to);
         let offer = offer.map(|offer| SnapshotOffer { is_needed, ..offer });
         let steps = self.sender.opened(to, offer, now);
         self.perform_steps(now, steps);

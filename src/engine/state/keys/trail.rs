@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{Trimmed, Version};
-use crate::base::{Revision, is_reserved, limits};
+use crate::base::{Feature, Revision, is_reserved, limits};
 use crate::engine::state::digest::Digest;
 use crate::engine::state::machine::Effects;
 use crate::engine::state::{
@@ -143,7 +143,7 @@ impl Trails {
 /// Returns true if the compacted versions of a key are kept. Most reserved keys are queue entries,
 /// whose history is in `queue/history.rs`.
 pub(crate) fn leaves_trail(format: u32, key: &[u8]) -> bool {
-    format >= 2 && !is_reserved(key)
+    Feature::RetainedVersions.is_in(format) && !is_reserved(key)
 }
 
 impl StateMachine {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::Content;
-use crate::base::{LeaseId, Revision, limits};
+use crate::base::{Feature, LeaseId, Revision, limits};
 use crate::engine::state::machine::Effects;
 use crate::engine::state::{
     Compare, CompareField, CompareOp, Limit, Outcome, Refusal, Selection, StateMachine, Txn,
@@ -168,7 +168,7 @@ impl StateMachine {
                 let Some(value) = value else { continue };
                 if is_get {
                     work.read(key.len() + value.len())?;
-                } else if self.format < 2 {
+                } else if !Feature::EtcdLimits.is_in(self.format) {
                     work.delete()?;
                 }
             }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{LeaseId, NodeId, Token, WallMillis, limits};
+use crate::base::{Feature, LeaseId, NodeId, Token, WallMillis, limits};
 use crate::engine::state::digest::hold_hash;
 use crate::engine::state::machine::Effects;
 use crate::engine::state::{Bind, Command, Lease, Operation, QueueName, Row, RowKey, StateMachine};
@@ -213,7 +213,9 @@ impl StateMachine {
         }
         let lease = self.leases.find(lease);
         let reason = lease.map_or(EndReason::Exited, |lease| match effects.cause.reason(lease) {
-            EndReason::NodeLost if self.format >= 3 && self.has_restarted_since(lease) => {
+            EndReason::NodeLost
+                if Feature::EndCauses.is_in(self.format) && self.has_restarted_since(lease) =>
+            {
                 EndReason::NodeRestarted
             }
             reason => reason,

@@ -4,7 +4,7 @@
 //! the same queue entry. The node of its first request may notice the disconnect much later. So the
 //! state remembers the last request that found each entry.
 
-use crate::base::{RequestId, Token};
+use crate::base::{Feature, RequestId, Token};
 use crate::engine::state::digest::repeated_acquire_hash;
 use crate::engine::state::machine::Effects;
 use crate::engine::state::{
@@ -17,7 +17,7 @@ impl StateMachine {
     pub(crate) fn note_repeated_acquire(&mut self, command: &Command, outcome: &Outcome) {
         if let (Operation::Acquire(acquire), &Outcome::Acquired { token, .. }) =
             (&command.operation, outcome)
-            && self.format >= 3
+            && Feature::Withdraw.is_in(self.format)
             && matches!(acquire.holder, Holder::Existing(_))
             && token.get() <= self.revision.get()
             && self.place(&acquire.queue, token).is_some()

@@ -11,7 +11,7 @@ use tonic::Streaming;
 
 use super::fault::{Fault, NO_LEADER, accepted};
 use super::messages::ResponseHeader;
-use crate::base::{LeaseId, Revision, Span, limits};
+use crate::base::{Feature, LeaseId, Revision, Span, limits};
 use crate::engine::state::{Operation, Outcome};
 use crate::server::api::http::body::{self, RequestBody};
 use crate::server::api::http::connection::Activity;
@@ -142,7 +142,7 @@ impl Call {
 
     /// Returns true if all members know the longer values, longer leases and chosen ids of etcd.
     pub(super) fn is_upgraded(&self) -> bool {
-        self.context.node.view().machine.format() >= 2
+        Feature::EtcdLimits.is_in(self.context.node.view().machine.format())
     }
 
     pub(super) fn requester(&self) -> Requester<'_> {

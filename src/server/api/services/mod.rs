@@ -23,7 +23,7 @@ use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::shared::context::Context;
 use super::shared::permit::{read_key, read_prefix, read_queues, use_queue};
-use crate::base::{DRAINED_KEY, Span, limits};
+use crate::base::{DRAINED_KEY, Feature, Span, limits};
 use crate::client::messages::{
     ReportAnswer, ServiceId, ServiceKind, ServiceReport, ServicesAnswer,
 };
@@ -141,7 +141,7 @@ fn permitted_report(
     };
     context.permit(&request.subject, vec![right])?;
     context.check_key(&report_key(&context.node.status().name, &id))?;
-    if context.node.view().machine.format() < 3 {
+    if !Feature::Services.is_in(context.node.view().machine.format()) {
         return Err(ApiError::precondition_unmet(
             "services are listed once all members are upgraded",
         ));

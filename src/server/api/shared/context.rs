@@ -13,7 +13,7 @@ use super::bound::ReleaseGuards;
 use super::counters::RequestMetrics;
 use super::services::Services;
 use super::views::entry_view;
-use crate::base::{Span, is_reserved, limits};
+use crate::base::{Feature, Span, is_reserved, limits};
 use crate::engine::replica::View;
 use crate::engine::state::{Outcome, QueueKind};
 use crate::server::api::http::answer::{StoreVersion, json};
@@ -210,7 +210,8 @@ impl Context {
     /// Refuses keys that are empty, too long or reserved for the daemon.
     pub fn check_written_key(&self, key: &[u8]) -> Result<(), ApiError> {
         self.check_key(key)?;
-        let is_too_early = key.starts_with(b"_") && self.node.status().replica.format < 2;
+        let is_too_early =
+            key.starts_with(b"_") && !Feature::EtcdLimits.is_in(self.node.status().replica.format);
         if is_reserved(key) || is_too_early { Err(ApiError::reserved()) } else { Ok(()) }
     }
 

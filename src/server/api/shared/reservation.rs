@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::context::Context;
 use crate::base::{
-    DRAINED_KEY, KeyRange, MOVE_PREFIX, NamePattern, PAUSE_PREFIX, Token, is_reserved_prefix,
-    limits,
+    DRAINED_KEY, Feature, KeyRange, MOVE_PREFIX, NamePattern, PAUSE_PREFIX, Token,
+    is_reserved_prefix, limits,
 };
 use crate::client::messages::Reservation;
 use crate::engine::replica::{Origin, Reservations};
@@ -28,7 +28,7 @@ pub fn name(key: &[u8]) -> Option<&[u8]> {
 pub fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
     let is_below = |prefix: &str| key.len() > prefix.len() && key.starts_with(prefix.as_bytes());
     let places_services = is_below(MOVE_PREFIX) || key == DRAINED_KEY.as_bytes();
-    if places_services && context.node.status().replica.format < 3 {
+    if places_services && !Feature::Services.is_in(context.node.status().replica.format) {
         return Err(ApiError::precondition_unmet("moves and drains need all members upgraded"));
     }
     if places_services || is_below(PAUSE_PREFIX) {

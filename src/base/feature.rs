@@ -1,0 +1,97 @@
+//! Names what each format adds, so that no other code compares a format with a number.
+//!
+//! `docs/formats.md` describes the bytes, and `engine/wire/mod.rs` has the version policy. The rows
+//! of a released format never change.
+
+/// Defines [`Feature`] from rows with a name and the first format that has the feature.
+macro_rules! features {
+    ($($(#[$doc:meta])+ $name:ident = $format:literal,)+) => {
+        /// A behaviour that members may use only from a certain format on.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Feature {
+            $($(#[$doc])+ $name,)+
+        }
+
+        impl Feature {
+            /// Returns the first format that has this feature.
+            pub const fn first_format(self) -> u32 {
+                match self {
+                    $(Self::$name => $format,)+
+                }
+            }
+        }
+    };
+}
+
+features! {
+    // These change what an entry does. The code for older formats must stay forever, because an
+    // old log has to replay to the same state.
+
+    /// Commands name their user, and each version of a key names its author.
+    Authors = 2,
+    /// An idempotency key is refused if it was used for a different request.
+    Fingerprints = 2,
+    /// Values, TTLs, transactions and the keys of a lease have limits that suit etcd clients, which
+    /// may also choose lease ids and use keys that start with `_`.
+    EtcdLimits = 2,
+    /// The state has the index of the last change of the members or the format.
+    MembersIndex = 2,
+    /// A bootstrap or a restore starts an epoch whose numbers no other cluster has used.
+    UniqueEpochs = 2,
+    /// Compaction retains the last versions of a key, until the operation `Forget`.
+    RetainedVersions = 2,
+    /// A lock's history tells failed work and restarted daemons from other ends.
+    EndCauses = 3,
+    /// A membership change forgets the requests of removed nodes, so a forwarded request carries
+    /// its sender's applied index.
+    ForgetRemovedNodes = 3,
+    /// A revocation that names no user ends only leases of the requesting node.
+    OwnRevocations = 3,
+    /// A restore keeps the records of jobs and reboots.
+    RestoreKeepsActivity = 3,
+    /// The operation `Withdraw` removes the queue entry of a waiter that has disconnected.
+    Withdraw = 3,
+
+    // These add something to what members store. The code that avoids writing it is needed as long
+    // as a rolling upgrade can start from an older format.
+
+    /// A daemon announces its restart with a lease, which extends its short leases.
+    RestartNotices = 2,
+    /// An entry's stamp has the wall clock if that differs from the log clock.
+    WallStamps = 2,
+    /// The genesis names the format in which a new cluster starts.
+    InitialFormat = 3,
+    /// Service reports, moves and drains are stored in reserved keys.
+    Services = 3,
+    /// The saved state splits long rows into parts.
+    SplitRows = 3,
+
+    // These exist only between peers. The code for older formats is likewise needed only for
+    // rolling upgrades.
+
+    /// A vote says how long the voter has been without a leader.
+    LeaderlessTime = 2,
+    /// A member can request the remaining time of a lease from the leader.
+    LeaseTimeRequests = 2,
+    /// The leader starts comparisons of digests at any index, including before it sends a snapshot.
+    DigestRequests = 3,
+    /// Long frames are sent in fragments, within a window.
+    Fragments = 3,
+    /// A keepalive has its sender's applied index and the leases to leave out, and the response
+    /// names the entries that affect the leases.
+    KeepaliveEntries = 3,
+    /// Heartbeats and votes carry the times since leases were renewed.
+    LeaseAges = 3,
+    /// The offer of a snapshot says whether the majority needs the receiver.
+    NeededSnapshots = 3,
+    /// A voter that is unfit to lead says why.
+    UnfitReasons = 3,
+}
+
+impl Feature {
+    /// Returns true if members that write `format` use this feature.
+    pub const fn is_in(self, format: u32) -> bool {
+        format >= self.first_format()
+    }
+}
