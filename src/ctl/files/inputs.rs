@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::options::{ContentOptions, FileOptions};
 use crate::base::limits;
 use crate::client::{
-    Client, Consistency, Error, GetOptions, HexId, ListOptions, ReadOptions, Record, ServiceView,
-    StatusAnswer, Target, TxnRequest, WriteOptions,
+    Client, Code, Consistency, Error, GetOptions, HexId, ListOptions, ReadOptions, Record,
+    ServiceView, StatusAnswer, Target, TxnRequest, WriteOptions,
 };
 
 /// A state of the store. Revisions can be compared only within one cluster.
@@ -24,11 +24,15 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// Returns the current state. A transaction without operations is a linearizable read.
+    /// Returns the current state.
     pub(super) async fn read(client: &Client) -> Result<Self, String> {
         let status = status(client).await?;
-        let response = client.txn(&TxnRequest::default(), &WriteOptions::default()).await;
-        let revision = response.map_err(|error| error.to_string())?.revision;
+        let revision = current_revision(client).await.map_err(|error| match error.code() {
+            Some(Code::Forbidden) => "no access rule lets this user read any key: add one under \
+                                      `access` in quorumd.yaml"
+                .to_owned(),
+            _ => error.to_string(),
+        })?;
         Ok(Self { cluster: status.cluster_id, epoch: status.epoch, revision })
     }
 
@@ -41,6 +45,21 @@ impl Position {
     /// Returns true if both are of the same cluster and `self` is the newer state.
     pub(super) fn is_newer_than(&self, other: &Self) -> bool {
         self.cluster == other.cluster && (self.epoch, self.revision) > (other.epoch, other.revision)
+    }
+}
+
+/// Returns the revision of a linearizable read. The read uses no key of any file, so that an entry
+/// whose keys are forbidden does not fail the other entries.
+async fn current_revision(client: &Client) -> Result<u64, Error> {
+    // Every `read` right covers the reservations, whatever its pattern.
+    let options = ListOptions { count_only: true, ..ListOptions::default() };
+    match client.list("_access/", &options).await {
+        // A template without keys may need no `read`. Every other right allows an empty
+        // transaction.
+        Err(error) if error.code() == Some(Code::Forbidden) => {
+            Ok(client.txn(&TxnRequest::default(), &WriteOptions::default()).await?.revision)
+        }
+        page => Ok(page?.revision),
     }
 }
 

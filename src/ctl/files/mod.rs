@@ -13,7 +13,7 @@
 //! - `follow.rs` repeats the turns of a published directory.
 //! - `publisher.rs` does one turn of a directory: it lists the files (`published_directory.rs`),
 //!   decides about each key (`publish_rule.rs`) and writes the keys. `publish_note.rs` knows which
-//!   keys are its own.
+//!   keys are its own. `key_probe.rs` finds their revisions if the user may not read them.
 //! - `state_file.rs` keeps the notes that survive a restart.
 //!
 //! All tasks share one thread, and use the disk on that thread. So a task that is dropped stops
@@ -30,6 +30,7 @@ mod content;
 mod files_test;
 mod follow;
 mod inputs;
+mod key_probe;
 mod options;
 mod publish_note;
 mod publish_rule;

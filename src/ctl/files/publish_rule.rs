@@ -11,6 +11,9 @@ use crate::client::PutCondition;
 /// SHA-256 of a content, in hexadecimal digits.
 pub(super) type Hash = String;
 
+/// Stands for the hash of a value that the user may not read. It equals the hash of no file.
+pub(super) const UNREADABLE: &str = "unreadable";
+
 /// A note about the key of one file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Written {
@@ -81,6 +84,13 @@ pub(super) fn judge(
 pub(super) fn is_disputed(file: &Hash, written: Option<&Written>, key: Option<&KeyNow>) -> bool {
     let Some(written) = written.filter(|written| written.has_written(file)) else { return false };
     key.is_none_or(|key| key.hash != *file && !is_ours(written, key))
+}
+
+/// Returns true if only the unreadable value could show whether the key is ours, because a crash or
+/// a new epoch has hidden the revision of our last write.
+pub(super) fn has_unknown_writer(written: Option<&Written>, key: Option<&KeyNow>) -> bool {
+    let lacks_revision = written.is_some_and(|it| it.revision == 0 || it.next.is_some());
+    lacks_revision && key.is_some_and(|key| key.hash == UNREADABLE)
 }
 
 fn is_ours(written: &Written, key: &KeyNow) -> bool {

@@ -6,6 +6,8 @@
 //!   system is probably not mounted.
 //! - The note about a write is on disk before the write. After a crash, the publisher still knows
 //!   its own keys, and deletes no others.
+//! - The right to write the keys is enough. Without the right to read them, the publisher knows
+//!   only their revisions (`key_probe.rs`), and the values that it wrote itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -15,16 +17,19 @@ use bytes::Bytes;
 
 use super::follow::Next;
 use super::inputs::status;
+use super::key_probe::KeyProbe;
 use super::options::{OnConflict, PublishOptions};
 use super::publish_note::Note;
-use super::publish_rule::{Hash, KeyNow, Verdict, Written, is_disputed, judge};
+use super::publish_rule::{
+    Hash, KeyNow, UNREADABLE, Verdict, Written, has_unknown_writer, is_disputed, judge,
+};
 use super::published_directory::{Obstacle, PublishedDirectory, Stamp};
 use super::state_file::StateFile;
 use super::target_file::hash;
 use crate::base::limits;
 use crate::client::{
-    Client, Code, Compare, CompareOp, Error, Field, ListOptions, Operand, PutCondition, PutOptions,
-    Target, TxnOperation, TxnRequest, WriteOptions,
+    AccessCheckRequest, AccessRight, Client, Code, Compare, CompareOp, DeleteOptions, Error, Field,
+    ListOptions, Operand, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, WriteOptions,
 };
 
 /// Time during which a write is repeated until its outcome is known.
@@ -48,6 +53,8 @@ pub(super) struct Publisher {
     seen: BTreeMap<String, Stamp>,
     /// The keys under the prefix at the last turn.
     keys: BTreeMap<String, KeyNow>,
+    /// Present while the access rules do not let this user read the prefix.
+    probe: Option<KeyProbe>,
     /// Files and keys that the last turn left out, with the reasons.
     skipped: Vec<String>,
     /// Files whose keys the last turn could not bring up to date, with the reasons.
@@ -60,6 +67,17 @@ struct Write {
     condition: PutCondition,
     /// Stamp and hash of the file. `None` deletes the key.
     put: Option<(Stamp, Hash)>,
+}
+
+impl Write {
+    /// Returns the revision that the key must have, which is zero if the key must not exist.
+    fn required_revision(&self) -> Option<u64> {
+        match self.condition {
+            PutCondition::Absent => Some(0),
+            PutCondition::Always => None,
+            PutCondition::Revision(revision) => Some(revision),
+        }
+    }
 }
 
 impl Publisher {
@@ -78,6 +96,7 @@ impl Publisher {
             known: BTreeMap::new(),
             seen: BTreeMap::new(),
             keys: BTreeMap::new(),
+            probe: None,
             skipped: Vec::new(),
             failed: Vec::new(),
         }
@@ -86,6 +105,11 @@ impl Publisher {
     /// Returns the prefix to watch. The prefix is known after the first successful turn, because it
     /// can contain the name of the node.
     pub(super) fn targets(&self) -> Vec<Target> {
+        // The daemon would refuse the watch, and log each attempt.
+        if self.probe.is_some() {
+            return Vec::new();
+        }
+
         let prefix = Some(&self.note.prefix).filter(|prefix| !prefix.is_empty());
         prefix.map(|prefix| Target::Prefix(prefix.clone().into())).into_iter().collect()
     }
@@ -110,6 +134,8 @@ impl Publisher {
             let known = self.known_keys();
             self.read_keys(&directory, known).await?;
         } else {
+            // The probed revisions belong to another epoch or prefix.
+            self.probe = None;
             self.read_keys(&directory, BTreeMap::new()).await?;
             self.note.enter(status.cluster_id, status.epoch, &self.keys);
             self.save()?;
@@ -203,6 +229,7 @@ impl Publisher {
     /// Returns the newest content that is known of each key: from the last turn, or from the note.
     fn known_keys(&mut self) -> BTreeMap<String, KeyNow> {
         let mut keys = take(&mut self.keys);
+        keys.retain(|_, key| key.hash != UNREADABLE);
         for (name, Written { hash, revision, .. }) in &self.note.files {
             if keys.get(name).is_none_or(|key| key.revision < *revision) {
                 keys.insert(name.clone(), KeyNow { hash: hash.clone(), revision: *revision });
@@ -211,8 +238,59 @@ impl Publisher {
         keys
     }
 
-    /// Lists all keys under the prefix, and reads the values that have changed since `before`.
+    /// Finds out as much about the keys as the access rules allow, which can change at any time.
     async fn read_keys(
+        &mut self,
+        directory: &PublishedDirectory,
+        before: BTreeMap<String, KeyNow>,
+    ) -> Result<(), String> {
+        let request = AccessCheckRequest {
+            right: AccessRight::Read,
+            name: Some(self.note.prefix.clone()),
+            prefix: true,
+            uid: None,
+            gids: Vec::new(),
+            cgroup: None,
+            unit: None,
+        };
+        let access = self.client.check_access(&request).await.map_err(|error| error.to_string())?;
+        if !access.allowed {
+            return self.probe_keys(directory, before).await.map_err(|error| error.to_string());
+        }
+
+        self.probe = None;
+        self.list_keys(directory, before).await
+    }
+
+    /// Probes the keys of all current and published files. A value is known only if its key has not
+    /// changed since `before`.
+    async fn probe_keys(
+        &mut self,
+        directory: &PublishedDirectory,
+        mut before: BTreeMap<String, KeyNow>,
+    ) -> Result<(), Error> {
+        let current = directory.files.keys().chain(directory.present.keys());
+        let names = current.chain(self.note.files.keys()).collect();
+        let probe = self.probe.get_or_insert_with(KeyProbe::new);
+
+        // The decision about a changed file must not rest on an old revision of its key.
+        for (name, (_, hash)) in &self.known {
+            if self.note.files.get(name).is_some_and(|written| written.hash != *hash) {
+                probe.forget(name);
+            }
+        }
+
+        self.keys.clear();
+        for (name, revision) in probe.existing(&self.client, &self.note.prefix, names).await? {
+            let unchanged = before.remove(&name).filter(|key| key.revision == revision);
+            let hash = unchanged.map_or_else(|| UNREADABLE.to_owned(), |key| key.hash);
+            self.keys.insert(name, KeyNow { hash, revision });
+        }
+        Ok(())
+    }
+
+    /// Lists all keys under the prefix, and reads the values that have changed since `before`.
+    async fn list_keys(
         &mut self,
         directory: &PublishedDirectory,
         mut before: BTreeMap<String, KeyNow>,
@@ -265,6 +343,12 @@ impl Publisher {
                     writes.push(Write { name, condition, put });
                 }
                 Verdict::Delete(condition) => writes.push(Write { name, condition, put: None }),
+                Verdict::Conflict if has_unknown_writer(written, key) => {
+                    self.failed.push(format!(
+                        "{name}: cannot tell who wrote the key, because this user may not read it \
+                         (delete the key to publish the file)"
+                    ));
+                }
                 Verdict::Conflict => {
                     skipped.push(format!("{name}: another client changed the key and keeps it"));
                 }
@@ -289,6 +373,9 @@ impl Publisher {
     ) -> Result<bool, Error> {
         let (mut batch, mut bytes, mut complete) = (Vec::new(), 0, true);
         for write in writes {
+            if let Some(probe) = &mut self.probe {
+                probe.forget(&write.name);
+            }
             let value = match &write.put {
                 None => Bytes::new(),
                 Some((stamp, known)) => match directory.read(&write.name, *stamp) {
@@ -303,8 +390,11 @@ impl Publisher {
                     }
                 },
             };
-            if value.len() > BATCHED_FILE_BYTES_MAX {
-                complete &= self.put(write, value).await?;
+
+            // A condition needs the right to read in a transaction, but not in a single write.
+            let cannot_compare = self.probe.is_some() && write.condition != PutCondition::Always;
+            if cannot_compare || value.len() > BATCHED_FILE_BYTES_MAX {
+                complete &= self.write_one(write, value).await?;
                 continue;
             }
             if batch.len() == limits::TXN_OPERATIONS_MAX || bytes + value.len() > BATCH_BYTES_MAX {
@@ -320,12 +410,20 @@ impl Publisher {
         Ok(complete)
     }
 
-    /// Writes one long file. Returns false if the key has changed meanwhile.
-    async fn put(&mut self, write: Write, value: Bytes) -> Result<bool, Error> {
+    /// Sets or deletes one key. Returns false if the key has changed meanwhile.
+    async fn write_one(&mut self, write: Write, value: Bytes) -> Result<bool, Error> {
         let (condition, retrying) = (write.condition, WriteOptions::retrying(RETRY_FOR));
-        let options = PutOptions { condition, write: retrying, ..PutOptions::default() };
-        match self.client.put_with(self.key(&write.name), value, &options).await {
-            Ok(answer) => self.wrote(write, answer.mod_revision),
+        let key = self.key(&write.name);
+        let written = if write.put.is_some() {
+            let options = PutOptions { condition, write: retrying, ..PutOptions::default() };
+            self.client.put_with(key, value, &options).await.map(|response| response.mod_revision)
+        } else {
+            let options = DeleteOptions { if_revision: write.required_revision(), write: retrying };
+            self.client.delete_with(key, &options).await.map(|response| response.revision)
+        };
+
+        match written {
+            Ok(revision) => self.wrote(write, revision),
             Err(error) if error.code() == Some(Code::PreconditionFailed) => return Ok(false),
             Err(error) if error.code() == Some(Code::TooLarge) => {
                 self.failed.push(format!("{}: {error}", write.name));
@@ -340,12 +438,7 @@ impl Publisher {
         let mut txn = TxnRequest::default();
         for (write, value) in &batch {
             let key = self.key(&write.name);
-            let revision = match write.condition {
-                PutCondition::Absent => Some(0),
-                PutCondition::Always => None,
-                PutCondition::Revision(revision) => Some(revision),
-            };
-            txn.compares.extend(revision.map(|revision| Compare {
+            txn.compares.extend(write.required_revision().map(|revision| Compare {
                 key: key.clone(),
                 field: Field::ModRevision,
                 op: CompareOp::Equal,
@@ -366,6 +459,9 @@ impl Publisher {
     fn wrote(&mut self, write: Write, revision: u64) {
         match write.put {
             Some((_, hash)) => {
+                if let Some(probe) = &mut self.probe {
+                    probe.record(&write.name, revision);
+                }
                 self.note.set(write.name, Written { hash, revision, next: None });
             }
             None => self.note.remove(&write.name),
