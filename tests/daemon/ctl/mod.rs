@@ -6,6 +6,7 @@ pub mod files;
 pub mod files_together;
 pub mod habits;
 pub mod key_log;
+pub mod least_rights;
 pub mod odd_input;
 pub mod publish;
 pub mod reboot;
