@@ -1,18 +1,13 @@
 # The part of `scenario` about an address that follows a unit, with the default times.
 
-owners() {
-    local name
-    for name in $MACHINES; do
-        if inside "$name" grep -qF -- "-- $NET.100" /proc/net/fib_trie; then echo "$name"; fi
-    done
-}
+owners() { machines_where "-- $NET.100\$" cat /proc/net/fib_trie; }
 served_by() { works site && [ "$holder" = "$1" ] && is "$1" owners; }
 # Prints what changes if the address or the service is interrupted.
 incarnations() {
-    property web2 quorumd-address@site InvocationID
-    inside web2 quorumctl elect address/site --list | grep -o 'leader: token [0-9]*'
-    journal web2 -u quorumd-address@site | { grep -c 'gave up' || true; }
-    starts site
+    property web2 quorumd-address@site InvocationID &&
+        inside web2 quorumctl elect address/site --list | grep -o 'leader: token [0-9]*' &&
+        journal web2 -u quorumd-address@site | matches -c 'gave up' &&
+        starts site
 }
 
 addresses() {

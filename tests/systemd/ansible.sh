@@ -1,31 +1,11 @@
-# The part of `scenario` that runs the role of examples/ansible. It reinstalls all machines, and
-# leaves a cluster of the current package.
-#
-# It upgrades from the package of the commit RELEASED: the file QUORUMD_RELEASED_DEB, or else one
-# that it builds once from the git history, below target/.
-
-RELEASED=138b8c2
-
-# Prints the path of the released package.
-released_package() {
-    local repository=$here/../.. source time
-    source=$repository/target/released-$RELEASED
-    if [ -z "${QUORUMD_RELEASED_DEB:-}" ] && [ ! -e "$source/target/quorumd.deb" ]; then
-        mkdir -p "$source"
-        git -C "$repository" archive "$RELEASED" | tar --extract --directory="$source" || return
-        # packaging/version would describe the repository around the extracted tree.
-        time=$(TZ=UTC git -C "$repository" log -1 --format=%cd --date=format-local:%Y%m%d.%H%M%S "$RELEASED")
-        QUORUMD_VERSION=0.1.0+$time.$RELEASED CARGO_TARGET_DIR=target \
-            "$source/packaging/build-deb" --profile dev >&2 || return
-    fi
-    readlink -ev "${QUORUMD_RELEASED_DEB:-$source/target/quorumd.deb}"
-}
+# The parts of `scenario` that run the role of examples/ansible. Each starts without machines, so it
+# needs a group of its own.
 
 # Writes the inventory, and a replacement for ssh that enters a machine. The replacement records its
 # arguments, and fails as ssh does while the machine has the file `unreachable`.
 prepare_ansible() {
     command -v ansible-playbook >/dev/null ||
-        { echo 'run "apt install --no-install-recommends ansible-core" first' >&2 && exit 2; }
+        failed 'run "apt install --no-install-recommends ansible-core" first'
     mkdir -p "$RUN/ansible"
     install /dev/stdin "$RUN/ansible/ssh" <<END
 #!/bin/bash
@@ -69,8 +49,8 @@ play_changes_nothing() {
     is "$before" daemons_and_files || failed "a daemon was restarted, or a file was written"
 }
 daemons_and_files() {
-    on_all systemctl show --property=InvocationID quorumd.service
-    on_all find /etc/quorumd -type f ! -name '*.member' -printf '%p %C@\n'
+    on_all systemctl show --property=InvocationID quorumd.service &&
+        on_all find /etc/quorumd -type f ! -name '*.member' -printf '%p %C@\n'
 }
 
 discard_machine() {
@@ -108,6 +88,7 @@ member_roles() { json_of "$1" '*sorted(m["name"] + "=" + m["role"] for m in it["
 key_holders() { json_of "$1" '*sorted(it["signers"])' ca status; }
 cluster_id() { json_of "$1" 'it["cluster_id"]' status; }
 installed_version() { inside "$1" dpkg-query --show --showformat='${Version}' quorumd; }
+running_version() { json_of "$1" 'it["version"]' status; }
 has_no_node() { is "" "find $RUN/$1/etc $RUN/$1/lib -type f"; }
 
 role_bootstraps() {
@@ -121,8 +102,6 @@ role_bootstraps() {
     is "web1 web2" "key_holders web3"
     inside web1 quorumctl doctor >&2
     shown "the role installs three voters, two of which have the CA key, and doctor finds no problem"
-    play_changes_nothing
-    shown "a second run changes nothing"
 }
 
 role_adds_learner() {
@@ -166,23 +145,23 @@ role_replaces_first_host() {
 
 role_follows_rotation() {
     local old
-    old=$(cat "$RUN/web1/etc/ca/ca.key")
+    old=$(cksum <"$RUN/web1/etc/ca/ca.key")
     inside web2 quorumctl ca rotate >/dev/null
     play_succeeds --limit web1,web2
     cmp "$RUN"/web{1,2}/etc/ca/ca.key
-    [ "$(cat "$RUN/web1/etc/ca/ca.key")" != "$old" ] || failed "the role has restored the old CA key"
+    is_not "$old" "cksum <$RUN/web1/etc/ca/ca.key" || failed "the role has restored the old CA key"
     is "web1 web2" "key_holders web3"
     shown "after a rotation of the CA, the role replaces the old key with the new one"
 }
 
 role_keeps_secrets() {
-    local name records=("$RUN"/ansible/{log,journals} "$RUN/shared/arguments")
+    local name leaks records=("$RUN"/ansible/{log,journals} "$RUN/shared/arguments")
     for name in $MACHINES; do journal "$name" -o export; done >>"$RUN/ansible/journals"
     grep -q '^quorumd join ' "$RUN/shared/arguments"
     grep -q '^MESSAGE=.*Invoked with ' "$RUN/ansible/journals"
     # The role transfers the key as a tar archive in base64, which begins with the name of its folder.
-    ! grep -lF -e qd1.blue. -e 'PRIVATE KEY' -e "$(printf 'ca/\0\0\0' | base64)" "${records[@]}" ||
-        failed "a token or a key was recorded"
+    leaks=$(matches -lF -e qd1.blue. -e 'PRIVATE KEY' -e "$(printf 'ca/\0\0\0' | base64)" "${records[@]}")
+    [ -z "$leaks" ] || failed "a token or a key was recorded in $leaks"
     shown "no token or key is in Ansible's verbose output, in a journal or on a command line"
 }
 
@@ -232,14 +211,21 @@ no_failed_write() {
     touch "$RUN/shared/enough"
     until_so 30 "the writers have ended" is "" "holders writer"
     for name in $MACHINES; do grep -qx ok "$RUN/shared/writes.$name"; done
-    ! grep -vx ok "$RUN"/shared/writes.* >&2 || failed "writes failed during the upgrade"
+    is "" "matches -vx ok $RUN/shared/writes.*" || failed "writes failed during the upgrade"
 }
 
-role_upgrades() {
-    local name released current owner
+# Both packages may have the same data format, so the versions that the daemons report are what shows
+# that old and new programs have served one cluster.
+ansible_upgrade() {
+    local name released current owner old_daemon cluster
+    cp "$QUORUMD_RELEASED_DEB" "$RUN/shared/released.deb"
     released=$(dpkg-deb --field "$RUN/shared/released.deb" Version)
     current=$(dpkg-deb --field "$PACKAGE" Version)
+    dpkg --compare-versions "$released" lt "$current" || failed "$current is no upgrade from $released"
     released_cluster
+    old_daemon=$(running_version web1)
+    cluster=$(cluster_id web1)
+    inside web1 quorumctl put written-by "$released" >/dev/null
     owner=$(owners)
     record_addresses
     start_writers
@@ -248,12 +234,16 @@ role_upgrades() {
     play_fails lisen
     is "$current" "installed_version web1"
     is "$released" "installed_version web3"
+    is_not "$old_daemon" "running_version web1"
+    for name in web2 web3; do is "$old_daemon" "running_version $name"; done
     for name in $MACHINES; do ready "$name" >/dev/null; done
     shown "a typo in the configuration of web2 stops the upgrade before web3, and all daemons still run"
 
     sed -i /^lisen/d "$RUN/web2/etc/quorumd.yaml"
     printf '%s\n' '#!/bin/sh' 'exit 101' | inside web3 install /dev/stdin /usr/sbin/policy-rc.d
     play_fails '"stdout": "The daemon still runs the previous version'
+    is_not "$old_daemon" "running_version web2"
+    is "$old_daemon" "running_version web3"
     inside web3 rm /usr/sbin/policy-rc.d
     inside web3 quorumctl reboot upgrade -- systemctl restart quorumd
     shown "the next run upgrades web2, and reports that policy-rc.d has kept the old daemon on web3"
@@ -261,35 +251,44 @@ role_upgrades() {
     play_succeeds
     for name in $MACHINES; do
         is "$current" "installed_version $name"
+        is_not "$old_daemon" "running_version $name"
+        is "$cluster" "cluster_id $name"
+        is "$released" "inside $name quorumctl get written-by"
         inside "$name" cmp /usr/bin/quorumd "/proc/$(property "$name" quorumd.service MainPID)/exe"
     done
     play_changes_nothing
     no_failed_write
-    on_all systemctl stop addresses
-    ! grep -F "Deleted" "$RUN"/shared/addresses.* || failed "the upgrade removed an address"
+    stop_recording
+    lacks Deleted cat "$RUN"/shared/addresses.* || failed "the upgrade removed an address"
     is "$owner" owners
     is 1 "starts rollout"
     works rollout
     is "web1 web2" "key_holders web3"
-    shown "the role upgrades from $RELEASED: none of $(cat "$RUN"/shared/writes.* | wc -l) writes failed, and neither the service nor the virtual IP moved"
+    shown "the role upgrades from $released: none of $(cat "$RUN"/shared/writes.* | wc -l) writes failed, and neither the service nor the virtual IP moved"
 
     on_all systemctl disable --quiet --now quorumd-address@rollout
     on_all rm /etc/quorumd/addresses/rollout.yaml
     retire rollout
 }
 
-ansible_role() {
-    local released
-    released=$(released_package)
-    cp "$released" "$RUN/shared/released.deb"
-    prepare_ansible
+ansible_setup() {
     role_bootstraps
+    play_changes_nothing
+    shown "a second run changes nothing"
     role_adds_learner
-    MACHINES="$MACHINES web4" role_replaces_first_host
     role_follows_rotation
     MACHINES="$MACHINES web4" role_keeps_secrets
     role_notices_second_cluster
-    discard_machine web4
-    rm "$RUN/ansible/learners.ini"
-    role_upgrades
+}
+
+ansible_reinstall() {
+    local MACHINES="$MACHINES web4" name
+    for name in $MACHINES; do
+        blank_machine "$name"
+        record_arguments "$name"
+    done
+    printf '%s\n' '[quorumd_learners]' web4 >"$RUN/ansible/learners.ini"
+    play_succeeds
+    role_replaces_first_host
+    role_keeps_secrets
 }

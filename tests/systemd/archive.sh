@@ -1,11 +1,11 @@
 # The parts of `scenario` about hosts without the package, as docs/install.md describes them.
 
 # manual_says FIRST LAST: prints these lines of the manual, and those between them.
-manual_says() { sed -n "/^$1/,/$2/p" "$here/../../docs/install.md"; }
+manual_says() { sed -n "/^$1/,/$2/p" "$here/../../docs/install.md" | grep .; }
 
 # asks_etcd OPTION: asks the port for etcd on web4, as the user that this option of a unit selects.
 asks_etcd() {
-    inside web4 systemd-run --quiet --wait --property="$1" curl -fs http://127.0.0.1:2379/version
+    inside web4 systemd-run --quiet --pipe --property="$1" curl -fsS http://127.0.0.1:2379/version
 }
 
 archive() {
@@ -32,10 +32,10 @@ archive() {
     shown "the commands of the manual install the archive"
 
     pid=$(property web4 quorumd.service MainPID)
-    ! asks_etcd DynamicUser=yes || failed "the port for etcd has served a user without a rule"
-    asks_etcd User=daemon
+    fails_with 'error: 403' asks_etcd DynamicUser=yes
+    prints etcdserver asks_etcd User=daemon
     is "$pid" "property web4 quorumd.service MainPID"
-    is 0 "inside web4 grep -c '[.]so' /proc/$pid/maps || true"
+    lacks '[.]so' inside web4 cat "/proc/$pid/maps"
     shown "a user whom only systemd knows is refused at the port for etcd, and no library is loaded"
     power_off web4
 }
@@ -43,17 +43,22 @@ archive() {
 # contained UNIT OPTION...: runs a second daemon on web1, in the namespaces that these options of
 # unshare make. Prints which of its two rules match, and whether it has warned.
 contained() {
-    local unit=$1 rule ask=(quorumctl --socket /run/box/socket)
+    local unit=$1 rule response log ask=(quorumctl --socket /run/box/socket)
     inside web1 systemd-run --quiet --unit="$unit" unshare "${@:2}" \
-        quorumd run --config /run/box/quorumd.yaml
+        quorumd run --config /run/box/quorumd.yaml || return
     until_so 30 "$unit serves root" inside web1 "${ask[@]}" put root 1
     for rule in unit cgroup; do
-        if inside web1 systemd-run --quiet --wait --collect --unit=caller --uid=daemon \
-            "${ask[@]}" put $rule 1; then printf '%s ' $rule; fi
+        if response=$(inside web1 systemd-run --quiet --pipe --collect --unit=caller --uid=daemon \
+            "${ask[@]}" put $rule 1 -o json 2>&1); then
+            printf '%s ' $rule
+        else
+            prints '"forbidden"' echo "$response" || return
+        fi
     done
-    inside web1 systemctl stop "$unit"
-    inside web1 journalctl --sync
-    if [[ $(journal web1 -u "$unit") == *--cgroupns=host* ]]; then echo warns; else echo quiet; fi
+    inside web1 systemctl stop "$unit" || return
+    inside web1 journalctl --sync || return
+    log=$(journal web1 -u "$unit") || return
+    if [[ $log == *--cgroupns=host* ]]; then echo warns; else echo quiet; fi
 }
 
 container() {

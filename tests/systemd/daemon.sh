@@ -6,50 +6,38 @@ access() {
     inside web1 useradd --groups quorumd app
     inside web1 useradd stranger
     inside web1 setpriv --reuid=app --init-groups --reset-env quorumctl put app/x 1 >/dev/null
-    if inside web1 setpriv --reuid=stranger --init-groups quorumctl get app/x 2>/dev/null; then
-        failed "a user who is not in the group quorumd was served"
-    fi
+    fails_with '[Pp]ermission denied' inside web1 setpriv --reuid=stranger --init-groups quorumctl get app/x
     shown "members of the group quorumd are served, others are not"
 }
 
 # make_lease NAME JSON: grants a lease through a machine, and prints its id.
 make_lease() {
     inside "$1" curl -fsS --unix-socket /run/quorumd/quorumd.sock http://q/v1/leases -d "$2" |
-        sed -n 's/.*"lease":"\([0-9a-f]*\)".*/\1/p'
+        grep -oP '"lease":"\K[0-9a-f]+'
 }
-has_lease() { inside "$1" quorumctl lease get "$2"; }
+has_lease() { inside "$1" quorumctl lease get "$2" -o json; }
 
 restarts() {
-    local lease bound='' holder
+    local lease bound holder
     lease=$(make_lease web1 '{"ttl":"20s"}')
     inside web1 systemd-run --quiet --unit=bound-one sleep 600
     holder=$(property web1 bound-one.service MainPID)
-    bound=$(make_lease web1 "{\"ttl\":\"20s\",\"bind\":\"process\",\"pid\":$holder}" 2>/dev/null) || true
+    bound=$(make_lease web1 "{\"ttl\":\"20s\",\"bind\":\"process\",\"pid\":$holder}")
     inside web1 systemctl restart quorumd.service
     until_so 20 "web1 is ready again" ready web1
     has_lease web1 "$lease" >/dev/null
     shown "a restart loses no lease"
-    if [ -n "$bound" ]; then
-        sleep 1
-        has_lease web1 "$bound" >/dev/null || failed "the bound lease is gone after a restart"
-        inside web1 systemctl stop bound-one.service
-        until_so 5 "the bound lease ends with its process" eval "! has_lease web1 $bound"
-        shown "a lease that is bound to a process outlives a restart, and ends with the process"
-    else
-        echo "      not shown: leases bound to processes are refused by this version"
-    fi
+    sleep 1
+    has_lease web1 "$bound" >/dev/null || failed "the bound lease is gone after a restart"
+    inside web1 systemctl stop bound-one.service
+    until_so 5 "the bound lease ends with its process" fails_with lease_not_found has_lease web1 "$bound"
+    shown "a lease that is bound to a process outlives a restart, and ends with the process"
 }
 
 reloads() {
-    if ! inside web1 quorumctl reload --help >/dev/null 2>&1; then
-        echo "      not shown: this version has no reload"
-        return
-    fi
     inside web1 systemctl reload quorumd.service
     echo 'no_such_key: 1' >>"$RUN/web1/etc/quorumd.yaml"
-    if inside web1 systemctl reload quorumd.service 2>/dev/null; then
-        failed "a configuration with a mistake was accepted"
-    fi
+    fails_with 'Job for quorumd.service failed' inside web1 systemctl reload quorumd.service
     active web1 quorumd.service
     sed -i '$d' "$RUN/web1/etc/quorumd.yaml"
     inside web1 systemctl reload quorumd.service
@@ -57,16 +45,13 @@ reloads() {
     shown "systemctl reload applies a valid configuration, and refuses one with a mistake"
 }
 
-renewed() {
-    inside "$1" journalctl -u quorumd.service | grep -c 'certificate of this node has been renewed' || true
-}
-renewed_often() { [ "$(renewed "$1")" -ge 3 ]; }
-ca() { inside web1 curl -sS --unix-socket /run/quorumd/quorumd.sock http://q/v1/ca || true; }
-pin() { ca | sed -n 's/.*[{,]"pin":"\([^"]*\)".*/\1/p'; }
+renewed() { journal "$1" -u quorumd.service | matches -c 'certificate of this node has been renewed'; }
+ca() { inside web1 curl -fsS --unix-socket /run/quorumd/quorumd.sock http://q/v1/ca; }
+pin() { ca | sed -n 's/.*[{,]"pin":"\([^"]*\)".*/\1/p' | grep .; }
 # rotated PIN: succeeds if the authority with this pin has been replaced.
 rotated() {
     local seen
-    seen=$(ca)
+    seen=$(ca) || return
     case $seen in *'"phase"'* | *"\"pin\":\"$1\""*) return 1 ;; esac
     [[ $seen == *'"pin":"'* ]]
 }
@@ -75,7 +60,8 @@ rotated() {
 write_on() {
     rm -f "$RUN/stop" "$RUN/refused"
     until [ -e "$RUN/stop" ]; do
-        inside web2 quorumctl put served "$SECONDS" >/dev/null 2>>"$RUN/refused" || true
+        inside web2 quorumctl put served "$SECONDS" >/dev/null 2>>"$RUN/refused" ||
+            echo "exit status $?" >>"$RUN/refused"
         sleep 0.2
     done
 }
@@ -95,7 +81,7 @@ renewals() {
     write_on &
     writer=$!
     for name in $MACHINES; do
-        until_so 200 "$name renews its certificate three times" renewed_often "$name"
+        until_so 200 "$name renews its certificate three times" at_least 3 "renewed $name"
     done
     shown "certificates that live for $LIFE were renewed three times on each machine"
 
@@ -120,38 +106,21 @@ activation() {
     shown "a connection starts the daemon if it does not run, and is served"
 }
 
-# hang NAME THREAD: freezes one thread of the daemon.
-hang() {
-    local pid thread freezer=/sys/fs/cgroup/freezer/qd-hang-$$
-    pid=$(pid_in "$1" quorumd)
-    thread=$(grep -lx "$2" /proc/"$pid"/task/*/comm | cut -d/ -f5)
-    mkdir -p "$freezer"
-    echo FROZEN >"$freezer/freezer.state"
-    echo "$thread" >"$freezer/tasks"
-}
-unhang() {
-    echo THAWED >"/sys/fs/cgroup/freezer/qd-hang-$$/freezer.state"
-    sleep 0.5
-    until_so 10 "the frozen process is gone" rmdir "/sys/fs/cgroup/freezer/qd-hang-$$"
-}
+watchdog_timeouts() { journal "$1" -u quorumd.service | matches -cF 'Watchdog timeout'; }
 
 watchdog() {
-    if [ ! -w /sys/fs/cgroup/freezer/tasks ]; then
-        echo "      not shown: single threads cannot be frozen on this host"
-        return
-    fi
-    local thread before begun
+    local thread restarts timeouts begun
+    cp "$here/hang-thread" "$RUN/shared"
     for thread in replica writer; do
-        before=$(property web3 quorumd.service NRestarts)
-        hang web3 "$thread"
+        restarts=$(property web3 quorumd.service NRestarts)
+        timeouts=$(watchdog_timeouts web3)
+        inside web3 systemd-run --quiet --service-type=notify \
+            /shared/hang-thread "$(property web3 quorumd.service MainPID)" "$thread"
         begun=$SECONDS
-        until_so 20 "the watchdog kills the daemon" \
-            eval "inside web3 journalctl -u quorumd.service --since -15s | grep -F 'Watchdog timeout'"
+        until_so 20 "the watchdog kills the daemon" at_least $((timeouts + 1)) "watchdog_timeouts web3"
         shown "only the $thread thread hangs: the watchdog kills the daemon after $((SECONDS - begun)) s"
-        unhang
         until_so 20 "systemd starts the daemon again" \
-            eval "[ \$(property web3 quorumd.service NRestarts) -gt $before ] && ready web3"
-        inside web3 journalctl --rotate --vacuum-time=1s >/dev/null 2>&1
+            eval "at_least $((restarts + 1)) 'property web3 quorumd.service NRestarts' && ready web3"
     done
     shown "systemd starts the daemon again after that"
 }
@@ -170,7 +139,8 @@ wrong_configuration() {
     inside web2 systemctl stop quorumd.service 2>/dev/null
     echo 'no_such_key: 1' >>"$RUN/web2/etc/quorumd.yaml"
     since=@$EPOCHSECONDS
-    ! ready web2 2>/dev/null || failed "a daemon with a wrong configuration is ready"
+    # The request starts the daemon, and either times out or loses its connection.
+    fails_with '^curl: \((28|52|55|56)\)' ready web2
     until_so 30 "systemd gives up" is failed "property web2 quorumd.socket ActiveState"
     count=$(journal web2 -u quorumd.service --since "$since" | grep -c '^Starting')
     [ "$count" -le 15 ] || failed "the daemon was started $count times"
@@ -212,14 +182,15 @@ SCRIPT
     shown "the daemon restarts while $count processes hold leases, and follows them afterwards"
 }
 bound_leases() {
-    inside web1 quorumctl lease list -o json | { grep -o '"bind":"process"' || true; } | wc -l
+    inside web1 quorumctl lease list -o json | matches -o '"bind":"process"' | wc -l
 }
 
 messages() {
     inside web3 systemctl stop quorumd.socket quorumd.service
     until_so 20 "the journal says which peer is missing, and why" \
         eval "journal web1 -u quorumd | grep 'no link to peer.*web3.*reason='"
-    ! inside web3 curl -s --noproxy '*' http://web1:7400 >/dev/null || failed "the peer port speaks HTTP"
+    # curl connects to the peer port, but gets no HTTP response.
+    fails_with '^curl: \((1|52|56)\)' inside web3 curl -sS --noproxy '*' http://web1:7400
     until_so 20 "the journal says who was refused, and why" \
         eval "journal web1 -u quorumd | grep 'refused.*$NET.13' | grep reason="
     inside web3 systemctl start quorumd.service

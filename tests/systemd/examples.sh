@@ -148,7 +148,7 @@ shared_disk() {
 
 # Succeeds if two replicas follow `holder`, and Patroni knows a synchronous one. Sets `standby`.
 replicated() {
-    [ "$(sql "$holder" "select count(*) from pg_stat_replication where state = 'streaming'")" = 2 ] &&
+    prints '^2$' sql "$holder" "select count(*) from pg_stat_replication where state = 'streaming'" &&
         standby=$(inside "$holder" quorumctl get /service/main/sync | grep -oP 'sync_standby": ?"\K\w+')
 }
 

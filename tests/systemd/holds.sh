@@ -1,13 +1,8 @@
 # The parts of `scenario` about units under elections and locks. Each service runs `worker`, which
 # writes its times, and all machines have the same clock.
 
-holders() {
-    local name
-    for name in $MACHINES; do
-        if active "$name" "$1" 2>/dev/null; then echo "$name"; fi
-    done
-}
-one_holder() { [ "$(holders "$1" | wc -l)" = 1 ]; }
+holders() { machines_where '^active$' systemctl show --value --property=ActiveState "$1"; }
+one_holder() { is 1 "holders $1 | wc -l"; }
 other_than() { if [ "$1" = web1 ]; then echo web2; else echo web1; fi; }
 starts() { cat "$RUN"/shared/log."$1".* | grep -c start; }
 last_line() { tail -n 1 "$RUN/shared/log.$1.$2" | cut -d ' ' -f 3; }
@@ -15,18 +10,18 @@ says() { property "$1" "$2" StatusText | grep -F -- "$3"; }
 
 # works UNIT [FORMER]: succeeds if one machine runs the unit, and not FORMER. Sets `holder`.
 works() {
-    holder=$(holders "$1")
-    [ "$(wc -w <<<"$holder")" = 1 ] && [ "$holder" != "${2:-}" ] && [ "$(last_line "$1" "$holder")" = beat ]
+    holder=$(holders "$1") || return
+    [ "$(wc -w <<<"$holder")" = 1 ] && [ "$holder" != "${2:-}" ] && is beat "last_line $1 $holder"
 }
 
 # no_overlap UNIT...: fails if two machines ever ran any of these units at once.
 no_overlap() {
     local unit
-    for unit; do cat "$RUN/shared/log.$unit".*; done | sort -n | awk '
+    for unit; do cat "$RUN/shared/log.$unit".* || exit; done | sort -n | awk '
         $3 == "start" { holder = $2 }
         $2 != holder && bad++ < 5 { print "overlap:", $0, "while", holder, "runs" }
         END { exit bad || !NR }
-    ' || failed "two machines ran $* at once"
+    ' || failed "two machines ran $* at once, or a log is missing"
 }
 
 # moves UNIT WHY: waits until the unit works on another machine than `holder`, which it sets.
@@ -37,8 +32,8 @@ moves() {
     shown "$2: $1 moves from $former to $holder"
 }
 
-# refused MACHINE COMMAND...: fails if `systemctl COMMAND...` succeeds.
-refused() { ! inside "$1" systemctl "${@:2}" 2>/dev/null || failed "not refused: $*"; }
+# refused MACHINE COMMAND...: succeeds if an assertion or a dependency fails `systemctl COMMAND...`.
+refused() { fails_with 'Assertion failed|A dependency job' inside "$1" systemctl "${@:2}"; }
 
 # skipped MACHINE COMMAND UNIT: fails unless `systemctl COMMAND UNIT` succeeds and starts nothing.
 skipped() {
@@ -152,7 +147,7 @@ strays() {
     on_all systemctl stop quorumd-elect@$name
 }
 
-is_queued() { [ -n "$(property "$1" "$2" Job)" ]; }
+is_queued() { is_not "" "property $1 $2 Job"; }
 
 slow_start() {
     put_file slow.service '[Unit]' StopWhenUnneeded=yes '[Service]' Type=oneshot RemainAfterExit=yes \
@@ -168,7 +163,7 @@ slow_start() {
     moves late "its host is cut off in the middle of a start"
     heal web1
     inside web1 rm /slow
-    until_so 10 "the dependency has started" eval "! is_queued web1 slow && ! is_queued web1 late"
+    until_so 10 "the dependency has started" is "" "property web1 slow Job && property web1 late Job"
     [ ! -e "$RUN/shared/log.late.web1" ] || failed "the queued start went on"
     until_so 20 "web1 is ready" ready web1
     retire late
@@ -218,7 +213,7 @@ reboots() {
         until_so 10 "$former waits" says "$former" quorumd-elect@web-server "runs on $holder"
     done
     is 3 "starts web-server"
-    ! active "$former" front || failed "front runs on $former without the service that it requires"
+    not_active "$former" front || failed "front runs on $former without the service that it requires"
     shown "a host that boots starts neither the enabled service, nor one that requires it"
     on_all systemctl disable --quiet web-server front
     retire web-server
@@ -259,7 +254,7 @@ locks() {
     heal "$former"
     until_so 30 "$former waits again" says "$former" quorumd-lock-keeper@data "runs on $holder"
     on_all systemctl disable --quiet --now quorumd-lock@data
-    until_so 10 "nothing runs or waits" is "" "holders user; holders quorumd-lock-keeper@data"
+    until_so 10 "nothing runs or waits" is "" "holders user && holders quorumd-lock-keeper@data"
     no_overlap user
     shown "when the lock units are stopped, nothing runs or waits"
 }
@@ -292,7 +287,7 @@ bound_units() {
         boot_again "$former"
         until_so 10 "$former waits" says "$former" quorumd-lock-keeper@$lock "runs on $holder"
         for unit in local-fs sockets timers multi-user; do active "$former" $unit.target; done
-        ! journal "$former" | grep 'ordering cycle' || failed "$former has an ordering cycle"
+        lacks 'ordering cycle' journal "$former" || failed "$former has an ordering cycle"
     done
     shown "a host that waits for a lock finishes its boot, without an ordering cycle"
     for unit in "$mount" echo.socket job unordered; do is "$holder" "holders '$unit'"; done
@@ -326,8 +321,8 @@ busy_mount() {
     inside "$former" systemctl kill --signal=KILL --kill-whom=main quorumd-lock-keeper@busy
     until_so 30 "another host mounts" eval \
         "active $(other_than "$former") home-busy.mount || holders home-busy.mount | grep -v $former"
-    ! inside "$former" mountpoint --quiet /home/busy || failed "two hosts have the mount"
-    for unit in shell sandboxed listener impostor; do ! active "$former" $unit || failed "$unit was not killed"; done
+    not_mounted "$former" /home/busy || failed "two hosts have the mount"
+    for unit in shell sandboxed listener impostor; do not_active "$former" $unit || failed "$unit was not killed"; done
     active "$former" bystander
     shown "the users of a busy mount are killed before it moves, but not others on its file system"
     heal "$former"
@@ -352,12 +347,13 @@ hanging_supervisor() {
     heal "$former"
     # A stop sends SIGCONT, so one SIGSTOP is not enough. The loop ends when the watchdog has killed.
     inside "$holder" timeout 10 sh -c 'pid=$(systemctl show --value -p MainPID "$0")
-        systemctl stop --no-block "$0"
+        [ "$pid" -gt 0 ] && systemctl stop --no-block "$0" || exit
         while kill -STOP "$pid" 2>/dev/null; do sleep 0.01; done' quorumd-lock-keeper@hang ||
         failed "the watchdog has not killed quorumctl"
     inside "$holder" systemctl kill --signal=KILL stubborn
     moves stubborn "quorumctl hangs at the beginning of a stop"
     on_all systemctl disable --quiet --no-reload quorumd-lock@hang
     on_all systemctl stop --no-block quorumd-lock@hang
-    on_all systemctl kill --signal=KILL stubborn || true
+    # This only cleans up, and fails where the unit does not run.
+    for former in $MACHINES; do inside "$former" systemctl kill --signal=KILL stubborn || true; done
 }

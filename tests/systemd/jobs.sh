@@ -15,7 +15,7 @@ timed_jobs() {
         'ExecStart=/bin/sh -c "echo $$QUORUMD_DUE >>/shared/report"'
     put_file quorumd-once@report.timer.d/when.conf '[Timer]' 'OnCalendar=*:*:0/6' 'OnCalendar=*:*:3/6'
     on_all systemctl enable --quiet --now quorumd-once@report.timer
-    until_so 40 "three runs have ended" eval '[ "$(history_of web1 report | grep -c "ok$")" -ge 3 ]'
+    until_so 40 "three runs have ended" at_least 3 'history_of web1 report | matches -c "ok$"'
     is "" "sort $log | uniq -d"
     on_all systemctl disable --quiet --now quorumd-once@report.timer
     shown "three timers run report.service once for each due time: $(xargs <"$log")"
@@ -41,10 +41,10 @@ timed_jobs() {
     local job
     for job in picky choosy; do
         until_so 20 "web2 has skipped $job" is inactive "property web2 quorumd-once@$job ActiveState"
-        inside web1 quorumctl services "job/$job" | grep -q "condition of its unit is not met"
+        listed "condition of its unit is not met" "job/$job"
         inside web3 systemctl start "quorumd-once@$job"
         until_so 20 "web3 has run $job" eval "history_of web1 $job | grep 'web3.*ok$'"
-        is 0 "history_of web1 $job | grep -c web2"
+        lacks web2 history_of web1 "$job"
     done
     shown "a restarted service counts by its last attempt, and a skipped one is left to another host"
 }
@@ -91,7 +91,7 @@ reboot_slots() {
     shown "web2 reboots only after web1 has booted and is healthy"
 
     inside web3 systemctl start quorumd-fleetlock
-    until_so 10 "FleetLock refuses" eval 'grep 423 <(fleetlock web3 pre-reboot 2>&1 || true)'
+    until_so 10 "FleetLock refuses" fails_with 'error: 423' fleetlock web3 pre-reboot
     inside web3 quorumctl reboot release web2 >/dev/null
     fleetlock web3 pre-reboot
     fleetlock web3 steady-state

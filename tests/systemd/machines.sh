@@ -100,23 +100,19 @@ inside() {
 cut_off() { ip -n "$HUB" link set "v-$1" nomaster; }
 heal() { ip -n "$HUB" link set "v-$1" master br0; }
 
-# pid_in NAME PROGRAM: prints the process id that a program in a machine has on this host.
-pid_in() {
-    local pid space
-    space=$(readlink "/proc/$(cat "$RUN/$1/leader")/ns/pid")
-    for pid in $(pgrep -x "$2"); do
-        [ "$(readlink "/proc/$pid/ns/pid" 2>/dev/null)" = "$space" ] && echo "$pid" && return
-    done
-    return 1
-}
-
+# Succeeds from `boot` to `power_off`, even if the machine has crashed or shut down in between.
+has_power() { [ -e "$RUN/$1/leader" ]; }
 is_off() { ! grep -qsF "qd-$1-$ID" "/proc/$(cat "$RUN/$1/nspawn")/cmdline"; }
 
 # power_off NAME: kills a machine without a shutdown, as a power cut does.
 power_off() {
     local dir=$RUN/$1
     is_off "$1" || kill -KILL "$(cat "$dir/leader")" 2>/dev/null || true
-    until is_off "$1"; do sleep 0.05; done
+    until is_off "$1"; do
+        sleep 0.05
+        # An interrupted `boot` may not have recorded the leader yet.
+        is_off "$1" || pkill -KILL --parent "$(cat "$dir/nspawn")" || true
+    done
     rm -f "$dir/leader"
     ip -n "$HUB" link del "v-$1" 2>/dev/null || true
     ip netns del "qd-$1-$ID" 2>/dev/null || true

@@ -1,5 +1,5 @@
 # The parts of `scenario` that upgrade, remove and purge the package. `package` destroys the cluster,
-# so only `ansible_role`, which reinstalls the machines, may follow it.
+# so it is the last part of its group.
 
 # Prints when the daemon of a machine last started and was ready, in microseconds since the boot of
 # the host, which all machines share.
@@ -24,6 +24,9 @@ earlier_lock_unit() {
 
 package() {
     local holder before name writer upgrades="" last=0 at
+    # The package also has to restart and stop these two units.
+    files >/dev/null
+    inside web3 systemctl start quorumd-fleetlock
     elect backup
     holder=$(holders backup)
     before=$(starts backup)
@@ -40,14 +43,15 @@ package() {
     wait "$writer"
     [ ! -s "$RUN/refused" ] || failed "writes failed: $(head -3 "$RUN/refused")"
     for name in $MACHINES; do
-        ! grep 'not restarted\|has failed' "$RUN/$name/dpkg" || failed "$name was not restarted"
-        [ "$(started "$name")" != "$(cat "$RUN/$name/started")" ] || failed "$name runs the old program"
+        lacks 'not restarted|has failed' cat "$RUN/$name/dpkg" || failed "$name was not restarted"
+        at=$(cat "$RUN/$name/started")
+        is_not "$at" "started $name" || failed "$name runs the old program"
     done
     for at in $(for name in $MACHINES; do started "$name"; done | sort -n); do
         [ $((at - last)) -gt 500000 ] || failed "two daemons were restarted at once"
         last=$at
     done
-    [ "$(starts backup)" = "$before" ] || failed "an upgrade moved the unit"
+    is "$before" "starts backup" || failed "an upgrade moved the unit"
     shown "an upgrade of all machines at once restarts one daemon after the other: no write failed, and no unit moved"
 
     inside "$holder" dpkg --remove quorumd >/dev/null 2>&1

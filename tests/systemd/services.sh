@@ -4,14 +4,6 @@
 VIP=$NET.100
 VIP6=fd00:78::100
 
-# prints PATTERN COMMAND...: succeeds if a line of the output matches.
-prints() { grep -E -- "$1" <<<"$("${@:2}" 2>&1 || true)" >/dev/null; }
-# exits STATUS COMMAND...: fails unless the command ends with this status. Sets `output`.
-exits() {
-    local status=0
-    output=$("${@:2}" 2>&1) || status=$?
-    [ "$status" = "$1" ] || failed "${*:2} ended with status $status, and not $1: $output"
-}
 ctl() { inside "${VIA:-web1}" quorumctl "$@"; }
 listed() { prints "$1" ctl services "${@:2}"; }
 others() { tr ' ' '\n' <<<"$MACHINES" | grep -vx "$1" | xargs; }
@@ -31,7 +23,7 @@ end_service() {
     on_all systemctl disable --quiet --now "quorumd-service@$1"
     on_all rm "/etc/quorumd/services/$1.yaml"
     on_all systemctl daemon-reload
-    until_so 10 "$1 is no longer listed" listed "there is no service" "service/$1"
+    until_so 10 "$1 is no longer listed" fails_with "there is no service" ctl services "service/$1"
 }
 
 # Records each address that the kernel of a machine adds or removes.
@@ -40,11 +32,16 @@ record_addresses() {
         sh -c 'exec ip -tshort -oneline monitor address >"/shared/addresses.$(uname -n)"'
 }
 
+# Fails if a recorder has ended early, because its record would be incomplete.
+stop_recording() {
+    on_all systemctl is-active --quiet addresses && on_all systemctl stop addresses
+}
+
 # Ends the record, and fails if two machines ever had the same virtual IP at once.
 no_shared_address() {
     local name
-    on_all systemctl stop addresses
-    for name in $MACHINES; do sed "s/ / $name /" "$RUN/shared/addresses.$name"; done | sort | awk '
+    stop_recording
+    for name in $MACHINES; do sed "s/ / $name /" "$RUN/shared/addresses.$name" || exit; done | sort | awk '
         !match($0, /inet6? [^ ]*[.:]100\//) { next }
         { ip = substr($0, RSTART, RLENGTH); seen++ }
         $3 == "Deleted" { delete owner[ip]; next }
@@ -54,12 +51,7 @@ no_shared_address() {
     ' || failed "two machines had a virtual IP at once"
 }
 
-owners6() {
-    local name
-    for name in $MACHINES; do
-        if prints inet6 inside "$name" ip -o address show to "$VIP6"; then echo "$name"; fi
-    done
-}
+owners6() { machines_where inet6 ip -o address show to "$VIP6"; }
 page() { inside "$1" curl -fs --noproxy '*' --max-time 1 "http://$2/"; }
 
 # serves MACHINE: succeeds if only this machine has both virtual IPs, and responds at both.
@@ -100,7 +92,7 @@ hung_server() {
         until_so 10 "$holder responds at both addresses" serves "$holder"
     done
     end_service shop
-    is "" "owners; owners6; holders nginx"
+    is "" "owners && owners6 && holders nginx"
     no_overlap shop
     no_shared_address
     shown "no two machines have had the units or an address at once"
@@ -177,7 +169,11 @@ stand_in() {
 
 # time_of MACHINE UNIT PROPERTY: prints a timestamp of systemd as `worker` would.
 time_of() {
-    date +%s.%6N -d "$(inside "$1" systemctl show --timestamp=us+utc --value --property="$3" "$2")"
+    local time
+    time=$(inside "$1" systemctl show --timestamp=us+utc --value --property="$3" "$2") || return
+    # `date` would read an empty value as midnight, which is before everything else.
+    [ -n "$time" ] || mismatch "$2 has no $3 on $1" || return
+    date +%s.%6N -d "$time"
 }
 is_before() { awk -v first="$1" -v second="$2" 'BEGIN { exit !(first > 0 && first < second) }'; }
 
@@ -189,8 +185,8 @@ busy_service() {
     cut_off "$former"
     TTL=$((TTL * 2)) moves used "its host is partitioned, with a shell in the mount"
     ! is_off "$former" || failed "$former was reset"
-    ! active "$former" shell || failed "the shell was not killed"
-    ! inside "$former" mountpoint --quiet /srv/used || failed "two hosts have the mount"
+    not_active "$former" shell || failed "the shell was not killed"
+    not_mounted "$former" /srv/used || failed "two hosts have the mount"
     is_before "$(time_of "$former" srv-used.mount InactiveEnterTimestamp)" \
         "$(time_of "$holder" srv-used.mount InactiveExitTimestamp)"
     heal "$former"
@@ -217,7 +213,8 @@ fencing() {
     inside "$former" systemd-run --quiet /shared/worker alive
     until_so 10 "the mount is pinned" inside "$former" test -e /run/pinned
     cut_off "$former"
-    TTL=$((TTL * 2)) moves stuck "its host is partitioned, and cannot unmount"
+    # The former holder cannot be probed, because it resets itself.
+    MACHINES=$(others "$former") TTL=$((TTL * 2)) moves stuck "its host is partitioned, and cannot unmount"
     is_off "$former" || failed "$former still runs"
     wait "$(cat "$RUN/$former/nspawn")" || status=$?
     is 133 "echo $status"
@@ -256,8 +253,8 @@ moving() {
     stand_in web3 /srv/moved
     exits 0 ctl move moved --to web2
     is web2 "holders srv-moved.mount"
-    ! active web3 shell || failed "the shell was not killed"
-    shown "a shell in the mount does not block a move: $(journal web3 -u quorumd-service@moved | grep -m 1 -o 'killed process.*')"
+    not_active web3 shell || failed "the shell was not killed"
+    shown "a shell in the mount does not block a move: $(journal web3 -u quorumd-service@moved | grep -o 'killed process.*' | sed -n 1p)"
 
     exits 4 ctl move moved --to web9
     is web2 "holders moved"
@@ -281,7 +278,7 @@ draining() {
     MACHINES=web2 service_file drained 'units: [drained]' "ttl: ${TTL}s" 'priority: 9' 'preempt: true'
     start_service drained
     until_so 20 "web2 runs the service" is web2 "holders drained"
-    leads web2 || ctl members transfer-leader web2 >/dev/null
+    leads web2 2>/dev/null || ctl members transfer-leader web2 >/dev/null
     until_so 10 "web2 leads the cluster" leads web2
     put_file export.service '[Service]' Type=oneshot \
         "ExecStart=/bin/sh -c 'touch /run/exporting; until [ -e /run/exported ]; do sleep 0.1; done'"
@@ -328,7 +325,7 @@ draining() {
 switch_over() {
     local old=$1 service=$2 finder=$3 first last active name
     on_all systemctl enable --quiet --now "$old"
-    until_so 20 "$old works" eval "[ -n \"\$($finder)\" ]"
+    until_so 20 "$old works" is_not "" "$finder"
     active=$(eval "$finder")
     read -r first last <<<"$(others "$active")"
     for name in "$first" "$active" "$last"; do
@@ -357,7 +354,7 @@ switching() {
         put_file old-elect.service '[Service]' 'ExecStart=/shared/worker elected'
         put_file new-elect.service '[Service]' 'ExecStart=/shared/worker elected'
         service_file $new-elect "units: [$new-elect]" "$(replaces elect)"
-        switch_over quorumd-elect@old-elect $new-elect '{ holders old-elect; holders new-elect; }'
+        switch_over quorumd-elect@old-elect $new-elect '{ holders old-elect && holders new-elect; }'
         no_overlap elected
         shown "quorumd-elect@old-elect is replaced by the service $new-elect, host by host, without an overlap"
 
@@ -401,6 +398,6 @@ listing() {
     on_all systemctl disable --quiet --now "${units[@]}"
     on_all rm /etc/quorumd/addresses/seen-ip.yaml
     ctl services remove job/seen-job >/dev/null
-    until_so 10 "the entries have ended" eval '! listed ^seen-'
+    until_so 10 "the entries have ended" lacks ^seen- ctl services
     shown "an entry ends when its last unit is stopped, or with services remove"
 }

@@ -28,7 +28,7 @@ checked_upgrades() {
     inside web3 systemctl reload quorumd.service
     inside web3 userdel leaver
     exits 0 inside web3 dpkg --configure quorumd
-    ! is "$before" "daemon_run web3" || failed "web3 runs the old program"
+    is_not "$before" "daemon_run web3" || failed "web3 runs the old program"
     prints 'matches nobody.*leaver' inside web3 quorumctl status
     cp "$RUN/valid.yaml" "$configuration"
     inside web3 systemctl reload quorumd.service
@@ -56,7 +56,7 @@ upgrades_in_turn() {
     is "$before" "daemon_run web1"
     start_daemon web3
     wait "$waiting" || failed "dpkg on web1: $(cat "$RUN/web1/dpkg")"
-    ! is "$before" "daemon_run web1" || failed "web1 runs the old program"
+    is_not "$before" "daemon_run web1" || failed "web1 runs the old program"
     shown "a voter that the majority needs waits with its restart, and a stopped daemon is upgraded and stays stopped"
 
     # This stands for a new version that cannot start on web3.
@@ -216,7 +216,7 @@ failing_standbys() {
     inside web3 systemctl start quorumd-reboot
     until_so 120 "web3 waits" reboot_waits web3 'works on none of its standbys'
     until_so 30 "web3 runs the service again" eval 'works fragile && [ "$holder" = web3 ]'
-    shown "the last host on which a service works does not reboot: $(journal web3 -u quorumd-reboot | grep -m 1 -o 'works on none.*')"
+    shown "the last host on which a service works does not reboot: $(journal web3 -u quorumd-reboot | grep -o 'works on none.*' | sed -n 1p)"
 
     MACHINES="web1 web2" on_all rm /crash /sick
     until_so 180 "the service works on a standby" works fragile web3
@@ -227,7 +227,7 @@ failing_standbys() {
 }
 
 patient_reboots() {
-    local MACHINES=web3 check=
+    local MACHINES=web3 version check=
     reboot_settings
     put_file closing.service '[Service]' Type=oneshot \
         "ExecStart=/bin/sh -c 'until [ -e /run/closed ]; do sleep 0.1; done'"
@@ -248,7 +248,8 @@ patient_reboots() {
     shown "a reboot waits for an inhibitor and for a job"
 
     # Before version 257, systemd refuses root only on request.
-    [ "$(inside web3 systemctl --version | awk '{print $2; exit}')" -ge 257 ] || check=--check-inhibitors=yes
+    version=$(inside web3 systemctl --version | awk 'NR == 1 { print $2 }')
+    [ "$version" -ge 257 ] || check=--check-inhibitors=yes
     reboot_settings "REBOOT='mkdir /run/late && systemctl start inhibitor; systemctl reboot $check'"
     inside web3 systemctl start quorumd-reboot
     until_so 30 "web3 waits for the inhibitor" reboot_waits web3 inhibits
@@ -326,7 +327,7 @@ network_manager() {
 
 # With this `ttl`, the next renewal would restore the address long after these deadlines.
 networkd() {
-    local command mac=02:00:00:00:78:13
+    local command output mac=02:00:00:00:78:13
     MACHINES=web3 put_file /run/systemd/network/lan.network '[Match]' Name=eth0 '[Network]' "Address=$NET.13/24"
     # networkd 252 fails to take over the address that `boot` has added.
     inside web3 ip -4 address flush dev eth0
@@ -343,7 +344,8 @@ networkd() {
     done
     shown "the virtual IP is back at once after systemd-networkd has restarted or reconfigured the interface"
 
-    page web1 "$VIP" || true
+    # Nothing listens there, but the refused connection fills the neighbour table.
+    exits 7 page web1 "$VIP"
     prints lladdr inside web1 ip neighbour show "$VIP"
     inside web3 ip link set eth0 address $mac
     until_so 3 "web1 knows the new MAC address" prints $mac inside web1 ip neighbour show "$VIP"
@@ -362,7 +364,7 @@ taken_address() {
     exits 4 ctl doctor
     shown "a virtual IP that is another host's fixed address: $(grep -m 1 -o 'another machine.*' <<<"$output")"
     inside web2 ip address del "$VIP/24" dev eth0
-    until_so 90 "the problem has ended" eval '! prints "another machine" ctl status'
+    until_so 90 "the problem has ended" lacks "another machine" ctl status
     MACHINES=web3 end_service taken
 }
 
@@ -390,7 +392,7 @@ reinstalled_host() {
     until_so 30 "web1 says what has happened" prints 'dials this node as the member web1' inside web1 quorumctl status
     until_so 30 "web2 says what has happened" prints 'web1.*second cluster' ctl status
     until_so 20 "the service waits on web1" says web1 quorumd-service@single drained
-    ! inside web1 quorumctl lock any --wait 1s -- true 2>/dev/null || failed "the second cluster has granted a lock"
+    fails_with 'dials this node as the member web1' inside web1 quorumctl lock any --wait 1s -- true
     is "$holder" owners
     no_overlap single
     no_shared_address
