@@ -1,0 +1,97 @@
+# The tests that take too long for every commit.
+name: Scheduled
+
+on:
+  schedule:
+    - cron: "43 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+# An explicit bash has `pipefail`.
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  released:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    # As root on Debian, the scripts install the programs that the tests need.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      # The released tests are built from the git history.
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/released
+      # The names of the files contain colons, which an artifact does not allow.
+      - if: failure()
+        run: tail --verbose --lines=100 target/released/*/failures/*
+
+  # Builds once what all groups install.
+  programs:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container: rust:1.95-bookworm
+    outputs:
+      groups: ${{ steps.list.outputs.groups }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - id: list
+        run: |
+          groups=$(.ci/systemd --list | sed 's/ .*//; s/.*/"&"/' | paste -sd ,)
+          echo "groups=[$groups]" >>"$GITHUB_OUTPUT"
+      # In a tar archive, because an artifact loses the modes of its files.
+      - run: |
+          QUORUMD_VERSION=$(packaging/version)
+          mkdir -p target/programs
+          cp "$(tests/systemd/released-package)" target/programs/released.deb
+          export QUORUMD_VERSION
+          cargo build --locked --release --bins
+          cp target/release/{quorumd,quorumctl} target/programs
+          packaging/build-static target/programs/static release
+          tar --create --file programs.tar target/programs
+      - uses: actions/upload-artifact@v4
+        with:
+          name: programs
+          path: programs.tar
+          retention-days: 3
+
+  systemd:
+    needs: programs
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [bookworm, trixie]
+        group: ${{ fromJSON(needs.programs.outputs.groups) }}
+    # The machines are overlays in /var/tmp, which cannot be on the container's own overlay.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --tmpfs /run --volume /var/tmp
+    env:
+      SUITE: ${{ matrix.suite }}
+      GROUP: ${{ matrix.group }}
+      QUORUMD_STATIC: target/programs/static
+      QUORUMD_RELEASED_DEB: target/programs/released.deb
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/download-artifact@v4
+        with:
+          name: programs
+      - run: tar --extract --file programs.tar
+      - run: .ci/systemd --programs target/programs "$GROUP"
