@@ -3,6 +3,9 @@
 //! Each one is a `mutant!` statement beside the rule that it breaks, and a reader can skip it. It
 //! is compiled only with the feature `mutants`. A test switches on one error at a time, for its own
 //! thread or for a whole process. `docs/testing.md` says how to list the check that finds each.
+//!
+//! Some test must catch each error. The simulator searches for all of them except `RARE_ERRORS` in
+//! `tests/sim/mutants.rs`, and `tests/tidy` requires a `caught_by!` for each of those.
 
 use std::cell::Cell;
 use std::sync::OnceLock;
@@ -25,6 +28,31 @@ macro_rules! mutant {
     };
 }
 
+/// `caught_by!(Name, check())` declares the test `Name::is_caught`, in which `check()` must pass
+/// without the deliberate error, and panic with it.
+#[cfg(test)]
+macro_rules! caught_by {
+    ($name:ident, $check:expr) => {
+        #[allow(non_snake_case, reason = "the test is named after the error")]
+        mod $name {
+            use super::*;
+
+            #[test]
+            #[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
+            fn is_caught() {
+                fn check() {
+                    $check;
+                }
+                check();
+
+                let mutation = $crate::base::mutation::Mutation::$name;
+                let result = std::panic::catch_unwind(|| mutation.with(check));
+                assert!(result.is_err(), "the check also passes with {mutation:?}");
+            }
+        }
+    };
+}
+
 macro_rules! mutations {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// A deliberate error. If it re-creates a known bug, its description names that bug.
@@ -41,20 +69,28 @@ macro_rules! mutations {
 }
 
 mutations! {
+    /// A follower acknowledges an append before its log on disk begins after an installed snapshot.
+    AckBeforeLogBegins,
     /// A follower acknowledges entries before they are on its disk (cockroachdb/cockroach#32631).
     AckBeforeSync,
     /// A new leader counts each lease from the last renewal that it has seen itself.
     AgesInVotesIgnored,
+    /// A voter that missed the election reports the ages of leases only when it accepts an append.
+    AgesOnlyWithAck,
     /// A leader counts an acknowledgement that a follower sent to the leader of an earlier term.
     AnswerOfEarlierTermCounts,
     /// A follower commits up to the end of its log, and not only the entries that the append proved
     /// equal (Raft paper, figure 2, AppendEntries 5).
     AppendCommitsUnproven,
+    /// A leader appends an applied request again each time that a lagging member repeats it.
+    AppliedRequestAppended,
     /// A restarted daemon ends the connection-bound locks of its earlier boot at once.
     BootEndsLocks,
     /// A leader removes the entries after a snapshot when the snapshot has arrived, although its
     /// receiver still needs them.
     CatchUpLosesLog,
+    /// A restarted voter forgets the renewal times of all leases when it has caught up.
+    CatchUpRestartsLeases,
     /// A leader changes the members before it has committed an entry of its own term (Ongaro,
     /// raft-dev, July 2015).
     ChangeBeforeOwnCommit,
@@ -72,6 +108,10 @@ mutations! {
     CompactionDropsLiveValue,
     /// A conditional write ignores its condition.
     ConditionIgnored,
+    /// The log is cut up to what all members had before a new member was added.
+    CutIgnoresNewMember,
+    /// A daemon whose caller has left can end another host's lease.
+    DaemonEndsForeignLease,
     /// A daemon that ends a holder's stream also ends its lease, before the reported time.
     DaemonEndsReportedLease,
     /// A lease's queue entry remains when the lease ends, and can still acquire the lock
@@ -85,6 +125,8 @@ mutations! {
     DisconnectReleasesLock,
     /// A request that is in the log twice is executed twice (Jepsen on Redis-Raft, 2020).
     DuplicateApplied,
+    /// A renewal of the host lease also extends a lease whose grant is applied afterwards.
+    EarlierHostRenewalCounts,
     /// A new leader counts all leases from the last heartbeat of its predecessor.
     ElectionForgetsAges,
     /// An expiry that a deposed leader decided by its clock revokes leases under the next leader
@@ -106,6 +148,8 @@ mutations! {
     /// The times in a holder record are those of the log's clock, which lags after a night without
     /// a leader.
     HoldTimedByLogClock,
+    /// The expiry of a host lease also ends a child that was granted after the leader decided.
+    HostExpiryEndsNewLease,
     /// A retry with the same idempotency key is executed again.
     IdempotencyKeyIgnored,
     /// A node that installs a snapshot keeps conflicting entries after it (hashicorp/raft#697).
@@ -122,17 +166,27 @@ mutations! {
     /// A leader confirms keepalives without checking with a quorum that it still leads
     /// (etcd#15247).
     KeepaliveWithoutQuorum,
+    /// A restarted voter requests the ages of leases only once it has caught up.
+    LaggingVoterLacksAges,
+    /// A late acknowledgement from before a snapshot causes a second snapshot.
+    LateAckRepeatsSnapshot,
+    /// A late rejection from before a snapshot lets the leader cut the entries after the snapshot.
+    LateRejectionFreesLog,
     /// A leader counts itself for entries that are not on its disk yet (etcd#14370).
     LeaderCountsUnwritten,
     /// Acknowledgements of learners count towards a commit.
     LearnerCounts,
     /// A new leader counts leases from its own last contact with a leader, not from its voters'.
     LeasesIgnoreVoters,
+    /// The log's clock follows a step of the wall clock, so that idempotency keys expire early.
+    LogClockJumps,
     /// The log is cut up to the applied index, even if the state is not saved that far
     /// (baidu/braft#461).
     LogCutBeyondSave,
     /// A record of the log is written into a page of 4 KiB that contains durable records.
     LogRecordsSharePage,
+    /// A node revokes a lost lease although its earlier boot has extended it for a restart.
+    LostLeaseIgnoresRestart,
     /// A host's keepalives go on renewing a lease that was reported lost.
     LostLeaseRenewed,
     /// After a restart, the members have the index at which the log was cut.
@@ -143,6 +197,8 @@ mutations! {
     NewLeaderRestartsLeases,
     /// A new leader expires all leases at once.
     NewLeaderShortensLeases,
+    /// A snapshot is installed although the log has passed it during the transfer.
+    OutdatedSnapshotInstalled,
     /// Supervisors ignore drains and moves.
     PlacementIgnored,
     /// Granting a pre-vote overwrites the vote of the current term (canonical/raft#196).
@@ -160,6 +216,8 @@ mutations! {
     ReadBeforeOwnCommit,
     /// Responses to an earlier round of heartbeats confirm the current round of reads (etcd#20418).
     ReadByOlderRound,
+    /// A round of reads keeps waiting for a voter that was removed.
+    ReadWaitsForRemovedVoter,
     /// A leader serves reads without checking with a quorum that it still leads (Jepsen on etcd
     /// 0.4.1, 2014).
     ReadWithoutQuorum,
@@ -171,12 +229,22 @@ mutations! {
     RejectionCounts,
     /// A supervisor releases the lock when it has sent SIGKILL or SIGTERM.
     ReleaseBeforeWorkEnded,
+    /// A removed node receives entries that were written after its removal.
+    RemovedNodeGetsLaterEntries,
     /// A node extends a lease although it lacks an entry that affects the lease.
     RenewalIgnoresEntries,
+    /// A rejection that arrives twice counts for two attempts of a request.
+    RepeatedRejectionCounts,
     /// A leader below its disk reserve refuses all entries, also the expiry of leases.
     ReserveRefusesExpiry,
+    /// A voter below its disk reserve refuses a snapshot even if the majority needs that voter.
+    ReserveRefusesSnapshot,
+    /// A leader that restarts and is elected again extends leases as after a long outage.
+    RestartAssumesOutage,
     /// Short leases expire during an announced restart.
     RestartEndsLeases,
+    /// A restarted leader lets a host's keepalive renew a child that the host does not know.
+    RestartRenewsUnknownLease,
     /// A restore ignores the revision of its backup (etcd#16028).
     RestoreIgnoresBackup,
     /// A local read with a minimum revision is served before the node has that revision.
@@ -185,11 +253,17 @@ mutations! {
     SaveAheadOfLog,
     /// A save omits one of the changed rows (etcd#13766).
     SaveLosesRow,
+    /// A state is saved up to an entry that is not durable yet, if it has replaced a durable one.
+    SaveTrustsReplacedEntry,
     /// A shared queue entry acquires the lock together with other shared queue entries, although an
     /// exclusive one is ahead of it.
     SharedOvertakes,
+    /// The snapshot of a silent member gets its full timeout although other members wait for one.
+    SilentMemberBlocksSnapshots,
     /// A lock has one more holder than it has slots.
     SlotsOffByOne,
+    /// A voter forgets the renewal times of all leases when it installs a snapshot.
+    SnapshotRestartsLeases,
     /// A snapshot contains its sender's newest configuration, even if that is not committed
     /// (canonical/raft#250).
     SnapshotTakesNewestConfig,
@@ -214,13 +288,23 @@ mutations! {
     SyncSkipped,
     /// A restarted node removes the entries that it does not know to be committed.
     TailForgottenAtRestart,
+    /// The candidate that should end a tie waits for a whole election timeout if it loses first.
+    TieLoserWaits,
+    /// After a leadership transfer, the vote of a node that lacks a grant restarts that lease.
+    TransferRestartsLease,
     /// A late or repeated append removes the entries after it (canonical/raft#470).
     TruncateWithoutConflict,
     /// A transaction always runs its first list of operations, whatever the result of its
     /// comparisons.
     TxnCompareIgnored,
+    /// A transaction may read any number of keys.
+    TxnReadsUnbounded,
+    /// A voter does not follow the renewals of leases whose grants it has not applied.
+    UnappliedLeasesIgnored,
     /// A caller gets the response "not applied" when the outcome of its request is unknown.
     UnknownReportedAsRefused,
+    /// A lost lease lasts for a TTL after a renewal that its lagging host could never use.
+    UnusableRenewalCounts,
     /// A vote is sent before it is on disk (hashicorp/raft#661).
     VoteBeforeSync,
     /// A node that loses its leader or ends its candidacy forgets its vote in the current term
@@ -232,6 +316,8 @@ mutations! {
     WatchLosesAtCompaction,
     /// A resumed watch starts with the last revision that was already delivered.
     WatchRepeatsOnResume,
+    /// A revision that wakes a watcher for its start is queued even if its keys do not match.
+    WatchStartQueued,
 }
 
 /// True if this build can switch errors on.

@@ -43,3 +43,12 @@ pub(crate) fn restored(membership: Membership) -> Restored {
     let snapshot_term = Term(0);
     Restored { hard_state, snapshot_index: none, snapshot_term, membership, entries, applied: none }
 }
+
+/// Panics unless the golden script at `path`, below `src/engine`, prints its expected output. Never
+/// updates the script, because a deliberate error may be switched on.
+pub(crate) fn assert_script(mut runner: impl goldenscript::Runner, path: &str) {
+    let path = format!("{}/src/engine/{path}", env!("CARGO_MANIFEST_DIR"));
+    let script = std::fs::read_to_string(&path).expect("the script exists");
+    let printed = goldenscript::generate(&mut runner, &script).expect("the commands succeed");
+    assert_eq!(printed, script, "{path}");
+}

@@ -32,6 +32,7 @@ mod lock_requests;
 mod lockers;
 mod many;
 mod measure;
+#[cfg(feature = "mutants")]
 mod mutants;
 mod network;
 mod node;
@@ -46,10 +47,11 @@ mod trace;
 mod upgrades;
 mod workload;
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use quorumd::base::mutation;
-use run::Report;
+use quorumd::base::mutation::Mutation;
+use run::{Lean, Report};
 use trace::{Keep, Trace};
 
 /// A run allocates and frees many small objects. With libc's allocator this takes a quarter more
@@ -79,15 +81,33 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not {text:?}")))
 }
 
+/// Returns the error that `QUORUMD_SIM_MUTATION` names.
+fn mutation_from_env() -> Option<Mutation> {
+    let name = std::env::var("QUORUMD_SIM_MUTATION").ok()?;
+    let found = Mutation::ALL.iter().copied().find(|mutation| format!("{mutation:?}") == name);
+    Some(found.unwrap_or_else(|| panic!("QUORUMD_SIM_MUTATION: unknown error {name}")))
+}
+
+/// Returns the lean that `QUORUMD_SIM_LEAN` names.
+fn lean_from_env() -> Option<Lean> {
+    let name = std::env::var("QUORUMD_SIM_LEAN").ok()?;
+    let found = Lean::ALL.into_iter().find(|lean| lean.name() == name);
+    Some(found.unwrap_or_else(|| panic!("QUORUMD_SIM_LEAN: unknown lean {name}")))
+}
+
 /// Returns a random first seed.
 fn random_seed() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(0_u8) >> 24
 }
 
+/// What happened in the runs of the fixed seeds. Two tests share these runs.
+static FIXED_RUNS: LazyLock<Report> =
+    LazyLock::new(|| many::run_all(FIRST_SEED, SEEDS, Duration::MAX));
+
 #[test]
 fn fixed_seeds() {
-    let total: Report = many::run_all(FIRST_SEED, SEEDS, Duration::MAX);
+    let total = &*FIXED_RUNS;
     let least = [
         ("acked", 20 * SEEDS),
         ("faults", 5 * SEEDS),
@@ -108,11 +128,13 @@ fn fixed_seeds() {
     for (name, least) in least {
         assert!(total.get(name) > least, "{name}: only {} in all runs", total.get(name));
     }
-    if mutation::AVAILABLE {
-        assert!(total.get("diverged") > 1, "diverged: only {} in all runs", total.get("diverged"));
-    } else {
-        eprintln!("NOT TESTED: members diverge only with `--features mutants`");
-    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
+fn fixed_seeds_reach_divergence() {
+    let diverged = FIXED_RUNS.get("diverged");
+    assert!(diverged > 1, "diverged: only {diverged} in all runs");
 }
 
 #[test]
@@ -123,19 +145,6 @@ fn fresh_seeds() {
     let count = number("QUORUMD_SIM_SEEDS").unwrap_or(count);
     eprintln!("fresh seeds from {first} on");
     many::run_all(first, count, time.unwrap_or(Duration::MAX));
-}
-
-#[test]
-fn regression_seeds() {
-    let lines = include_str!("regressions.txt").lines();
-    for line in lines.filter(|line| !line.starts_with('#') && !line.is_empty()) {
-        let mut words = line.split_whitespace();
-        let seed = words.next().and_then(|word| word.parse().ok()).expect("a seed is a number");
-        let lean = words.next().and_then(mutants::lean_named).expect("a lean follows the seed");
-        if let Err(failure) = many::run_plan(&run::Plan::leaning(lean, seed)) {
-            many::fail(failure);
-        }
-    }
 }
 
 #[test]
@@ -150,15 +159,16 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 /// Replays one seed and prints its whole trace: `QUORUMD_SIM_SEED=7 cargo test --test sim replay --
-/// --nocapture`.
+/// --ignored --nocapture`.
 ///
 /// `QUORUMD_SIM_WITHOUT` leaves out faults and client steps, and `QUORUMD_SIM_MUTATION` switches on
 /// a deliberate error. `QUORUMD_SIM_SHRINK=1` searches for the shortest run that fails, and prints
 /// the end of its trace.
 #[test]
+#[ignore = "on request: replays the seed in QUORUMD_SIM_SEED"]
 fn replay() {
-    let Some(seed) = number("QUORUMD_SIM_SEED") else { return };
-    match mutants::mutation_from_env() {
+    let seed = number("QUORUMD_SIM_SEED").expect("set QUORUMD_SIM_SEED to the seed to replay");
+    match mutation_from_env() {
         Some(mutation) => mutation.with(|| show(seed)),
         None => show(seed),
     }
@@ -167,7 +177,7 @@ fn replay() {
 fn show(seed: u64) {
     let without = std::env::var("QUORUMD_SIM_WITHOUT").unwrap_or_default();
     let mut plan = shrink::plan(seed, &without);
-    plan.lean = mutants::lean().unwrap_or_else(|| run::Lean::of(seed));
+    plan.lean = lean_from_env().unwrap_or_else(|| Lean::of(seed));
     let shrink = std::env::var_os("QUORUMD_SIM_SHRINK").is_some();
     let (result, trace) = many::run_traced(&plan, if shrink { Keep::Last } else { Keep::All });
     match result {

@@ -4,12 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::Once;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorumd::base::mutation;
 
-use crate::mutants;
 use crate::run::{self, Lean, Plan, Report};
 use crate::shrink;
 use crate::trace::{Keep, Trace};
@@ -84,32 +83,6 @@ pub fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
-/// Calls `work` for each item on all cores, and returns the results in the order of the items.
-/// Begins no further item once `work` has returned true.
-pub fn on_all_cores<T: Sync, R: Send>(
-    items: &[T],
-    work: impl Fn(&T) -> (R, bool) + Sync,
-) -> Vec<R> {
-    let (next, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let results: Mutex<Vec<(usize, R)>> = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for _ in 0..threads().min(items.len()) {
-            scope.spawn(|| {
-                while !stop.load(Ordering::Relaxed) {
-                    let at = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(item) = items.get(at) else { return };
-                    let (result, enough) = work(item);
-                    stop.fetch_or(enough, Ordering::Relaxed);
-                    results.lock().expect("no thread panics with this lock").push((at, result));
-                }
-            });
-        }
-    });
-    let mut results = results.into_inner().expect("no thread panics with this lock");
-    results.sort_by_key(|(at, _)| *at);
-    results.into_iter().map(|(_, result)| result).collect()
-}
-
 /// Runs `count` seeds from `first` on, or as many as fit into `time`. The first failure ends the
 /// run. If `QUORUMD_SIM_GO_ON` is set, the run continues and prints a line for each failure. At the
 /// end it panics with the shortest form of the first failure.
@@ -126,7 +99,7 @@ pub fn run_all(first: u64, count: u64, time: Duration) -> Report {
                     if seed >= first + count {
                         return;
                     }
-                    let lean = mutants::lean().unwrap_or_else(|| Lean::of(seed));
+                    let lean = crate::lean_from_env().unwrap_or_else(|| Lean::of(seed));
                     let result = run_plan(&Plan::leaning(lean, seed));
                     let mut done = done.lock().expect("no thread panics with this lock");
                     done.0 += 1;
@@ -166,7 +139,7 @@ pub fn fail(failure: Box<Failure>) -> ! {
     let features = if mutation::AVAILABLE { " --features mutants" } else { "" };
     let replay = format!(
         "QUORUMD_SIM_LEAN={lean} QUORUMD_SIM_SEED={seed} cargo test --profile sim{features} \
-         --test sim replay -- --nocapture"
+         --test sim replay -- --ignored --nocapture"
     );
     eprintln!("{}", shorter.trace);
     eprintln!("seed {seed} ({lean}) fails. Replay it, or its shortest form, with:\n{replay}");

@@ -1,40 +1,73 @@
 //! Checks that the invariants find bugs: each deliberate error of `base::mutation` must make
-//! one of the first seeds fail.
+//! one of the first seeds fail, unless a script or unit test catches it.
 
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
-use quorumd::base::mutation::{self, Mutation};
+use quorumd::base::mutation::Mutation;
 
 use crate::many::{self, Failure};
 use crate::run::{Lean, Plan};
+use crate::trace::Keep;
 
 /// Errors that show only after rare events, each with the lean that makes these events likely.
-/// Everyday runs skip them.
+/// The simulator searches for them only on request. Instead, each has a `caught_by!` beside a
+/// script or unit test, which `tests/tidy/mutations.rs` checks.
 const RARE_ERRORS: &[(Mutation, Lean)] = &[
+    (Mutation::AckBeforeLogBegins, Lean::Snapshots),
+    (Mutation::AgesOnlyWithAck, Lean::Damage),
     (Mutation::AnswerOfEarlierTermCounts, Lean::Elections),
     (Mutation::AppendCommitsUnproven, Lean::Elections),
-    (Mutation::CommitByHalf, Lean::Restarts),
-    (Mutation::CommitOldTermByCounting, Lean::Elections),
-    (Mutation::DedupeOffByOne, Lean::Elections),
-    (Mutation::ExpiryIgnoresTerm, Lean::Leases),
-    (Mutation::HeartbeatCommitsUnmatched, Lean::Elections),
-    (Mutation::LeasesIgnoreVoters, Lean::Failover),
-    (Mutation::PromiseFromAnswer, Lean::Leases),
-    (Mutation::ReadBeforeOwnCommit, Lean::Elections),
-    (Mutation::SharedOvertakes, Lean::Leases),
-    (Mutation::DisconnectReleasesLock, Lean::Leases),
-    (Mutation::FullLeaderStays, Lean::Damage),
-    (Mutation::StartTrustsPageCache, Lean::Restarts),
+    (Mutation::AppliedRequestAppended, Lean::Snapshots),
+    (Mutation::CatchUpRestartsLeases, Lean::Damage),
     (Mutation::ChangeBeforeOwnCommit, Lean::Members),
     (Mutation::ChangeOverUncommitted, Lean::Members),
+    (Mutation::CommitByHalf, Lean::Restarts),
+    (Mutation::CommitOldTermByCounting, Lean::Elections),
+    (Mutation::CutIgnoresNewMember, Lean::Lives),
+    (Mutation::DaemonEndsForeignLease, Lean::Nothing),
+    (Mutation::DedupeOffByOne, Lean::Elections),
+    (Mutation::DisconnectReleasesLock, Lean::Leases),
+    (Mutation::EarlierHostRenewalCounts, Lean::Leases),
+    (Mutation::ExpiryIgnoresTerm, Lean::Leases),
+    (Mutation::FullLeaderStays, Lean::Damage),
+    (Mutation::HeartbeatCommitsUnmatched, Lean::Elections),
+    (Mutation::HostExpiryEndsNewLease, Lean::Members),
     (Mutation::InstallKeepsLog, Lean::Members),
     (Mutation::JointHalfCommits, Lean::Members),
     (Mutation::JointHalfElects, Lean::Members),
     (Mutation::JointLeftEarly, Lean::Members),
+    (Mutation::LaggingVoterLacksAges, Lean::Damage),
+    (Mutation::LateAckRepeatsSnapshot, Lean::Snapshots),
+    (Mutation::LateRejectionFreesLog, Lean::Snapshots),
+    (Mutation::LeasesIgnoreVoters, Lean::Failover),
+    (Mutation::LogClockJumps, Lean::Nothing),
+    (Mutation::LostLeaseIgnoresRestart, Lean::Leases),
+    (Mutation::OutdatedSnapshotInstalled, Lean::Snapshots),
+    (Mutation::PromiseFromAnswer, Lean::Leases),
+    (Mutation::ReadBeforeOwnCommit, Lean::Elections),
+    (Mutation::ReadWaitsForRemovedVoter, Lean::Members),
+    (Mutation::RemovedNodeGetsLaterEntries, Lean::Members),
+    (Mutation::RepeatedRejectionCounts, Lean::Elections),
+    (Mutation::ReserveRefusesSnapshot, Lean::Damage),
+    (Mutation::RestartAssumesOutage, Lean::Damage),
+    (Mutation::RestartRenewsUnknownLease, Lean::Damage),
+    (Mutation::SaveTrustsReplacedEntry, Lean::Members),
+    (Mutation::SharedOvertakes, Lean::Leases),
+    (Mutation::SilentMemberBlocksSnapshots, Lean::Snapshots),
+    (Mutation::SnapshotRestartsLeases, Lean::Damage),
     (Mutation::SnapshotTakesNewestConfig, Lean::Members),
+    (Mutation::StartTrustsPageCache, Lean::Restarts),
+    (Mutation::TieLoserWaits, Lean::Failover),
+    (Mutation::TransferRestartsLease, Lean::Damage),
+    (Mutation::TxnReadsUnbounded, Lean::Sizes),
+    (Mutation::UnappliedLeasesIgnored, Lean::Damage),
+    (Mutation::UnusableRenewalCounts, Lean::Damage),
+    (Mutation::WatchStartQueued, Lean::Snapshots),
 ];
 
-/// Errors that everyday runs look for, and that need a lean.
+/// Errors that the simulator must find, and that need a lean.
 const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::AgesInVotesIgnored, Lean::Failover),
     (Mutation::BootEndsLocks, Lean::Leases),
@@ -63,7 +96,7 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::PlacementIgnored, Lean::Supervisors),
 ];
 
-/// Largest number of seeds that an everyday run tries for one error.
+/// Largest number of seeds that are tried for one error by default.
 const SEEDS: u64 = 60;
 
 /// The first failure that an error caused, and the number of seeds tried until then.
@@ -82,7 +115,7 @@ fn find_failing_seed(
     for seed in seeds {
         count += 1;
         let plan = Plan::leaning(lean, seed);
-        if let Err(failure) = mutation.with(|| many::run_plan(&plan)) {
+        if let Err(failure) = mutation.with(|| many::run_traced(&plan, Keep::Nothing).0) {
             return Ok(Found { seeds: count, failure });
         }
     }
@@ -94,49 +127,27 @@ fn lean_for(mutation: Mutation) -> Lean {
     aimed.map_or(Lean::Nothing, |(_, lean)| *lean)
 }
 
-/// Returns the error that `QUORUMD_SIM_MUTATION` names.
-pub fn mutation_from_env() -> Option<Mutation> {
-    let name = std::env::var("QUORUMD_SIM_MUTATION").ok()?;
-    let found = Mutation::ALL.iter().copied().find(|mutation| format!("{mutation:?}") == name);
-    Some(found.unwrap_or_else(|| panic!("QUORUMD_SIM_MUTATION: unknown error {name}")))
-}
-
-/// Returns the lean that `QUORUMD_SIM_LEAN` names.
-pub fn lean() -> Option<Lean> {
-    let name = std::env::var("QUORUMD_SIM_LEAN").ok()?;
-    Some(lean_named(&name).unwrap_or_else(|| panic!("QUORUMD_SIM_LEAN: unknown lean {name}")))
-}
-
-/// Returns the lean with this name.
-pub fn lean_named(name: &str) -> Option<Lean> {
-    Lean::ALL.into_iter().find(|lean| lean.name() == name)
-}
-
 /// Runs seeds with each deliberate error until one of them fails.
 ///
 /// `QUORUMD_SIM_MUTATIONS=200 cargo test --all-features --profile sim --test sim mutations --
-/// --nocapture` tries up to 200 seeds for each error, and prints how many were needed.
+/// --ignored --nocapture` tries up to 200 seeds for each error, including the rare ones.
 /// `QUORUMD_SIM_MUTATION` selects one error, and `QUORUMD_SIM_LEAN` sets the lean of all runs.
 #[test]
-fn mutations_are_found() {
-    if !mutation::AVAILABLE {
-        eprintln!("NOT TESTED: deliberate errors need `--features mutants`");
-        return;
-    }
+#[ignore = "long: searches for each deliberate error"]
+fn long_mutations_are_found() {
     let budget = crate::number("QUORUMD_SIM_MUTATIONS");
-    let (only, lean) = (mutation_from_env(), lean());
+    let only = crate::mutation_from_env();
+    let lean = crate::lean_from_env();
     let wanted = Mutation::ALL.iter().copied();
     let wanted = wanted.filter(|mutation| only.is_none_or(|only| only == *mutation));
     let rare = |mutation: &Mutation| RARE_ERRORS.iter().any(|(rare, _)| rare == mutation);
     let wanted = wanted.filter(|mutation| budget.is_some() || !rare(mutation));
     let wanted: Vec<Mutation> = wanted.collect();
     let started = Instant::now();
-    let results = many::on_all_cores(&wanted, |&mutation| {
+    let results = on_all_cores(&wanted, |&mutation| {
         let lean = lean.unwrap_or_else(|| lean_for(mutation));
         let found = find_failing_seed(mutation, lean, 1..=budget.unwrap_or(SEEDS));
-        if budget.is_some() {
-            show(mutation, lean, &found);
-        }
+        show(mutation, lean, &found);
         ((mutation, found), false)
     });
     let missed: Vec<Mutation> =
@@ -156,4 +167,27 @@ fn show(mutation: Mutation, lean: Lean, found: &Result<Found, u64>) {
         }
         Err(seeds) => eprintln!("{mutation:?} | {lean:?} | not found in {seeds} |"),
     }
+}
+
+/// Calls `work` for each item on all cores, and returns the results in the order of the items.
+/// Begins no further item once `work` has returned true.
+fn on_all_cores<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> (R, bool) + Sync) -> Vec<R> {
+    let (next, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let results: Mutex<Vec<(usize, R)>> = Mutex::new(Vec::new());
+    std::thread::scope(|scope| {
+        for _ in 0..many::threads().min(items.len()) {
+            scope.spawn(|| {
+                while !stop.load(Ordering::Relaxed) {
+                    let at = next.fetch_add(1, Ordering::Relaxed);
+                    let Some(item) = items.get(at) else { return };
+                    let (result, enough) = work(item);
+                    stop.fetch_or(enough, Ordering::Relaxed);
+                    results.lock().expect("no thread panics with this lock").push((at, result));
+                }
+            });
+        }
+    });
+    let mut results = results.into_inner().expect("no thread panics with this lock");
+    results.sort_by_key(|(at, _)| *at);
+    results.into_iter().map(|(_, result)| result).collect()
 }

@@ -71,7 +71,7 @@ impl Lean {
         }
     }
 
-    /// Returns the name that commands and `regressions.txt` use.
+    /// Returns the name that commands use.
     pub fn name(self) -> &'static str {
         match self {
             Self::Damage => "damage",

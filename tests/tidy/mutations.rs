@@ -1,4 +1,5 @@
-//! Checks that each deliberate error is used, only in pure code, and never inside a condition.
+//! Checks that each deliberate error is used, only in pure code, and never inside a condition,
+//! and that some test must catch it.
 
 use crate::source::{Source, line_of, word_positions};
 use crate::{Violation, layers};
@@ -6,7 +7,34 @@ use crate::{Violation, layers};
 /// The file that lists all deliberate errors.
 const LIST: &str = "src/base/mutation.rs";
 
-/// Checks all rules about deliberate errors.
+/// The file in which the simulator searches for all errors except its `RARE_ERRORS`.
+const SEARCH: &str = "tests/sim/mutants.rs";
+
+/// Checks that each error which the simulator skips has a `caught_by!`, which declares its test.
+fn check_caught(search: &Source, sources: &[Source]) -> Vec<Violation> {
+    let mut caught = Vec::new();
+    for source in sources {
+        caught.extend(names_after(&source.code, "caught_by!("));
+    }
+
+    let (_, rare) = search.code.split_once("const RARE_ERRORS").expect("it lists the rare errors");
+    let (rare, _) = rare.split_once(';').expect("the list ends");
+    let mut violations = Vec::new();
+    for name in names_after(rare, "Mutation::") {
+        if !caught.contains(&name) {
+            let text = format!("no test catches `{name}`: add `caught_by!({name}, …);` beside one");
+            violations.push(Violation::new(SEARCH, 1, text));
+        }
+    }
+    violations
+}
+
+/// Returns the text between each `prefix` and the next comma.
+fn names_after<'a>(code: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    code.split(prefix).skip(1).filter_map(|rest| Some(rest.split_once(',')?.0.trim()))
+}
+
+/// Checks where and how the deliberate errors are used.
 pub fn check(sources: &[Source]) -> Vec<Violation> {
     let mut violations = Vec::new();
     let list = sources.iter().find(|source| source.path == LIST).expect("the list exists");
@@ -46,4 +74,21 @@ fn an_error_in_a_condition_or_in_impure_code_or_nowhere_fires() {
     assert_eq!(count("src/server/node/x.rs", statement), 1);
     assert_eq!(count(pure, "fn f() { if a || mutant!(Lies) {} }"), 1);
     assert_eq!(count(pure, ""), 1);
+}
+
+#[test]
+fn each_error_that_the_simulator_skips_has_a_test() {
+    let root = crate::root();
+    let search = Source::new(SEARCH, &crate::read(&root, SEARCH));
+    crate::report(check_caught(&search, &crate::rust_sources(&root, &["src"])));
+}
+
+#[test]
+fn a_rare_error_without_a_test_fires() {
+    let search = Source::new(SEARCH, "const RARE_ERRORS: T = &[(Mutation::Lies, Lean::Leases)];");
+    let count = |code| check_caught(&search, &[Source::new("src/x_test.rs", code)]).len();
+    assert_eq!(count("caught_by!(\n    Lies,\n    check()\n);"), 0);
+    assert_eq!(count("// caught_by!(Lies, check());"), 1);
+    assert_eq!(count("caught_by!(LiesTwice, check());"), 1);
+    assert_eq!(count("fn f() { Mutation::Lies.with(check); }"), 1);
 }

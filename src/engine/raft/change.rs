@@ -253,6 +253,7 @@ impl Raft {
         }
         // Those who have confirmed the current round of reads may be a quorum now. If this node is
         // the only voter left, no further response would complete the round.
+        mutant!(ReadWaitsForRemovedVoter, return);
         self.finish_round();
     }
 }

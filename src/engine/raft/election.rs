@@ -222,6 +222,7 @@ impl Raft {
             Tally::Pending => return false,
             Tally::Lost => {
                 self.become_follower(self.term, None);
+                mutant!(TieLoserWaits, return true);
                 // In a tie of three, the candidate that `end_tie` has chosen can lose first.
                 if real && let State::Follower(follower) = &mut self.state {
                     follower.deadline = follower.deadline.min(deadline);

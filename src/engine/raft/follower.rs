@@ -162,6 +162,7 @@ impl Raft {
         let body = Body::AppendAccepted { matched };
         mutant!(AckBeforeSync, return self.send(from, body));
         let is_cut = self.out.cut.is_none() && !self.writes.is_cutting();
+        mutant!(AckBeforeLogBegins, let is_cut = true);
         if matched <= self.log.durable() && self.writes.durable_term() == self.term && is_cut {
             self.send(from, body);
             return;

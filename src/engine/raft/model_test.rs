@@ -37,7 +37,7 @@ use super::{
     Body, Campaign, Entry, HardState, Member, Membership, Message, Options, Payload, PersistToken,
     Raft, Ready, Restored, Role, check,
 };
-use crate::base::mutation::{AVAILABLE, Mutation};
+use crate::base::mutation::Mutation;
 use crate::base::{Index, Instant, NodeId, Rng, Span, Term};
 
 /// The constant time of all nodes.
@@ -1052,10 +1052,8 @@ fn errors() -> Vec<(Mutation, World, Bounds)> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
 fn deliberate_errors_of_the_core_are_found() {
-    if !AVAILABLE {
-        return;
-    }
     for (error, start, bounds) in errors() {
         let clock = std::time::Instant::now();
         let report = error.with(|| explore(&start, &bounds));

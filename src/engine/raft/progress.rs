@@ -185,6 +185,8 @@ impl PeerProgress {
         }
         self.matched = index;
         self.next = self.next.max(index.next());
+        mutant!(LateAckRepeatsSnapshot,
+            let start = if self.is_probing() { Index(0) } else { start });
         match &mut self.state {
             // The member still lacks entries that the log no longer holds.
             PeerProgressState::Snapshot { .. } if index < start => {}
@@ -322,6 +324,7 @@ impl PeerProgress {
             PeerProgressState::Probe { .. } => catches_up.then(|| self.next.previous()),
             PeerProgressState::Replicate { .. } => catches_up.then_some(self.matched),
         };
+        mutant!(LateRejectionFreesLog, let catches_up = false);
         // A rejection does not prove that the snapshot failed: it may be older than the snapshot.
         position.into_iter().chain(catches_up.then(|| self.last_snapshot.max(self.matched)))
     }

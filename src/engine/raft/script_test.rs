@@ -25,7 +25,7 @@
 //!   configuration in force on each node, with the index of the newest committed one. `contacts N`
 //!   shows the nodes with which `N` exchanges messages.
 //! - `propose N words..`, `read N context`, `lost N peer`, `connect N N`, `crash N`, `restart N`,
-//!   `compact N index`, `compactable N [entries]`.
+//!   `compact N index`, `compactable N [entries]`, `last_led N`.
 //! - `snapshot FROM TO` starts to send a snapshot of what `FROM` has applied. `saved TO` makes it
 //!   durable at `TO`, and `install TO [at=..]` installs it in its core. `ended FROM TO` reports the
 //!   end of the transfer to the sender.
@@ -218,7 +218,7 @@ impl Script {
             "send" => self.forge(args),
             "snapshot" | "saved" | "install" | "ended" => self.snapshot(name, args),
             "membership" => self.memberships(),
-            "status" | "log" | "progress" | "network" | "compactable" | "contacts" => {
+            "status" | "log" | "progress" | "network" | "compactable" | "contacts" | "last_led" => {
                 self.look(name, args)
             }
             _ => Err(format!("no such command: {name}").into()),
@@ -583,6 +583,7 @@ impl Script {
             return Ok(());
         }
         let node = id(args)?;
+        let now = self.now;
         let raft = self.raft(node)?;
         let mut out = String::new();
         match name {
@@ -596,6 +597,10 @@ impl Script {
                 let contacts: Vec<String> =
                     raft.contacts().keys().map(ToString::to_string).collect();
                 writeln!(out, "{node}: talks to {}", contacts.join("/"))?;
+            }
+            "last_led" => {
+                let age = now.since(raft.last_led()).as_millis();
+                writeln!(out, "{node}: an earlier leader was active at most until {age} ms ago")?;
             }
             "log" => {
                 let status = raft.status();
@@ -805,30 +810,33 @@ fn scripts_print_the_expected_output() {
     assert!(scripts >= 130, "only {scripts} scripts were found");
 }
 
-/// Checks that scripts find the deliberate errors that appear only in a certain situation, which
-/// the model and the simulator rarely reach. A script finds an error if it prints something else or
-/// panics.
-#[test]
-fn scripts_find_rare_deliberate_errors() {
-    use crate::base::mutation::{AVAILABLE, Mutation};
-    if !AVAILABLE {
-        return;
-    }
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine/raft/testscripts");
-    for (error, name) in [
-        (Mutation::AnswerOfEarlierTermCounts, "append/late_answers_of_an_earlier_term_are_ignored"),
-        (Mutation::AppendCommitsUnproven, "commit/append_commits_no_more_than_it_proves"),
-        (
-            Mutation::HeartbeatCommitsUnmatched,
-            "append/member_that_needs_a_snapshot_gets_only_heartbeats",
-        ),
-        (Mutation::InstallKeepsLog, "snapshot/conflicting_log_is_removed_completely"),
-        (Mutation::SnapshotTakesNewestConfig, "snapshot/uncommitted_configuration_is_not_sent"),
-    ] {
-        let script = std::fs::read_to_string(root.join(name)).unwrap();
-        let run = || goldenscript::generate(&mut Script::default(), &script).unwrap();
-        assert_eq!(run(), script, "{name} fails without the deliberate error");
-        let printed = std::panic::catch_unwind(|| error.with(run));
-        assert!(printed.ok().as_ref() != Some(&script), "{name} does not notice {error:?}");
-    }
+fn script(name: &str) {
+    crate::engine::fixtures::assert_script(Script::default(), &format!("raft/testscripts/{name}"));
 }
+
+caught_by!(AnswerOfEarlierTermCounts, script("append/late_answers_of_an_earlier_term_are_ignored"));
+caught_by!(AppendCommitsUnproven, script("commit/append_commits_no_more_than_it_proves"));
+caught_by!(ChangeBeforeOwnCommit, script("membership/change_needs_a_committed_entry_of_the_term"));
+caught_by!(ChangeOverUncommitted, script("membership/one_change_at_a_time"));
+caught_by!(CommitByHalf, script("commit/half_of_the_voters_commit_nothing"));
+caught_by!(CommitOldTermByCounting, script("commit/figure_8"));
+caught_by!(CutIgnoresNewMember, script("snapshot/log_is_kept_for_a_new_member"));
+caught_by!(
+    HeartbeatCommitsUnmatched,
+    script("append/member_that_needs_a_snapshot_gets_only_heartbeats")
+);
+caught_by!(InstallKeepsLog, script("snapshot/conflicting_log_is_removed_completely"));
+caught_by!(JointHalfCommits, script("membership/joint_commit_needs_both_majorities"));
+caught_by!(JointHalfElects, script("membership/joint_election_needs_both_majorities"));
+caught_by!(JointLeftEarly, script("membership/earlier_commit_does_not_end_the_joint"));
+caught_by!(LateAckRepeatsSnapshot, script("snapshot/late_acknowledgement_causes_no_second_one"));
+caught_by!(LateRejectionFreesLog, script("snapshot/late_rejection_does_not_free_the_log"));
+caught_by!(LeasesIgnoreVoters, script("election/votes_tell_when_the_last_leader_was_active"));
+caught_by!(ReadBeforeOwnCommit, script("read/new_leader_delays_reads_until_it_has_committed"));
+caught_by!(ReadWaitsForRemovedVoter, script("read/round_ends_when_the_other_voter_is_removed"));
+caught_by!(
+    RemovedNodeGetsLaterEntries,
+    script("membership/removed_node_receives_nothing_after_its_removal")
+);
+caught_by!(SnapshotTakesNewestConfig, script("snapshot/uncommitted_configuration_is_not_sent"));
+caught_by!(TieLoserWaits, script("election/tie_of_three_ends_before_the_timeout"));

@@ -106,6 +106,7 @@ impl Raft {
                 Some(removed) => Some(removed.index().min(commit)),
                 None => change::send_limit(configurations, commit, *member),
             };
+            mutant!(RemovedNodeGetsLaterEntries, let limit = removed.map(|_| commit).or(limit));
             let last = limit.map_or(log_last, |limit| limit.min(log_last));
             let mut send = |body| {
                 out.messages.push(Message { from: *node, to: *member, term: *term, body });

@@ -42,6 +42,7 @@ impl Raft {
             pinned.max(self.log.beyond(u64::MAX, retain.catch_up_bytes, limit)).min(limit)
         });
         let beyond = self.log.beyond(retain.entries, retain.bytes, unneeded);
+        mutant!(CutIgnoresNewMember, let unneeded = limit);
         // What all members had may be more than a member has that was added since.
         self.matched_by_all().max(beyond).min(unneeded)
     }

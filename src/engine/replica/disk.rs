@@ -37,6 +37,7 @@ impl Disk {
     /// Returns true if there is no room for the offered snapshot. The reserve exists to keep the
     /// cluster working, so a snapshot may use it if the cluster depends on that.
     pub(super) fn refuses_snapshot(&self) -> bool {
+        mutant!(ReserveRefusesSnapshot, return self.refuses_writes());
         self.full || (self.low && !self.is_needed)
     }
 

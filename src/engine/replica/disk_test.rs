@@ -11,6 +11,16 @@ fn is_promised(cluster: &Cluster, node: NodeId, lease: LeaseId) -> bool {
     cluster.promise(node, lease).is_some_and(|promise| promise.state != PromiseState::Lost)
 }
 
+/// Requests a lock through `node`, and returns the lease of the queue entry.
+fn enqueue(cluster: &mut Cluster, node: NodeId, ttl: Span) -> LeaseId {
+    let ticket = cluster.submit(node, lock("l", ttl), ttl);
+    cluster.settle();
+    match cluster.answer(node, ticket) {
+        Some(Ok(Outcome::Acquired { lease, .. })) => *lease,
+        other => panic!("{other:?}"),
+    }
+}
+
 #[track_caller]
 fn assert_keepalive_is_refused(cluster: &mut Cluster, node: NodeId, lease: LeaseId) {
     let keepalive = cluster.keepalive(node, lease, TTL);
@@ -37,14 +47,7 @@ fn a_follower_renews_the_leases_that_its_missing_entries_do_not_affect() {
 fn a_waiter_that_cannot_learn_of_its_turn_expires() {
     let (mut cluster, leader) = Cluster::upgraded();
     let full = cluster.node_other_than(leader);
-    let [first, blind, last] = [leader, full, leader].map(|node| {
-        let ticket = cluster.submit(node, lock("l", TTL), TTL);
-        cluster.settle();
-        match cluster.answer(node, ticket) {
-            Some(Ok(Outcome::Acquired { lease, .. })) => *lease,
-            other => panic!("{other:?}"),
-        }
-    });
+    let [first, blind, last] = [leader, full, leader].map(|node| enqueue(&mut cluster, node, TTL));
     cluster.event(full, Event::Disk { full: true });
     cluster.event(leader, Event::EndLeases(vec![first]));
     cluster.advance(TTL + TTL.divided_by(5));
@@ -156,3 +159,31 @@ fn a_leader_below_its_reserve_ends_leases_although_its_transfer_fails() {
     cluster.advance(Span::from_secs(2));
     assert!(cluster.replicas[&leader].view().machine.lease(lease).is_none());
 }
+
+#[test]
+fn a_renewal_that_the_host_cannot_use_does_not_prolong_a_lost_lease() {
+    let ttl = Span::from_secs(10);
+    let (mut cluster, leader) = Cluster::upgraded();
+    let full = cluster.node_other_than(leader);
+    let [holder, waiter] = [leader, full].map(|node| enqueue(&mut cluster, node, ttl));
+
+    // The waiter acquires the lock by an entry that its host cannot store.
+    cluster.event(full, Event::Disk { full: true });
+    cluster.isolate(full);
+    cluster.event(leader, Event::EndLeases(vec![holder]));
+    cluster.advance(Span::from_secs(6));
+
+    // The leader counts from the next keepalive, but the host must wait for that entry.
+    cluster.heal();
+    cluster.advance(Span::from_secs(3));
+    assert!(cluster.replicas[&leader].view().machine.lease(waiter).is_some());
+
+    cluster.advance(Span::from_secs(1));
+    assert!(!is_promised(&cluster, full, waiter));
+    assert!(cluster.replicas[&leader].view().machine.lease(waiter).is_none());
+}
+
+caught_by!(
+    UnusableRenewalCounts,
+    a_renewal_that_the_host_cannot_use_does_not_prolong_a_lost_lease()
+);

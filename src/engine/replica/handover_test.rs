@@ -117,3 +117,19 @@ fn new_leader_waits_for_disk_reports() {
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(cluster.replicas[&leader].raft().term(), term);
 }
+
+/// A leader below its disk reserve can still expire leases, but one that cannot write does not.
+#[test]
+fn leader_that_cannot_write_yields_to_a_voter_with_a_low_disk() {
+    let (mut cluster, leader) = Cluster::upgraded();
+    for follower in others(leader) {
+        disk_low(&mut cluster, follower, true);
+    }
+    cluster.settle();
+
+    cluster.event(leader, Event::Disk { full: true });
+    cluster.advance(TIMEOUT);
+    assert!(cluster.leader().is_some_and(|next| next != leader));
+}
+
+caught_by!(FullLeaderStays, leader_that_cannot_write_yields_to_a_voter_with_a_low_disk());

@@ -43,6 +43,7 @@ impl LogClock {
 
     /// Returns the current time. `newest` is the newest stamp in the log, or zero if there is none.
     pub(super) fn read(&mut self, newest: WallMillis, now: Now) -> WallMillis {
+        mutant!(LogClockJumps, return now.wall);
         let (_, at) = *self.base.get_or_insert_with(|| {
             let first = if newest == WallMillis(0) { now.wall } else { newest };
             (first, now.instant)
@@ -92,6 +93,8 @@ mod tests {
         }
         assert_eq!(last.0, BEGIN + 199_997, "the log follows the corrected wall clock");
     }
+
+    caught_by!(LogClockJumps, wrong_wall_clock_moves_the_log_clock_only_by_seconds());
 
     #[test]
     fn new_leader_continues_from_the_newest_stamp() {

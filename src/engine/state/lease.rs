@@ -301,6 +301,7 @@ impl StateMachine {
         effects: &mut Effects,
     ) -> Outcome {
         let may_end = |lease: &Lease| {
+            mutant!(DaemonEndsForeignLease, return true);
             by.is_some()
                 || lease.node == request.node
                 || !Feature::OwnRevocations.is_in(self.format)
@@ -348,6 +349,7 @@ impl StateMachine {
                 |&lease: &LeaseId| self.leases.children(lease).chain([lease]).all(is_over);
             let (ends, stay): (BTreeSet<_>, BTreeSet<_>) = due.keys().copied().partition(may_end);
             effects.leases.extend(stay.into_iter().map(LeaseChange::Began));
+            mutant!(HostExpiryEndsNewLease, let ends = due.keys().copied().collect());
             let left = self.end_leases(&ends, effects);
             if !left.is_empty() {
                 let leases = left.into_iter().map(|lease| (lease, due[&lease])).collect();

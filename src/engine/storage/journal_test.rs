@@ -271,6 +271,8 @@ fn a_record_that_was_not_synced_is_made_durable_before_the_next() {
     assert!(unsynced > 80, "only {unsynced} records");
 }
 
+caught_by!(StartTrustsPageCache, a_record_that_was_not_synced_is_made_durable_before_the_next());
+
 /// Runs `change` on a copy of the file, with the power cut at each of its writes and syncs. Garbles
 /// each page of the interrupted write, and checks that the next start finds one of `allowed`.
 fn garble_each_page(content: &[u8], allowed: &[&Model], change: impl Fn(&Disk) -> bool) {
@@ -301,6 +303,7 @@ fn a_garbled_page_during_the_creation_leaves_a_file_that_opens() {
 
 /// Earlier versions wrote several records into a page, and the newest one may be acknowledged.
 #[test]
+#[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
 fn a_garbled_page_after_an_upgrade_damages_no_record_of_the_earlier_version() {
     let disk = Disk::new();
     let (mut store, _) = open(&disk).unwrap();
@@ -320,6 +323,7 @@ fn a_garbled_page_after_an_upgrade_damages_no_record_of_the_earlier_version() {
 /// Earlier versions write directly after the last but one record. They must overwrite nothing that
 /// is needed there, also after records were packed.
 #[test]
+#[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
 fn an_earlier_version_can_continue_the_file_at_any_point() {
     let disk = Disk::new();
     let (mut store, _) = open(&disk).unwrap();

@@ -148,6 +148,7 @@ impl Registry {
             // A revision that deletes a long prefix can have more keys than there are filters.
             self.look_up_filters(revision, woken);
         }
+        mutant!(WatchStartQueued, self.collect_awaiting(revision.revision, woken));
         woken.sort_unstable();
         woken.dedup();
         if !woken.is_empty() {

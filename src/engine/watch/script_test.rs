@@ -420,3 +420,26 @@ fn scripts() {
     let count = run_all("src/engine/watch/testscripts", Runner::new);
     assert!(count >= 20, "only {count} scripts were found");
 }
+
+/// The registry can see the first revision after a snapshot before it learns of the snapshot.
+#[test]
+fn watcher_whose_start_a_snapshot_skips_gets_no_other_keys() {
+    let mut runner = Runner { registry: Registry::new(1 << 20), ..Runner::new() };
+    let request = WatchRequest {
+        filter: filter("watched"),
+        from: Some(Revision(3)),
+        initial: false,
+        previous: false,
+        resume_after: None,
+        epoch: None,
+    };
+    runner.watch("w", request);
+
+    // Revision 2 bypasses the registry, as if it were part of a snapshot.
+    let put_other = || transaction(&[("other".to_owned(), "v".to_owned())], &[]);
+    runner.node.write(put_other());
+    assert_eq!(runner.write(put_other()), "revision 3, wakes w\n");
+    assert_eq!(runner.next("w", 3, 1 << 20).unwrap(), "w synced 2\nw idle\n");
+}
+
+caught_by!(WatchStartQueued, watcher_whose_start_a_snapshot_skips_gets_no_other_keys());

@@ -31,6 +31,7 @@ impl Replica {
         self.leases.times.merge_votes(votes.map(|(_, vote)| &vote.times), last_led);
         // After a restart of this node, only its voters know that there was a leader.
         let leaderless = now.since(self.leases.leader_seen.max(last_led));
+        mutant!(RestartAssumesOutage, let leaderless = now.since(self.leases.leader_seen));
         self.expiry = Some(ExpiryTable::open(&self.leases.times, leaderless, now));
         let own = Vote { is_granted: true, members: self.settled_members(), times: own };
         self.leases.votes.insert((term, self.node), own);
@@ -50,6 +51,7 @@ impl Replica {
         let votes = votes.map(|(&(_, voter), vote)| (voter, &vote.times)).collect();
         mutant!(ElectionForgetsAges, return);
         let best = ReportedTimes::of_best_quorum(&votes, self.raft.membership());
+        mutant!(TransferRestartsLease, let own_renewals = self.leases.role_since);
         self.leases.times.lower(&best, own_renewals);
         expiry.reschedule(&self.leases.times);
     }
@@ -105,6 +107,12 @@ impl Replica {
             | Body::HeartbeatResponse { .. }
                 if message.term > self.leases.ages_sent && self.raft.role() == Role::Follower =>
             {
+                mutant!(
+                    AgesOnlyWithAck,
+                    if !matches!(message.body, Body::AppendAccepted { .. }) {
+                        return PeerMessage::Raft(message);
+                    }
+                );
                 self.leases.ages_sent = message.term;
                 return self.with_ages(message);
             }

@@ -70,6 +70,7 @@ impl LeaseEntries {
         children: impl Fn(LeaseId) -> I,
     ) -> Vec<LeaseId> {
         let Some(applied) = request.applied else { return Vec::new() };
+        mutant!(RestartRenewsUnknownLease, let applied = applied.max(self.unseen));
         if applied < self.unseen {
             let all = request.leases.iter().copied().flat_map(children);
             return all.filter(|child| !request.leases.contains(child)).collect();
@@ -130,6 +131,11 @@ mod tests {
         assert_eq!(unknown(2), [LeaseId(6)]);
         assert_eq!(unknown(3), []);
     }
+
+    caught_by!(
+        RestartRenewsUnknownLease,
+        after_a_restart_a_lagging_host_renews_only_the_children_that_it_names()
+    );
 
     #[test]
     fn a_host_that_lacks_too_many_entries_waits_as_a_whole() {

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::{LeaseId, NodeId, Rng, Span, limits};
+use crate::base::{Instant, LeaseId, NodeId, Rng, Span, limits};
+use crate::engine::raft::{Body, Message};
 use crate::engine::replica::tests::cluster::{Cluster, blank_log, put};
 use crate::engine::replica::{Event, Options, Recovery, Replica};
 use crate::engine::state::{Bind, Operation};
+use crate::engine::wire::{MembersAction, PeerMessage};
 
 const TTL: Span = Span::from_secs(3);
 const MOMENT: Span = Span::from_millis(110);
@@ -192,11 +194,142 @@ fn the_vote_of_a_node_that_knows_no_ages_restarts_no_count() {
     let third = NodeId(6 - first.get() - next.get());
     let uninformed = cluster.replicas.get_mut(&third).expect("it is a member");
     uninformed.leases.times.may_have_missed(cluster.now);
-    cluster.lose =
-        |message| matches!(message, crate::engine::wire::PeerMessage::KeepaliveAnswer(_));
+    cluster.lose = |message| matches!(message, PeerMessage::KeepaliveAnswer(_));
     cluster.advance(MOMENT);
-    cluster.order(first, crate::engine::wire::MembersAction::Transfer { to: Some(next) }, TTL);
+    cluster.order(first, MembersAction::Transfer { to: Some(next) }, TTL);
     cluster.advance(Span::from_secs(1));
     assert_eq!(cluster.leader(), Some(next));
     assert!(cluster.replicas[&next].view().machine.lease(lease).is_none());
 }
+
+/// Grants a lease that nobody renews, and waits until 7 of its 30 seconds are left. Returns the
+/// lease and the time at which it must expire.
+fn aged_lease(cluster: &mut Cluster, leader: NodeId) -> (LeaseId, Instant) {
+    let ttl = Span::from_secs(30);
+    let lease = cluster.grant(leader, ttl, Bind::None);
+    let end = cluster.now + ttl;
+    cluster.advance(Span::from_secs(23));
+    (lease, end)
+}
+
+#[track_caller]
+fn assert_leader_expires_at(cluster: &mut Cluster, lease: LeaseId, end: Instant) {
+    let leader = cluster.leader().expect("a leader was elected");
+    cluster.advance(end.since(cluster.now).less(MOMENT));
+    assert!(cluster.replicas[&leader].view().machine.lease(lease).is_some(), "it ended early");
+    cluster.advance(MOMENT.times(2));
+    assert!(cluster.replicas[&leader].view().machine.lease(lease).is_none(), "it has not ended");
+}
+
+/// Restarts the leader so that no other node can win the next election: it has the longest log, and
+/// the others are partitioned from each other.
+fn restart_as_only_candidate(cluster: &mut Cluster, leader: NodeId) {
+    cluster.isolate(leader);
+    cluster.submit(leader, put("last", "v"), TTL);
+    cluster.settle();
+    cluster.restart(leader);
+    cluster.cut = BTreeSet::from([(WITNESS, third(leader)), (third(leader), WITNESS)]);
+}
+
+/// The new process has never seen a leader, but that does not mean that there was an outage.
+#[test]
+fn leader_that_restarts_and_is_elected_again_delays_no_lease() {
+    let (mut cluster, leader) = elected(3);
+    let (lease, end) = aged_lease(&mut cluster, leader);
+
+    restart_as_only_candidate(&mut cluster, leader);
+    assert_eq!(cluster.elect(), leader);
+    assert_leader_expires_at(&mut cluster, lease, end);
+}
+
+caught_by!(RestartAssumesOutage, leader_that_restarts_and_is_elected_again_delays_no_lease());
+
+/// A restarted leader knows no ages itself, so it needs those of both other voters.
+#[test]
+fn voter_that_receives_only_heartbeats_reports_its_ages() {
+    let (mut cluster, leader) = elected(3);
+    let (lease, end) = aged_lease(&mut cluster, leader);
+
+    restart_as_only_candidate(&mut cluster, leader);
+    cluster.isolate(WITNESS);
+    assert_eq!(cluster.elect(), leader);
+
+    // Like a voter that needs a snapshot, the witness gets no appends.
+    cluster.lose = |message| match message {
+        PeerMessage::Raft(Message { to, body: Body::AppendRequest { .. }, .. }) => *to == WITNESS,
+        _ => false,
+    };
+    cluster.heal();
+    assert_leader_expires_at(&mut cluster, lease, end);
+}
+
+caught_by!(AgesOnlyWithAck, voter_that_receives_only_heartbeats_reports_its_ages());
+
+/// A vote that does not name a lease stands for the last moment with a leader. After a transfer,
+/// that is the moment of the election.
+#[test]
+fn voter_that_lacks_a_grant_delays_no_lease_after_a_transfer() {
+    let (mut cluster, leader) = elected(3);
+    cluster.isolate(WITNESS);
+    let (lease, end) = aged_lease(&mut cluster, leader);
+    cluster.submit(leader, put("last", "v"), TTL);
+    cluster.settle();
+
+    cluster.heal();
+    cluster.order(leader, MembersAction::Transfer { to: Some(third(leader)) }, TTL);
+    assert_eq!(cluster.elect(), third(leader));
+    assert_leader_expires_at(&mut cluster, lease, end);
+}
+
+caught_by!(TransferRestartsLease, voter_that_lacks_a_grant_delays_no_lease_after_a_transfer());
+
+#[test]
+fn restarted_voter_learns_the_ages_while_it_lags_and_keeps_them() {
+    let (mut cluster, leader) = elected(3);
+    let voter = third(leader);
+    let granted_at = cluster.now;
+    let (lease, end) = aged_lease(&mut cluster, leader);
+
+    cluster.restart(voter);
+    cluster.event(voter, Event::Disk { full: true });
+    cluster.submit(leader, put("k", "v"), TTL);
+    cluster.advance(Span::from_secs(1));
+    assert!(!cluster.replicas[&voter].caught_up);
+    assert_eq!(cluster.replicas[&voter].leases.times.renewed(lease), granted_at);
+
+    // The voter catches up, and the leader dies before it can report the ages again.
+    cluster.lose = |message| matches!(message, PeerMessage::KeepaliveAnswer(_));
+    cluster.event(voter, Event::Disk { full: false });
+    cluster.advance(Span::from_secs(2));
+    assert!(cluster.replicas[&voter].caught_up);
+    cluster.isolate(leader);
+    assert_eq!(cluster.elect(), voter);
+    assert_leader_expires_at(&mut cluster, lease, end);
+}
+
+caught_by!(CatchUpRestartsLeases, restarted_voter_learns_the_ages_while_it_lags_and_keeps_them());
+caught_by!(LaggingVoterLacksAges, restarted_voter_learns_the_ages_while_it_lags_and_keeps_them());
+
+/// Before format 3, a node revokes the leases that it has reported lost. The holder may still rely
+/// on the deadline that the earlier boot has reported.
+#[test]
+fn lease_that_the_next_boot_loses_outlasts_the_announced_restart() {
+    let (mut cluster, leader) = elected(2);
+    let host = third(leader);
+    let lease = cluster.grant(host, TTL, Bind::Process);
+    cluster.submit(host, Operation::BindLease { lease, process: "holder".into() }, TTL);
+    let notice = cluster.replicas[&host].view().restart_notice(host, cluster.now).unwrap();
+    cluster.submit(host, notice.operation, TTL);
+    cluster.settle();
+
+    // The leader goes on renewing the adopted lease, but the host never learns that.
+    cluster.restart(host);
+    cluster.submit(host, Operation::AdoptLeases { leases: vec![lease] }, TTL);
+    cluster.lose = |message| matches!(message, PeerMessage::KeepaliveAnswer(_));
+    assert_ends_after(&mut cluster, lease, limits::RESTART_TTL);
+}
+
+caught_by!(
+    LostLeaseIgnoresRestart,
+    lease_that_the_next_boot_loses_outlasts_the_announced_restart()
+);

@@ -275,6 +275,7 @@ impl Keepalives {
 
     /// Returns true if a renewal of the lease waits for an entry.
     pub(crate) fn is_behind(&self, lease: LeaseId) -> bool {
+        mutant!(UnusableRenewalCounts, return false);
         self.behind.contains_key(&lease)
     }
 

@@ -135,6 +135,7 @@ impl Replica {
     pub(super) fn leases_caught_up(&mut self) {
         if !self.leadership.leads {
             self.leases.times.caught_up(self.now);
+            mutant!(CatchUpRestartsLeases, self.leases.times.may_have_missed(self.now));
         }
         self.cancel_former_waiters();
     }
@@ -172,6 +173,7 @@ impl Replica {
         let wants_ages = self.raft.role() == Role::Follower
             && is_settled
             && (lacks_grants || self.leases.times.is_estimate());
+        mutant!(LaggingVoterLacksAges, let wants_ages = wants_ages && self.caught_up);
         let state = if !Feature::KeepaliveEntries.is_in(self.format.current) {
             SenderState::Unreported
         } else if wants_ages {
@@ -308,6 +310,7 @@ impl Replica {
         });
         // An earlier boot may have told the holder that the lease outlasts an announced restart.
         let is_over = |&lease: &LeaseId| {
+            mutant!(LostLeaseIgnoresRestart, return view.promises.has_run_out(lease));
             view.promises.has_run_out(lease) && view.machine.restarts_before(lease).next().is_none()
         };
         for part in

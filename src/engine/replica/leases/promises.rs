@@ -150,6 +150,7 @@ impl Promises {
             due: since,
         };
         promised.due = promised.at_risk_from(since);
+        mutant!(EarlierHostRenewalCounts, promised.host_before = None);
         if promised.is_bound() {
             *self.ttls.entry(promised.ttl).or_default() += 1;
         }
@@ -405,6 +406,8 @@ mod tests {
         promises.confirm_host(LeaseId(1), &[], at(10_000));
         assert_eq!(state(&promises, 8, 17_000), PromiseState::AtRisk);
     }
+
+    caught_by!(EarlierHostRenewalCounts, earlier_confirmation_does_not_renew_a_promise());
 
     #[test]
     fn lost_promise_is_final_only_for_a_bound_lease() {

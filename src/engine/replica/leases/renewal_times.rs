@@ -93,6 +93,7 @@ impl RenewalTimes {
     /// times, because it learns of renewals from heartbeats and not from the skipped entries.
     pub(crate) fn install<'a>(&mut self, leases: impl Iterator<Item = &'a Lease>, now: Instant) {
         let former = std::mem::replace(self, Self::unknown(leases, now));
+        mutant!(SnapshotRestartsLeases, return);
         self.replace_all(|id, timed, _| match former.get(id) {
             Some(followed) if followed.generation == timed.generation => former.renewed(id),
             _ => now,
@@ -122,6 +123,7 @@ impl RenewalTimes {
     /// those that the leader no longer names. A new one counts from `now`, because this node has
     /// not noted its renewals since its request.
     pub(crate) fn follow_unapplied(&mut self, ages: &[LeaseAge], now: Instant) {
+        mutant!(UnappliedLeasesIgnored, return);
         // Without its host lease, the renewals of a child would go unnoticed.
         let named: BTreeSet<LeaseId> = ages.iter().map(|it| it.lease).collect();
         let stays = |id| named.contains(&id) || self.get(id).is_some_and(|it| it.is_applied);
@@ -338,6 +340,11 @@ mod tests {
         }
     }
 
+    caught_by!(
+        SnapshotRestartsLeases,
+        a_snapshot_restarts_only_the_leases_that_were_not_followed()
+    );
+
     #[test]
     fn a_new_leader_takes_the_latest_time_of_its_voters() {
         let (mut own, mut voter) = (begun_at(0), begun_at(0));
@@ -383,6 +390,8 @@ mod tests {
         times.follow_unapplied(&[], at(5));
         assert_eq!(times, RenewalTimes::default());
     }
+
+    caught_by!(UnappliedLeasesIgnored, a_voter_that_lacks_the_grants_follows_their_renewals());
 
     #[test]
     fn of_too_many_leases_those_that_end_first_are_reported() {

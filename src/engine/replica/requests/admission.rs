@@ -77,7 +77,9 @@ impl Admission {
         }
         // A member that lags sends its request until it has applied the entry. Another entry would
         // only make the log longer, and the member lag more.
-        if self.in_log.contains(&command.request) || machine.is_finished(command.request) {
+        let is_finished = machine.is_finished(command.request);
+        mutant!(AppliedRequestAppended, let is_finished = false);
+        if is_finished || self.in_log.contains(&command.request) {
             return Ok(());
         }
         self.check(origin, &command, machine, pressure)?;

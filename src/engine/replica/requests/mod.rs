@@ -241,6 +241,7 @@ impl PendingRequests {
     ) -> Option<(Ticket, RequestError)> {
         let pending = self.pending.get_mut(&sequence)?;
         let is_own = pending.ticket.is_none();
+        mutant!(RepeatedRejectionCounts, let attempt = *pending.open_attempts.last()?);
         match pending.open_attempts.iter().position(|&open| open == attempt) {
             Some(place) => drop(pending.open_attempts.swap_remove(place)),
             None if is_own => {}
@@ -390,4 +391,6 @@ mod tests {
         let unknown = Some(RequestError::OutcomeUnknown);
         assert_eq!(requests.give_up(Ticket(1), None), unknown, "the first attempt may be applied");
     }
+
+    caught_by!(RepeatedRejectionCounts, repeated_rejection_does_not_count_for_other_attempts());
 }

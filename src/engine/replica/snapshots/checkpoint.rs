@@ -117,6 +117,7 @@ impl Replica {
         // an install, only the finished write shows what is durable.
         let durable = self.durable_last.1.min(self.raft.durable());
         mutant!(SaveAheadOfLog, let durable = Index(u64::MAX));
+        mutant!(SaveTrustsReplacedEntry, let durable = self.durable_last.1);
         if self.checkpoint.held.is_some()
             && self.checkpoint.saving.is_some_and(|index| index <= durable)
             && let Some(changes) = self.checkpoint.held.take()

@@ -95,6 +95,7 @@ impl Replica {
     /// missing entries while the snapshot arrives. If the log has the snapshot's last entry,
     /// installing it would undo applied entries. The leader is told that the snapshot is done.
     fn discard_outdated_snapshot(&mut self) {
+        mutant!(OutdatedSnapshotInstalled, return);
         let Some(offer) = self.receiver.complete() else { return };
         let (id, start) = (offer.id, &offer.start);
         let is_held = self.raft.term_at(start.index) == Some(start.term);

@@ -277,6 +277,7 @@ impl Sender {
 
     /// Returns the time without a message from a member after which its snapshot is given up.
     fn patience(&self) -> Span {
+        mutant!(SilentMemberBlocksSnapshots, return GIVE_UP_AFTER);
         if self.waiting.is_empty() { GIVE_UP_AFTER } else { GIVE_UP_FOR_OTHERS_AFTER }
     }
 

@@ -416,6 +416,8 @@ fn low_disk_takes_a_snapshot_only_when_the_majority_needs_it() {
     assert!(matches!(cluster.answer(leader, ticket), Some(Ok(_))));
 }
 
+caught_by!(ReserveRefusesSnapshot, low_disk_takes_a_snapshot_only_when_the_majority_needs_it());
+
 /// Copies the new entries of a node's log.
 fn collect(cluster: &Cluster, node: NodeId, log: &mut Vec<Entry>) {
     let raft = cluster.replicas[&node].raft();
@@ -470,6 +472,8 @@ fn snapshot_older_than_the_log_is_discarded() {
     same_state(&cluster);
 }
 
+caught_by!(OutdatedSnapshotInstalled, snapshot_older_than_the_log_is_discarded());
+
 /// An installed state is durable before the log on disk begins after it. In between, the node's
 /// hello still claims the end of its old log. Found by the simulator: the node acknowledged the
 /// leader's next message in that moment. Then a new link took the healthy node for rolled back, and
@@ -487,6 +491,11 @@ fn a_member_that_has_just_installed_a_state_is_not_taken_for_rolled_back() {
     assert!(installs(&cluster, behind));
     same_state(&cluster);
 }
+
+caught_by!(
+    AckBeforeLogBegins,
+    a_member_that_has_just_installed_a_state_is_not_taken_for_rolled_back()
+);
 
 /// A new leader does not know yet how far a member is. A new connection must not make it send
 /// everything from the beginning.
@@ -574,6 +583,8 @@ fn silent_members_do_not_hold_up_the_others() {
     assert!(installs(&cluster, waiting));
 }
 
+caught_by!(SilentMemberBlocksSnapshots, silent_members_do_not_hold_up_the_others());
+
 #[test]
 fn bytes_are_paced() {
     let slow = Options { snapshot_bytes_per_second: 100_000, ..options() };
@@ -615,3 +626,30 @@ fn an_answer_of_another_snapshot_changes_nothing() {
     cluster.settle();
     assert_eq!(snapshots(&cluster, leader), before);
 }
+
+/// Otherwise a crash would leave a state whose last entry has another term in the log, and the node
+/// would refuse to start.
+#[test]
+fn state_is_not_saved_before_a_replacing_entry_is_durable() {
+    let mut cluster = Cluster::with(3, &Options { save_after_entries: 1, ..Options::default() });
+    let deposed = cluster.elect();
+    let common = cluster.replicas[&deposed].raft().last_index();
+
+    // These entries become durable, but the next leader replaces them.
+    cluster.isolate(deposed);
+    for _ in 0..10 {
+        cluster.submit(deposed, put("k", "replaced"), SECOND);
+    }
+    assert_ne!(cluster.elect(), deposed);
+
+    cluster.slow.insert(deposed, SECOND.times(3));
+    cluster.heal();
+    cluster.advance(SECOND.times(2));
+    assert!(cluster.replicas[&deposed].view().machine.applied_index() > common);
+    assert_eq!(cluster.replicas[&deposed].status().saved, common);
+
+    cluster.advance(SECOND.times(4));
+    assert!(cluster.replicas[&deposed].status().saved > common);
+}
+
+caught_by!(SaveTrustsReplacedEntry, state_is_not_saved_before_a_replacing_entry_is_durable());

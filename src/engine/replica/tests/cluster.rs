@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::base::{
     Boot, ClusterId, Index, Instant, LeaseId, NodeId, Revision, Rng, Span, WallMillis,
 };
-use crate::engine::raft::{Member, Role};
+use crate::engine::raft::{HardState, Member, Role};
 use crate::engine::replica::{
     Action, Divergence, Event, Now, OpenSnapshots, Options, Recovery, Replica, RequestError,
     SnapshotJob, Ticket,
@@ -264,6 +264,29 @@ impl Cluster {
         self.replicas.insert(node, replica);
         self.names.insert(node, name.to_owned());
         true
+    }
+
+    /// Restarts a node as if its whole log and state were durable. The log must not be cut yet, and
+    /// the members must not have changed.
+    pub(crate) fn restart(&mut self, node: NodeId) {
+        let stopped = &self.replicas[&node];
+        let raft = stopped.raft();
+        let entry = |index| raft.entry(Index(index)).expect("the log is not cut").clone();
+        let log = RecoveredLog {
+            boot: Boot(stopped.boot.get() + 1),
+            hard_state: HardState {
+                term: raft.term(),
+                vote: raft.status().vote,
+                commit: raft.commit(),
+            },
+            entries: (1..=raft.last_index().get()).map(entry).collect(),
+            ..blank_log(node, self.replicas.len() as u64)
+        };
+        let recovery = Recovery { log, machine: Some(stopped.view().machine.clone()) };
+
+        let rng = Rng::new(node.get());
+        let started = Replica::recover(recovery, stopped.options.clone(), rng, self.now);
+        self.replicas.insert(node, started.expect("the log of a replica is consistent"));
     }
 
     pub(crate) fn order(&mut self, node: NodeId, order: MembersAction, timeout: Span) -> Ticket {

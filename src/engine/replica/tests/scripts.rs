@@ -455,25 +455,12 @@ fn scripts() {
     assert!(count >= 25, "only {count} scripts were found");
 }
 
-/// No seed of the simulator has found this bug. Its clocks would have to drift apart just when
-/// a response is slow.
-#[test]
-fn a_promise_that_is_counted_from_the_answer_is_noticed() {
-    use crate::base::mutation::{AVAILABLE, Mutation};
-    if !AVAILABLE {
-        return;
-    }
-    let name = "granted_lease_is_promised_from_when_it_was_asked_for";
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/engine/replica/testscripts/");
-    let script = std::fs::read_to_string(format!("{folder}{name}")).unwrap();
-    let run = || goldenscript::generate(&mut Script::new(), &script).unwrap();
-    assert_eq!(run(), script, "{name} fails without the mutation");
-    assert_ne!(
-        Mutation::PromiseFromAnswer.with(run),
-        script,
-        "{name} does not notice the mutation"
-    );
+fn script(name: &str) {
+    crate::engine::fixtures::assert_script(Script::new(), &format!("replica/testscripts/{name}"));
 }
+
+caught_by!(AppliedRequestAppended, script("repeated_forward_is_applied_once"));
+caught_by!(PromiseFromAnswer, script("granted_lease_is_promised_from_when_it_was_asked_for"));
 
 /// Returns the options of scripts, in which a round election timeout keeps times easy to follow.
 fn options() -> Options {

@@ -52,6 +52,7 @@ impl Work {
     /// Counts a key. Deleted keys with a history count too.
     fn look_at_key(&mut self) -> Result<(), Refusal> {
         self.keys += 1;
+        mutant!(TxnReadsUnbounded, return Ok(()));
         within(self.keys, limits::TXN_READ_KEYS_MAX, Limit::TxnReadKeys)
     }
 

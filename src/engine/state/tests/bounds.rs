@@ -315,3 +315,12 @@ fn comparisons_of_values_have_a_limit() {
     let outcome = log.apply(Operation::Txn(compare("v".into()))).outcome;
     assert!(matches!(outcome, Outcome::Txn { succeeded: false, .. }), "{outcome:?}");
 }
+
+#[test]
+fn a_transaction_counts_a_key_each_time_that_it_reads_it() {
+    let mut log = Log::with_keys(1_000);
+    let reads = txn(vec![get(""); limits::TXN_READ_KEYS_MAX / 1_000 + 1]);
+    assert_eq!(refused(&log.apply(Operation::Txn(reads)).outcome), Limit::TxnReadKeys);
+}
+
+caught_by!(TxnReadsUnbounded, a_transaction_counts_a_key_each_time_that_it_reads_it());

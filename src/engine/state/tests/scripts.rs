@@ -35,17 +35,16 @@ fn scripts_have_the_expected_output() {
     assert!(count >= 25, "only {count} scripts were found");
 }
 
-/// The simulator hardly ever delivers a request just below the floor.
-#[test]
-fn a_script_finds_a_floor_that_is_off_by_one() {
-    use crate::base::mutation::{AVAILABLE, Mutation};
-    let script = include_str!("../testscripts/dedupe_floor_and_boot_make_requests_stale");
-    let run = || goldenscript::generate(&mut Runner::new(), script).unwrap();
-    assert_eq!(run(), script);
-    if AVAILABLE {
-        assert_ne!(Mutation::DedupeOffByOne.with(run), script);
-    }
+fn script(name: &str) {
+    crate::engine::fixtures::assert_script(Runner::new(), &format!("state/testscripts/{name}"));
 }
+
+caught_by!(DaemonEndsForeignLease, script("lease_ends_by_itself_only_through_its_own_node"));
+caught_by!(DedupeOffByOne, script("dedupe_floor_and_boot_make_requests_stale"));
+caught_by!(DisconnectReleasesLock, script("disconnected_waiter_spares_a_repeated_request"));
+caught_by!(ExpiryIgnoresTerm, script("lease_expiry_names_term_and_generation"));
+caught_by!(HostExpiryEndsNewLease, script("lease_expiry_spares_a_host_with_newer_leases"));
+caught_by!(SharedOvertakes, script("lock_shared_waits_behind_a_waiting_writer"));
 
 /// A state machine, its saved rows, and the default values for the arguments of commands.
 struct Runner {

@@ -9,7 +9,7 @@ use super::{
     Budget, Clock, Event, FAST, FIRST_LEADER, Fact, HOLDER, Hop, LeaseModel, NODES, PROPERTIES,
     Removed, Request, SLOW, Scenario, THIRD,
 };
-use crate::base::mutation::{self, Mutation};
+use crate::base::mutation::Mutation;
 use crate::engine::state::Bind;
 
 const ALL_CLOCKS: &[[Clock; NODES]] = &[
@@ -198,6 +198,7 @@ fn lagging_nodes_keep_the_properties() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
 fn each_deliberate_error_violates_a_property() {
     let errors = [
         (Mutation::AgesInVotesIgnored, DEPOSED, Fact::DoubleHolder),
@@ -210,7 +211,7 @@ fn each_deliberate_error_violates_a_property() {
         (Mutation::RenewalIgnoresEntries, UNBOUND_WAITER, Fact::ExtendedWithoutEntry),
         (Mutation::RestartEndsLeases, ANNOUNCED, Fact::DoubleHolder),
     ];
-    for (error, scenario, violation) in errors.into_iter().filter(|_| mutation::AVAILABLE) {
+    for (error, scenario, violation) in errors {
         find(scenario, Removed::InCode(error), violation);
     }
 }
