@@ -11,7 +11,9 @@ use std::process::{Command, Output};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::harness::{Cluster, Process, has, leave_to_root, program, signal, wait_until};
+use crate::support::harness::{
+    Cluster, Process, has, in_namespaces, leave_to_root, program, signal, wait_until,
+};
 
 /// A unit runs while the file `HOST.UNIT` exists. With the file `HOST.stuck`, nothing stops it.
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -214,14 +216,20 @@ fn a_move_is_not_undone_and_a_failed_one_lets_the_service_return() {
     site.expect(4, "move db --to n4");
     site.expect(3, "move other");
     site.expect(0, "pause db");
-    let history = site.until("db", "paused [] [n1,n2,n3]")["history"].to_string();
-    assert_eq!(history.matches("token").count(), site.log().matches('+').count(), "{history}");
+
+    // No host acquires the service just to pass it on during a move or a pause. After the failed
+    // move, n1 and n3 rejoin the queue in either order.
+    let paused = site.until("db", "paused [] [n1,n2,n3]");
+    let history = paused["history"].as_array().unwrap().iter().rev();
+    let holders: Vec<&str> = history.map(|hold| hold["node"].as_str().unwrap()).collect();
+    assert!(matches!(holders.join(" ").as_str(), "n1 n3 n2 n1" | "n1 n3 n2 n3 n1"), "{paused}");
 }
 
 #[test]
 fn units_are_refused_on_a_host_without_systemd() {
-    if Path::new("/run/systemd/system").exists() {
-        return eprintln!("skipped, because this host runs systemd");
+    // In namespaces, `/run` is empty even if this host runs systemd.
+    if !in_namespaces(&[]) {
+        return;
     }
     let site = Site::start();
     fs::write(site.path("systemctl"), "#!/bin/sh\nexit 1").unwrap();
@@ -289,6 +297,33 @@ fn a_reboot_waits_until_services_work_elsewhere_and_jobs_have_ended() {
     assert!(job.until_ended().success());
     assert!(reboot().status.success(), "a service without another host stops with this one");
     assert!(site.run(0, "once other --every 1s -- false").status.success(), "it must not start");
+}
+
+#[test]
+fn a_reboot_waits_for_a_service_that_has_not_returned_from_a_failed_move() {
+    let site = Site::start();
+    let first = site.serve(0, "units: [a]");
+    site.until("db", "running [n1] []");
+    let check = format!("until [ -e {} ]; do sleep 0.05; done; false", site.path("go").display());
+    let check =
+        format!("{{command: [sh, -c, '{check}'], interval: 100ms, timeout: 1m, grace: 0s}}");
+    let _second = site.serve(1, &format!("units: [a]\ncheck: {check}"));
+    site.until("db", "running [n1] [n2]");
+
+    // The standby fails while the first host is too slow to take the service back.
+    let mut command = site.command(0, &program("quorumctl"));
+    command.stderr(fs::File::create(site.path("reboot")).unwrap());
+    let mut reboot = Process::spawn(command.args(["reboot", "begin", "--wait", "10m"]));
+    wait_until("the standby starts the unit", || site.log().find("n2 +a"));
+    signal(first.0.id(), Signal::STOP);
+    fs::write(site.path("go"), "").unwrap();
+    wait_until("the reboot waits for the service", || {
+        assert_eq!(reboot.0.try_wait().unwrap(), None, "the last working host may reboot");
+        fs::read_to_string(site.path("reboot")).unwrap().find("is not running again yet")
+    });
+
+    site.expect(0, "pause db");
+    assert!(reboot.until_ended().success(), "a paused service needs no host");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use super::rules::{Decision, Obstacle};
 use super::slots::{self, key, now_ms};
 use crate::client::messages::Reboots;
 use crate::client::{
-    CandidateState, CandidateView, Client, Code, ReadOptions, ServiceId, ServiceView,
+    CandidateState, CandidateView, Client, Code, ReadOptions, ServiceId, ServiceState, ServiceView,
 };
 use crate::ctl::commands::diagnosis::doctor::output_of;
 use crate::ctl::commands::services::drain::running_job;
@@ -93,11 +93,26 @@ impl Departure {
                 Step::Wait(reason) => return Ok(Step::Wait(format!("{} {reason}", view.id()))),
             }
         }
+        if let Some(reason) = self.interrupted_service(&services) {
+            return Ok(Step::Wait(reason));
+        }
         key(client).update(|reboots| close_for_jobs(reboots, &node)).await?;
         match running_job(client, &node).await {
             Err(error) if error.code() == Some(Code::Forbidden) => Ok(Step::Done),
             job => Ok(job?.map_or(Step::Done, Step::Wait)),
         }
+    }
+
+    /// Describes a service that has not recovered from a failed move. This host no longer holds
+    /// such a service, but may be the only one on which it works.
+    fn interrupted_service(&self, services: &[ServiceView]) -> Option<String> {
+        services.iter().find_map(|view| {
+            let failed = self.failed.get(&view.id())?;
+            if matches!(view.state, ServiceState::Running | ServiceState::Paused) {
+                return None;
+            }
+            Some(format!("{} is not running again yet, and {}", view.id(), failed.reason))
+        })
     }
 
     /// Moves a service away, unless it has no other host, or moves with what it follows.
