@@ -15,7 +15,7 @@ use super::options::PublishOptions;
 use super::publisher::Publisher;
 use super::state_file::StateFile;
 use super::status::Status;
-use crate::client::{Client, Target, WatchMessage, WatchOptions};
+use crate::client::{Client, Code, Target, WatchMessage, WatchOptions};
 use crate::support::os::Backoff;
 
 /// Longest time between two turns: a rendered file may have been changed by another program.
@@ -127,16 +127,28 @@ impl KeyWatches {
     }
 }
 
-/// Wakes the entry at the start of the watch, after each change, and when a leader is lost or
-/// found.
+/// Wakes the entry at the start of the watch, after each change, when a leader is lost or found,
+/// and when the user loses the right to read.
 pub(super) async fn watch(client: Client, target: Target, wake: impl Fn()) {
+    let mut was_allowed = true;
     loop {
         let mut watch = client.watch(target.clone(), WatchOptions::default());
-        while let Ok(message) = watch.next().await {
-            if !matches!(message, WatchMessage::Progress { .. }) {
-                wake();
+        let error = loop {
+            match watch.next().await {
+                Ok(WatchMessage::Progress { .. }) => {}
+                Ok(_) => wake(),
+                Err(error) => break error,
             }
+            was_allowed = true;
+        };
+
+        // Otherwise the entry would look up to date until its next idle turn. Waking it at each
+        // further refusal would defeat its backoff.
+        if was_allowed && error.code() == Some(Code::Forbidden) {
+            was_allowed = false;
+            wake();
         }
+
         // The turn itself reports the reason, such as a daemon that does not run.
         sleep(RETRY_PAUSES.clone().pause()).await;
     }

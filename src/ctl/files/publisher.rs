@@ -343,10 +343,10 @@ impl Publisher {
                     writes.push(Write { name, condition, put });
                 }
                 Verdict::Delete(condition) => writes.push(Write { name, condition, put: None }),
-                Verdict::Conflict if has_unknown_writer(written, key) => {
+                Verdict::Conflict | Verdict::Forget if has_unknown_writer(written, key) => {
                     self.failed.push(format!(
                         "{name}: cannot tell who wrote the key, because this user may not read it \
-                         (delete the key to publish the file)"
+                         (delete the key to let it follow the file again)"
                     ));
                 }
                 Verdict::Conflict => {
