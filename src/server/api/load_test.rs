@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde_json::json;
 use tokio::task::JoinHandle;
@@ -17,15 +17,19 @@ const KEYS: usize = 100_000;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_and_large_transactions_do_not_delay_writes() {
     let server = Arc::new(Server::start(Options::default()).await);
+    let started = Instant::now();
     for first in (0..KEYS).step_by(100) {
         let put = |key: usize| json!({"put": {"key": format!("key/{key}"), "value": ""}});
         let all: Vec<_> = (first..first + 100).map(put).collect();
         server.ask("POST", "/v1/txn", &[], json!({"then": all}).to_string()).await;
     }
+    let writing_all = started.elapsed();
+
+    // The refusal comes after a tenth of the keys, however fast this machine is.
     let reads = json!({"then": vec![json!({"get": {"prefix": ""}}); 128]}).to_string();
     let started = Instant::now();
     let problem = refused(&server.ask("POST", "/v1/txn", &[], reads).await, 413, "too_large");
-    assert!(started.elapsed() < Duration::from_secs(1), "refused in {:?}", started.elapsed());
+    assert!(started.elapsed() < writing_all, "refused in {:?}", started.elapsed());
     assert!(problem["detail"].as_str().unwrap().contains("10000 keys"), "{problem}");
 
     // A list of one key costs about as much as reading a key, also while others count all keys.

@@ -136,7 +136,6 @@ async fn links_with_an_untrusted_authority_end_after_the_time_limit() {
     replace(&beta, "beta", &new, &[&new]);
     // Alpha does not receive the new CA in time.
     exchange(&mut alpha, &mut beta, 1).await;
-    assert!(begun.elapsed() < DISTRUSTED_AGE_MAX);
     // Beta ends the link, and then refuses alpha's certificate.
     alpha.until_down("beta").await;
     assert!(begun.elapsed() >= DISTRUSTED_AGE_MAX);

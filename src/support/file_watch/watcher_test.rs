@@ -122,11 +122,11 @@ async fn a_call_that_was_dropped_loses_nothing_and_silence_counts() {
     let path = directory.path().join("node.crt");
     let mut watch = watch(std::slice::from_ref(&path));
     fs::write(&path, "1").expect("a new file");
-    let dropped = Instant::now();
-    while dropped.elapsed() < Duration::from_millis(90) {
-        let _ = timeout(Duration::from_millis(1), watch.changed()).await;
+    // Each call is dropped long before the files have been quiet for long enough.
+    let deadline = Instant::now() + DEADLINE;
+    while timeout(Duration::from_millis(1), watch.changed()).await.is_err() {
+        assert!(Instant::now() < deadline, "a change during dropped calls was not noticed");
     }
-    wakes(&mut watch, "a change during calls that were dropped").await;
 
     let silence = Duration::from_millis(50);
     let start = Instant::now();

@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::{BufReader, Read, Write};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -450,17 +449,14 @@ fn malformed_http_is_never_served() {
 fn slow_callers_do_not_delay_others() {
     let cluster = Cluster::start();
     let socket = cluster.socket(0);
-    let begun = Instant::now();
     let mut heads: Vec<_> =
         (0..200).map(|_| send(socket, b"GET /v1/kv/a HTTP/1.1\r\nHo").unwrap()).collect();
     let slow_body =
         send(socket, b"PUT /v1/kv/slow HTTP/1.1\r\nHost: q\r\nContent-Length: 9\r\n\r\nhalf")
             .unwrap();
-    let mut worst = Duration::ZERO;
+    let mut served_beside_all = false;
     wait_until("the daemon has closed all slow connections", || {
-        let asked = Instant::now();
-        put(socket, "/v1/kv/quick", "v");
-        worst = worst.max(asked.elapsed());
+        assert_eq!(put(socket, "/v1/kv/quick", "v").status / 100, 2);
         heads.retain_mut(|head| {
             head.set_nonblocking(true).unwrap();
             // Single bytes do not extend the time limit for the head.
@@ -469,10 +465,10 @@ fn slow_callers_do_not_delay_others() {
             let end = head.read_exact(&mut byte);
             end.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
         });
+        served_beside_all |= heads.len() == 200;
         heads.is_empty().then_some(())
     });
-    eprintln!("slow heads ended after {:?}; slowest other request {worst:?}", begun.elapsed());
-    assert!(worst < Duration::from_secs(2), "another caller waited {worst:?}");
+    assert!(served_beside_all, "another caller had to wait until a slow one was disconnected");
     // A body may take longer than a head. If the caller disconnects before the end, nothing is
     // written.
     drop(slow_body);

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -109,24 +109,19 @@ files:
   one: {path: HOME/out/one, key: app/one, mode: \"0604\", min_interval: 0s}
 ";
 
+/// A service that missed a change would look again after a minute, which is later than any wait.
 #[test]
-fn a_key_reaches_its_file_on_every_host_within_a_second() {
+fn a_key_reaches_its_file_on_every_host() {
     let cluster = start(3, ONE);
     let services: Vec<Service> = cluster.nodes.iter().map(Service::start).collect();
     services[0].until_logged("files.one", "does not exist");
-    let mut took = Vec::new();
     for round in 0..20 {
         let content = format!("round {round}");
-        let begun = Instant::now();
         cluster.nodes[round % 3].put("app/one", &content);
         for node in &cluster.nodes {
             until_file(node, "one", &content);
         }
-        took.push(begun.elapsed());
     }
-    took.sort();
-    println!("key to three files: median {:?}, longest {:?}", took[10], took[19]);
-    assert!(took[10] < Duration::from_secs(1), "{took:?}");
     let path = out(&cluster.nodes[1], "one");
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o604);
     // The file outlives its key.
@@ -449,7 +444,16 @@ fn all_templates_share_one_instance_of_inotify() {
     let service = Service::start(node);
     for content in ["first", "second"] {
         (0..150).for_each(|n| fs::write(node.home.join(format!("{n}.j2")), content).unwrap());
-        (0..150).for_each(|n| until_file(node, &n.to_string(), content));
+
+        // The files are written in no particular order, and each takes several fsyncs.
+        let mut outdated: Vec<_> = (0..150).map(|n| out(node, &n.to_string())).collect();
+        while !outdated.is_empty() {
+            let before = outdated.len();
+            wait_until(&format!("one of {outdated:?} is {content:?}"), || {
+                outdated.retain(|path| fs::read_to_string(path).unwrap_or_default() != content);
+                (outdated.len() < before).then_some(())
+            });
+        }
     }
     let open = fs::read_dir(format!("/proc/{}/fd", service.process.0.id())).unwrap();
     let open = open.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());

@@ -63,6 +63,12 @@ pub fn lead(cluster: &Cluster, node: usize) {
 /// Starts a cluster whose first node has `preload.c` loaded, with this variable.
 pub fn with_preload(variable: &str, value: impl Fn(&Path) -> PathBuf) -> Cluster {
     let mut cluster = Cluster::prepare(&Options::default());
+    let value = value(cluster.directory.path());
+    run_with_preload(&mut cluster, variable, &value);
+    cluster
+}
+
+fn run_with_preload(cluster: &mut Cluster, variable: &str, value: &Path) {
     let library = cluster.directory.path().join("preload.so");
     let mut compile = Command::new("cc");
     compile.args(["-shared", "-fPIC", "-Wall", "-Werror", "-o"]).arg(&library);
@@ -75,11 +81,10 @@ pub fn with_preload(variable: &str, value: impl Fn(&Path) -> PathBuf) -> Cluster
             .success()
     );
     let mut command = quorumd();
-    command.env("LD_PRELOAD", library).env(variable, value(cluster.directory.path()));
+    command.env("LD_PRELOAD", library).env(variable, value);
     cluster.nodes[0].run_as(command);
     (1..3).for_each(|node| cluster.run(node));
     cluster.nodes.iter_mut().for_each(Node::until_ready);
-    cluster
 }
 
 /// Checks the callers of a node that `stall` keeps from applying entries.
@@ -125,26 +130,32 @@ fn a_follower_whose_fsync_hangs_extends_only_unaffected_leases() {
 
 #[test]
 fn a_follower_that_refuses_its_snapshot_extends_only_unaffected_leases() {
-    if !in_namespaces(&[]) {
+    if !has(&["cc"]) || !in_namespaces(&[]) {
         return;
     }
     let more = "disk: {reserve_bytes: 16MiB}\n".to_owned();
-    let mut cluster = Cluster::prepare(&Options { more, proxied: true, ..Options::default() });
+    let mut cluster = Cluster::prepare(&Options { more, ..Options::default() });
     let disk = SmallDisk::mount(cluster.nodes[0].data.clone(), "40m");
-    for node in 0..3 {
-        configure_raft(&cluster.nodes[node], "retained_bytes: 64KiB");
-        cluster.run(node);
+    for node in &cluster.nodes {
+        configure_raft(node, "retained_entries: 30");
     }
-    cluster.nodes.iter_mut().for_each(Node::until_ready);
+    let hangs = cluster.directory.path().join("hangs");
+    run_with_preload(&mut cluster, "SYNC_HANGS_FILE", &hangs);
+
     check_stalled_follower(&mut cluster, |cluster| {
         disk.fill(10 << 20);
-        cluster.network.as_ref().unwrap().isolate(0);
-        // The leader drops entries from its log after it has saved 32 MiB of them.
-        let (value, leader) = ("x".repeat(1_000_000), &cluster.nodes[1]);
-        for _ in 0..35 {
-            leader.put("large", &value);
+        let is_low =
+            || cluster.nodes[0].status().unwrap()["health"].to_string().contains("disk_full");
+        wait_until("the node knows that its disk is low", || is_low().then_some(()));
+
+        // The node falls behind the leader's log. Unlike a partition, a hung fsync lets it renew
+        // its leases meanwhile, so the writes may take any time.
+        fs::write(&hangs, "").unwrap();
+        for _ in 0..600 {
+            cluster.nodes[1].put("k", "v");
         }
-        cluster.network.as_ref().unwrap().heal();
+        fs::remove_file(&hangs).unwrap();
+
         let refuses =
             || cluster.nodes[0].status().unwrap()["health"].to_string().contains("snapshot");
         wait_until("the node refuses its snapshot", || refuses().then_some(()));

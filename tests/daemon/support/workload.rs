@@ -227,7 +227,7 @@ impl Writer {
         self.requests += 1;
         let name = format!("w{}-{}", self.number, self.requests);
         let headers = [("Idempotency-Key", name.as_str()), condition];
-        let line = format!("PUT /v1/kv/{key}?timeout=2s");
+        let line = format!("PUT /v1/kv/{key}");
         let mut may_be_applied = false;
         wait_until("the outcome of a write is known", || {
             match try_ask(self.socket(), &line, &headers, value.as_bytes()) {
