@@ -1,11 +1,11 @@
-//! Shows that the runs can fail: they find deliberate errors, and faults of the released version.
+//! Shows that the runs can fail: they find deliberate errors, and bugs of release 0.1.0.
 //!
 //! Each error gets runs with the faults that can expose it, until the right check fails. Most need
 //! minutes and luck, so `QUORUMD_FAULTS_ERRORS` must name them, or be `all`.
 
 use std::path::PathBuf;
 
-use quorumd::base::mutation::{AVAILABLE, Mutation};
+use quorumd::base::mutation::Mutation;
 
 use crate::history::{SECOND, Time};
 use crate::run::{Plan, run};
@@ -50,10 +50,8 @@ fn is_found(name: &'static str, seconds: Time, faults: &str, checks: &str) -> bo
 }
 
 #[test]
-fn known_errors_are_found() {
-    if !AVAILABLE {
-        return crate::report_skipped("this build lacks the feature `mutants`");
-    }
+#[ignore = "long: a search under random faults, as root"]
+fn long_known_errors_are_found() {
     if is_ready_to_run() {
         let names = setting("ERRORS").unwrap_or_else(|| ERRORS[0].0.to_owned());
         let is_named = |name: &str| names == "all" || names.split(',').any(|it| it == name);

@@ -10,6 +10,7 @@ mod checks;
 mod clients;
 mod cluster;
 mod history;
+#[cfg(feature = "mutants")]
 mod known_errors;
 mod machine;
 mod nemesis;
@@ -64,7 +65,8 @@ fn plan(seed: u64) -> Plan {
 }
 
 #[test]
-fn guarantees_hold() {
+#[ignore = "long: a search under random faults, as root"]
+fn long_guarantees_hold() {
     if is_ready_to_run() {
         let first = setting("SEED").unwrap_or(1);
         let seeds = first..first + setting("RUNS").unwrap_or(1);

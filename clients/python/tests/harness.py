@@ -61,8 +61,8 @@ def some(value: T | None) -> T:
 
 
 def needs(module: str) -> Callable[[T], T]:
-    """Skips a test without this module, except in CI, where `.ci/python` has installed it."""
-    is_there = "QUORUMD_PYTHON_PACKAGE" in os.environ or importlib.util.find_spec(module)
+    """Skips a test without this module, which `.ci/python` installs."""
+    is_there = importlib.util.find_spec(module)
     return cast(Callable[[T], T], unittest.skipUnless(is_there, f"{module} is not installed"))
 
 

@@ -119,11 +119,12 @@ async fn the_process_that_connected_is_pinned_in_both_ways() {
 const SOCKET: &str = "QUORUMD_TEST_SOCKET";
 
 /// Not a test, but a program for the test below. Connects to the socket that the environment names,
-/// leaves the connection to a child, and exits. Does nothing if the variable is not set.
+/// leaves the connection to a child, and exits.
 #[test]
+#[ignore = "a program that another test starts"]
 #[expect(clippy::zombie_processes, reason = "the child outlives this process")]
 fn a_program_that_leaves_its_connection_to_a_child() {
-    let Some(path) = std::env::var_os(SOCKET) else { return };
+    let path = std::env::var_os(SOCKET).expect("the other test names its socket");
     let connection = std::os::unix::net::UnixStream::connect(path).unwrap();
     // `cat` reads until the other side closes the connection.
     Command::new("cat").stdin(OwnedFd::from(connection)).stdout(Stdio::null()).spawn().unwrap();
@@ -138,7 +139,7 @@ async fn a_process_that_connected_and_exited_is_dead_though_its_child_keeps_the_
     let listener = UnixListener::bind(&path).unwrap();
     let program = "server::host::process_test::a_program_that_leaves_its_connection_to_a_child";
     let mut parent = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", program])
+        .args(["--ignored", "--exact", program])
         .env(SOCKET, &path)
         .stdout(Stdio::null())
         .spawn()

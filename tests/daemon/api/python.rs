@@ -1,9 +1,10 @@
 //! Runs the tests of the Python package, `clients/python/tests`, which start their own cluster.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::fs;
 use std::process::Command;
 
-use crate::support::harness::{has, program, report_skipped, repository};
+use crate::support::harness::{has, program, report_missing, repository};
 
 /// Returns true if a Python is installed that is new enough for the package.
 pub fn is_installed() -> bool {
@@ -13,7 +14,7 @@ pub fn is_installed() -> bool {
     let check = ["-c", "import sys; sys.exit(sys.version_info < (3, 10))"];
     let is_new = interpreter().args(check).status().unwrap().success();
     if !is_new {
-        report_skipped("python3 is older than 3.10");
+        report_missing("python3 is older than 3.10");
     }
     is_new
 }
@@ -21,21 +22,69 @@ pub fn is_installed() -> bool {
 /// Returns a Python that imports the package from the folder `QUORUMD_PYTHON_PACKAGE`, in which
 /// `.ci/run` has installed the wheel, or else from its sources.
 pub fn interpreter() -> Command {
-    let installed = std::env::var_os("QUORUMD_PYTHON_PACKAGE");
-    let package = installed.map_or_else(|| repository("clients/python/src"), PathBuf::from);
     let mut python = Command::new("python3");
-    python.env("PYTHONPATH", package).env("PYTHONDONTWRITEBYTECODE", "1");
+    if let Some(installed) = std::env::var_os("QUORUMD_PYTHON_PACKAGE") {
+        python.env("PYTHONPATH", installed).env("PYTHONDONTWRITEBYTECODE", "1");
+    } else {
+        // Without a cache, each of hundreds of processes would compile the whole package.
+        python.env("PYTHONPATH", repository("clients/python/src"));
+        python.env("PYTHONPYCACHEPREFIX", concat!(env!("CARGO_TARGET_TMPDIR"), "/pycache"));
+        python.env_remove("PYTHONDONTWRITEBYTECODE");
+    }
     python
 }
 
-#[test]
-fn package_passes_its_tests() {
-    if is_installed() {
-        let mut python = interpreter();
-        python.args(["-m", "unittest"]).current_dir(repository("clients/python/tests"));
-        let output = python.env("QUORUMD", program("quorumd")).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && !said.contains("Ran 0 tests"), "{said}");
-        println!("{said}");
+fn run_module(module: &str) {
+    if !is_installed() {
+        return;
     }
+    let mut python = interpreter();
+    python.args(["-m", "unittest", "--verbose", module]);
+    python.current_dir(repository("clients/python/tests")).env("QUORUMD", program("quorumd"));
+    let output = python.output().unwrap();
+    let report = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && !report.contains("Ran 0 tests"), "{report}");
+
+    // These need a package that is not installed, or a newer Python.
+    for line in report.lines().filter(|line| line.contains(" ... skipped ")) {
+        report_missing(line);
+    }
+}
+
+/// Makes a test of each Python module, so that the modules run in parallel.
+macro_rules! modules {
+    ($($module:ident,)+) => {
+        const MODULES: &[&str] = &[$(stringify!($module)),+];
+
+        mod package_passes_its_tests {
+            $(#[test]
+            fn $module() {
+                super::run_module(stringify!($module));
+            })+
+        }
+    };
+}
+
+modules! {
+    test_admin,
+    test_api_page,
+    test_asyncio,
+    test_children,
+    test_endings,
+    test_holds,
+    test_interruptions,
+    test_keys,
+    test_processes,
+    test_readme,
+    test_runtimes,
+    test_scripted,
+    test_watch,
+}
+
+#[test]
+fn every_module_is_listed() {
+    let files = fs::read_dir(repository("clients/python/tests")).unwrap();
+    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+    let found: BTreeSet<String> = names.filter(|name| name.starts_with("test_")).collect();
+    assert_eq!(found, MODULES.iter().map(|module| format!("{module}.py")).collect());
 }

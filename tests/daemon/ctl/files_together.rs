@@ -3,12 +3,11 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 
 use serde_json::{Value, json};
 
 use super::files::{Service, lines, once, out, start, until_file};
-use crate::support::harness::{Node, report_skipped, wait_until};
+use crate::support::harness::{Node, has, wait_until};
 use crate::support::http::post;
 
 /// A certificate and its key. `CHECK` and `RELOAD` stand for commands.
@@ -268,8 +267,8 @@ fn staged_content_has_the_suffix_of_its_file_but_matches_no_glob() {
     node.put("unit", "");
     expect_once(node, 0);
     assert_eq!(seen(node), "service\n");
-    if Command::new("/usr/bin/systemd-analyze").arg("--version").output().is_err() {
-        return report_skipped("systemd-analyze is not installed");
+    if !has(&["/usr/bin/systemd-analyze"]) {
+        return;
     }
     super::files::configure(
         node,

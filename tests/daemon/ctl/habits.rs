@@ -7,7 +7,7 @@ use quorumd::base::Span;
 use serde_json::Value;
 
 use crate::ctl::cli::{expect_failure, expect_success, run};
-use crate::support::harness::{Cluster, Options, Process, quorumctl, report_skipped, wait_until};
+use crate::support::harness::{Cluster, Options, Process, has, quorumctl, wait_until};
 use crate::support::http::{Stream, ask};
 
 #[test]
@@ -84,8 +84,8 @@ fn durations_mean_what_they_mean_to_systemd() {
     assert!(expect_failure(socket, &grant("600000y"), 2).contains("is too long"));
     let answer = ask(socket, "POST /v1/leases", &[], br#"{"ttl": "1.5 h"}"#).expect(201);
     assert_eq!(answer.json()["ttl_ms"], 5_400_000);
-    if Command::new("systemd-analyze").arg("--version").output().is_err() {
-        return report_skipped("systemd-analyze is not installed");
+    if !has(&["systemd-analyze"]) {
+        return;
     }
     let texts = "1 day|90 s|1w|1.5h|.5s|1M|2 months|1y 12month|55s500ms|300ms20s 5day|1s+1s|1h30|\
         1.9999999999h|1s.5s|1.5 .5s|7\u{b5}s|7usec| 1s |5.s|1.5.5s|1. 5s|-1s|1S|1ns|1 dayz|1,5h|s|\

@@ -14,7 +14,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::support::harness::{
-    Cluster, Node, Options, Process, WAIT_TIMEOUT, program, quorumd, report_skipped,
+    Cluster, Node, Options, Process, WAIT_TIMEOUT, has, program, quorumd,
 };
 use crate::support::harness::{repository, signal, wait_until};
 use crate::support::http::try_ask;
@@ -50,21 +50,14 @@ fn installed(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Runs `systemd-analyze` on the units. Returns true if it succeeded, and its output. Returns
-/// `None` if it is not installed, which is an error if `QUORUMD_REQUIRE_SYSTEMD` is set.
+/// `None` if it is not installed.
 fn analyze(arguments: &[&str], units: &[PathBuf]) -> Option<(bool, String)> {
-    let output = Command::new("systemd-analyze").args(arguments).args(units).output();
-    match output {
-        Ok(output) => {
-            let said = [output.stdout, output.stderr].concat();
-            Some((output.status.success(), String::from_utf8_lossy(&said).into_owned()))
-        }
-        Err(error) => {
-            let is_required = std::env::var_os("QUORUMD_REQUIRE_SYSTEMD").is_some();
-            assert!(!is_required, "systemd-analyze: {error}");
-            report_skipped(&format!("systemd-analyze: {error}"));
-            None
-        }
+    if !has(&["systemd-analyze"]) {
+        return None;
     }
+    let output = Command::new("systemd-analyze").args(arguments).args(units).output().unwrap();
+    let said = [output.stdout, output.stderr].concat();
+    Some((output.status.success(), String::from_utf8_lossy(&said).into_owned()))
 }
 
 #[test]

@@ -92,14 +92,20 @@ pub fn leave_to_root(reason: &str) {
     }
 }
 
-/// Returns true if all of these programs are installed. Names the missing one on standard error.
+/// Reports that the calling test lacks a program. That fails the test in `.ci/run`.
+pub fn report_missing(reason: &str) {
+    assert!(std::env::var_os("QUORUMD_REQUIRE_PROGRAMS").is_none(), "{reason}");
+    report_skipped(reason);
+}
+
+/// Returns true if all of these programs are installed. Otherwise see [`report_missing`].
 pub fn has(programs: &[&str]) -> bool {
     programs.iter().all(|program| {
         let mut command = Command::new(program);
         command.arg("--version").stdout(Stdio::null()).stderr(Stdio::null());
         let found = command.status().is_ok();
         if !found {
-            report_skipped(&format!("{program} is not installed"));
+            report_missing(&format!("{program} is not installed"));
         }
         found
     })
@@ -146,7 +152,8 @@ pub fn in_namespaces(more: &[&str]) -> bool {
     }
     let shown = std::env::args().filter(|argument| argument == "--nocapture");
     let mut again = unshare();
-    again.arg(std::env::current_exe().unwrap()).args(["--exact", &this_test()]).args(shown);
+    again.arg(std::env::current_exe().unwrap()).args(shown);
+    again.args(["--include-ignored", "--exact", &this_test()]);
     let output = again.stderr(Stdio::inherit()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.contains(" 1 passed"), "in namespaces:\n{said}");

@@ -26,7 +26,7 @@ pub struct Client {
 pub fn command_line(client: &str, lock: &str) -> Vec<String> {
     let line = format!(
         "env FAULTS_CLIENT={client} FAULTS_LOCK={lock} /proc/{}/exe --exact clients::run_client \
-         --nocapture",
+         --ignored --nocapture",
         std::process::id()
     );
     line.split(' ').map(str::to_owned).collect()
@@ -83,10 +83,11 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// The main function of the clients. It does nothing in a normal run of the tests.
+/// The main function of the clients.
 #[test]
+#[ignore = "a program that other tests start"]
 fn run_client() {
-    let Ok(name) = std::env::var("FAULTS_CLIENT") else { return };
+    let name = variable("FAULTS_CLIENT");
     let threads: &[fn(Client)] = match name.as_str() {
         "keys" => &[registers::by_http, registers::by_etcd, registers::by_rust, watcher::watch],
         "holders" => &[holders::by_http, holders::by_http, holders::by_rust],

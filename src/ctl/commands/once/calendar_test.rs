@@ -1,5 +1,6 @@
 //! Compares calendar expressions with `systemd-analyze calendar`.
 
+use std::io::Write;
 use std::process::Command;
 
 use jiff::civil::DateTime;
@@ -30,7 +31,10 @@ fn utc(text: &str) -> Timestamp {
 #[test]
 fn expressions_mean_what_they_mean_to_systemd() {
     if Command::new("systemd-analyze").arg("--version").output().is_err() {
-        assert!(std::env::var_os("QUORUMD_REQUIRE_SYSTEMD").is_none(), "no systemd-analyze");
+        let notice = "NOT TESTED: calendar expressions: systemd-analyze is not installed";
+        assert!(std::env::var_os("QUORUMD_REQUIRE_PROGRAMS").is_none(), "{notice}");
+        // Unlike `eprintln!`, this is shown even if the test passes.
+        writeln!(std::io::stderr(), "{notice}").unwrap();
         return;
     }
     let single = "minutely|hourly|Daily|weekly|monthly|quarterly|semiannually|yearly|annually|\
