@@ -106,7 +106,7 @@ pub enum Event {
         kind: String,
         detail: String,
     },
-    /// From now on, all members run the version under test.
+    /// From now on, no member is waiting for its upgrade from release 0.1.0.
     Upgraded,
     /// All faults have ended, except those that never heal.
     Healed,

@@ -81,7 +81,7 @@ type Heal<'a> = Box<dyn FnOnce() + 'a>;
 pub struct Nemesis<'a> {
     pub cluster: &'a Cluster,
     pub rng: Rng,
-    /// Returns true once all members run the version under test.
+    /// Returns true once no member is waiting for its upgrade from release 0.1.0.
     pub is_upgraded: &'a (dyn Fn() -> bool + Sync),
 }
 
@@ -205,7 +205,7 @@ impl<'a> Nemesis<'a> {
         hosts: Vec<&'a Arc<Host>>,
         claims: Vec<Claim<'a>>,
     ) -> (String, Heal<'a>) {
-        // The released version does not survive a garbled sector.
+        // Release 0.1.0 does not survive a garbled sector.
         let tearing = if (self.is_upgraded)() { GarbledPages } else { WholePages };
         hosts.iter().for_each(|host| host.disconnect());
         hosts.iter().for_each(|host| host.power_off(&mut self.rng.fork(), tearing));

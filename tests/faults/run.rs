@@ -123,11 +123,13 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
         upgraded.store(true, Ordering::Relaxed);
         cluster.recorder.record(Event::Upgraded);
     };
-    if plan.released.is_none() {
+    // An upgrade from any later release must keep all guarantees from the start.
+    let has_known_bugs = plan.released.as_ref().is_some_and(|version| version.is_first_release);
+    if !has_known_bugs {
         set_upgraded();
     }
     operator.bootstrap()?;
-    if plan.released.is_some() {
+    if has_known_bugs {
         // `init` of 138b8c2 does not sync the directories that it creates. A kernel writes them
         // back long before an upgrade, but these disks would lose them at any later time.
         for host in &cluster.hosts {
@@ -147,6 +149,8 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
         }
         if let Some(released) = &plan.released {
             operator.upgrade(released, &plan.version)?;
+        }
+        if has_known_bugs {
             set_upgraded();
         }
         // The operator stops before the damage, because a second lost voter would be one too many.

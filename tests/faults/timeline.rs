@@ -29,7 +29,7 @@ pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
             }
             Event::Fault { kind, detail } => format!("FAULT {kind} {detail}"),
             Event::Note(text) | Event::Crashed { detail: text } => text.clone(),
-            Event::Upgraded => "all members run the version under test".to_owned(),
+            Event::Upgraded => "all guarantees are checked from here on".to_owned(),
             Event::Healed => "the faults have ended".to_owned(),
             _ => continue,
         };

@@ -45,6 +45,11 @@ fn rolling_upgrade_from_format_2_fails_no_write_and_loses_no_lease() {
     upgrade_from(2);
 }
 
+#[test]
+fn rolling_upgrade_from_format_3_fails_no_write_and_loses_no_lease() {
+    upgrade_from(3);
+}
+
 fn upgrade_from(old: u32) {
     let mut cluster = Cluster::prepare(&Options::default());
     for node in 0..3 {
@@ -73,9 +78,12 @@ fn upgrade_from(old: u32) {
 
     assert_eq!(cluster.nodes[1].stop().code(), Some(0));
     cluster.nodes[1].format = old;
-    let (_, log) = cluster.run_until_refused(1);
-    assert!(log.contains("install the version of the other members"), "{log}");
-    cluster.nodes[1].format = FORMAT;
+    // A host can return to the old version unless the upgrade has raised the format.
+    if old < FORMAT {
+        let (_, log) = cluster.run_until_refused(1);
+        assert!(log.contains("install the version of the other members"), "{log}");
+        cluster.nodes[1].format = FORMAT;
+    }
     cluster.restart_node(1);
     cluster.until_states_agree();
 }
@@ -123,6 +131,11 @@ fn a_cluster_of_format_1_opens_whole() {
 #[test]
 fn a_cluster_of_format_2_opens_whole() {
     open_released_cluster(include_bytes!("format_2_cluster.tar.gz"));
+}
+
+#[test]
+fn a_cluster_of_format_3_opens_whole() {
+    open_released_cluster(include_bytes!("format_3_cluster.tar.gz"));
 }
 
 /// The archive has the configurations and data directories of three nodes of a released version, a

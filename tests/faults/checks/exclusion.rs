@@ -21,7 +21,7 @@ struct Hold<'a> {
 }
 
 pub fn check(history: &[Record]) -> Vec<Violation> {
-    // The released version has known faults, so this begins when the last member is upgraded.
+    // Release 0.1.0 has known bugs, so an upgrade from it is checked only after the last member.
     let upgraded = history.iter().find(|record| record.event == Event::Upgraded);
     let upgraded = upgraded.map_or(Time::MAX, |record| record.at);
     let mut violations = Vec::new();

@@ -45,8 +45,8 @@ pub enum Program {
 #[derive(Clone, Debug)]
 pub struct Version {
     pub folder: PathBuf,
-    /// Commit 138b8c2 has only `quorumctl address`, which reads the same file.
-    pub has_services: bool,
+    /// Release 0.1.0 has known bugs (`known_errors.rs`), and no `quorumctl service`.
+    pub is_first_release: bool,
     /// The deliberate error that the programs make.
     pub mutation: Option<Mutation>,
 }
@@ -55,8 +55,8 @@ impl Version {
     pub fn new(folder: &Path) -> Self {
         let mut help = Command::new(folder.join("quorumctl"));
         let status = help.args(["service", "--help"]).stdout(Stdio::null()).stderr(Stdio::null());
-        let has_services = status.status().unwrap().success();
-        Self { folder: folder.to_owned(), has_services, mutation: None }
+        let is_first_release = !status.status().unwrap().success();
+        Self { folder: folder.to_owned(), is_first_release, mutation: None }
     }
 
     pub fn path(&self, program: &str) -> String {
@@ -116,8 +116,8 @@ impl Program {
                 [ctl(&format!("{verb} {name} --ttl 5s")), work(name)].concat()
             }
             Self::Job => [ctl("once job --every 5s --at-most-once --ttl 5s"), work("job")].concat(),
-            Self::Service if version.has_services => ctl("service web --config web.yaml"),
-            Self::Service => ctl("address web --config web.yaml"),
+            Self::Service if version.is_first_release => ctl("address web --config web.yaml"),
+            Self::Service => ctl("service web --config web.yaml"),
             Self::Files => ctl("files --config files.yaml"),
         }
     }
