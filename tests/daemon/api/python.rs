@@ -29,7 +29,7 @@ pub fn interpreter() -> Command {
         // Without a cache, each of hundreds of processes would compile the whole package.
         python.env("PYTHONPATH", repository("clients/python/src"));
         python.env("PYTHONPYCACHEPREFIX", concat!(env!("CARGO_TARGET_TMPDIR"), "/pycache"));
-        python.env_remove("PYTHONDONTWRITEBYTECODE");
+        python.env("PYTHONDONTWRITEBYTECODE", "");
     }
     python
 }

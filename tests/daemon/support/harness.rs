@@ -231,6 +231,14 @@ impl Cluster {
             cluster.run(node);
         }
         cluster.nodes.iter_mut().for_each(Node::until_ready);
+
+        // A follower is ready as soon as it reaches the leader, even without its other peers.
+        for node in &cluster.nodes {
+            wait_until("the node is connected to all peers", || {
+                let notes = node.status()?["health"].to_string();
+                (!notes.contains("peer_unreachable")).then_some(())
+            });
+        }
         cluster
     }
 
