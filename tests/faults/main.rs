@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use history::SECOND;
 use machine::programs::Version;
 use run::{Plan, run};
-use support::harness::{has, in_namespaces, is_root, program, report_skipped};
+use support::harness::{has, in_namespaces, program};
 
 fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
     let text = std::env::var(format!("QUORUMD_FAULTS_{name}")).ok()?;
@@ -35,17 +35,20 @@ fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
 
 /// Returns true inside of the namespaces of a run. No process of a run outlives them.
 fn is_ready_to_run() -> bool {
-    if !["/dev/fuse", "/dev/net/tun"].iter().all(|device| Path::new(device).exists()) {
-        report_skipped("the kernel lacks FUSE or TUN");
-        return false;
+    // These tests run only on request, so they fail if they cannot run.
+    assert!(rustix::process::geteuid().is_root(), "only root can run this test");
+    for device in ["/dev/fuse", "/dev/net/tun"] {
+        assert!(Path::new(device).exists(), "this test needs {device}");
     }
+    assert!(has(&["cc", "ip", "nsenter", "python3", "unshare"]), "a program is missing");
+
     // Two clusters at once would overload a small machine.
     static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _turn = TURN.lock();
     // The shell is the init process, which reaps orphans.
     let options =
         ["--net", "--pid", "--kill-child", "--mount-proc", "sh", "-c", "\"$@\"; exit", "sh"];
-    is_root() && has(&["cc", "ip", "nsenter", "python3"]) && in_namespaces(&options)
+    in_namespaces(&options)
 }
 
 fn version(folder: &Path) -> Version {

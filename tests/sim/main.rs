@@ -158,8 +158,8 @@ fn the_same_seed_gives_the_same_trace() {
     }
 }
 
-/// Replays one seed and prints its whole trace: `QUORUMD_SIM_SEED=7 cargo test --test sim replay --
-/// --ignored --nocapture`.
+/// Replays one seed and prints its whole trace: `QUORUMD_SIM_SEED=7 cargo test --all-features
+/// --test sim replay -- --ignored --nocapture`.
 ///
 /// `QUORUMD_SIM_WITHOUT` leaves out faults and client steps, and `QUORUMD_SIM_MUTATION` switches on
 /// a deliberate error. `QUORUMD_SIM_SHRINK=1` searches for the shortest run that fails, and prints

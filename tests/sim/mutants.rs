@@ -141,7 +141,7 @@ fn long_mutations_are_found() {
     let wanted = Mutation::ALL.iter().copied();
     let wanted = wanted.filter(|mutation| only.is_none_or(|only| only == *mutation));
     let rare = |mutation: &Mutation| RARE_ERRORS.iter().any(|(rare, _)| rare == mutation);
-    let wanted = wanted.filter(|mutation| budget.is_some() || !rare(mutation));
+    let wanted = wanted.filter(|mutation| budget.is_some() || only.is_some() || !rare(mutation));
     let wanted: Vec<Mutation> = wanted.collect();
     let started = Instant::now();
     let results = on_all_cores(&wanted, |&mutation| {

@@ -85,6 +85,9 @@ pub fn report_skipped(reason: &str) {
 /// Leaves the calling test to root: prints the reason, and adds the test to the list of tests that
 /// `.ci/runner` runs again as root.
 pub fn leave_to_root(reason: &str) {
+    if rustix::process::geteuid().is_root() {
+        return report_missing(reason);
+    }
     report_skipped(reason);
     if let Some(list) = std::env::var_os("QUORUMD_LEFT_TO_ROOT") {
         let mut list = File::options().create(true).append(true).open(list).unwrap();
@@ -92,7 +95,7 @@ pub fn leave_to_root(reason: &str) {
     }
 }
 
-/// Reports that the calling test lacks a program. That fails the test in `.ci/run`.
+/// Reports that the calling test lacks a program or a privilege. That fails it in `.ci/run`.
 pub fn report_missing(reason: &str) {
     assert!(std::env::var_os("QUORUMD_REQUIRE_PROGRAMS").is_none(), "{reason}");
     report_skipped(reason);

@@ -1,7 +1,7 @@
 //! Runs the golden scripts of `testscripts/`: whole nodes, their callers, and the responses that
 //! each caller gets.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test --lib replica::script_test` rewrites the expected output. Read
+//! `UPDATE_GOLDENFILES=1 cargo test --lib replica::tests` rewrites the expected output. Read
 //! the difference line by line before you commit it. `script_hosts.rs` prints the output.
 
 use std::collections::BTreeMap;

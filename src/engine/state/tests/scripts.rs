@@ -1,7 +1,7 @@
 //! Runs the scripts in `testscripts/`. The name of each script is a claim. The script says why the
 //! claim matters, and shows everything that each entry did.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test --lib state::script_test` writes the expected output again.
+//! `UPDATE_GOLDENFILES=1 cargo test --lib state::tests` writes the expected output again.
 //! Read the difference line by line before you commit it.
 
 use std::collections::BTreeMap;
