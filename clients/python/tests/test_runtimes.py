@@ -1,5 +1,8 @@
 """Holds work under gevent and eventlet, and in a thread that outlives the main thread."""
 
+import os
+from unittest import mock
+
 from harness import PATIENCE, Case, needs, until
 
 GREEN = """
@@ -56,4 +59,18 @@ class Runtimes(Case):
             threading.Thread(target=work).start()
         """)
         self.assertEqual([self.said(process), self.said(process)], ["held", "True"])
+        self.assertEqual(process.wait(PATIENCE), 0)
+
+    @mock.patch.dict(os.environ, PYTHONMALLOC="debug")  # Any use of freed memory crashes.
+    def test_threads_that_have_not_begun_do_not_crash_the_exit(self) -> None:
+        process = self.program("""
+            import ctypes
+            # The threads can begin as late as this sleep, after the interpreter's end.
+            libc = ctypes.CDLL(None)
+            libc["__cxa_atexit"](libc.usleep, ctypes.c_void_p(200_000), None)
+            os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+            for _ in range(20):
+                quorumd._threads.start_native(lambda: None)
+        """)
         self.assertEqual(process.wait(PATIENCE), 0)

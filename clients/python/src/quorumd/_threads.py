@@ -5,10 +5,13 @@ from being confirmed. The background therefore uses its own, unpatched copies of
 """
 
 import _thread
+import atexit
 import importlib.util
+import os
 import select
 import sys
 import threading
+import time
 from collections.abc import Callable
 from types import ModuleType
 from typing import TYPE_CHECKING
@@ -32,11 +35,48 @@ def is_green() -> bool:
     return select.select.__module__ != "select"
 
 
+# The threads that were started, but that the kernel has not scheduled yet.
+_starting: set[object] = set()
+os.register_at_fork(after_in_child=_starting.clear)
+
+
+class _LastExitHandler:
+    """Keeps threads from beginning while the interpreter is torn down.
+
+    Before Python 3.11.6, such a thread crashes the process (CPython issue 108987). `atexit` drops
+    this object after all handlers have run, so the program's own handlers can still take locks.
+    """
+
+    has_run = False
+
+    def __del__(self) -> None:
+        _LastExitHandler.has_run = True
+
+        # An entry stays forever if a KeyboardInterrupt has prevented the start of its thread.
+        give_up = time.monotonic() + 2
+        while _starting and time.monotonic() < give_up:
+            native_select.select([], [], [], 0.001)
+
+
+if sys.version_info < (3, 11, 6):
+    atexit.register(lambda _: None, _LastExitHandler())
+
+
 def start_native(function: Callable[[], object]) -> None:
     """Starts a thread of the operating system that does not keep the process from exiting."""
+    thread = object()
+
+    def run() -> None:
+        _starting.discard(thread)
+        function()
+
+    _starting.add(thread)
     try:
-        native_thread.start_new_thread(function, ())
+        if _LastExitHandler.has_run:
+            raise RuntimeError("cannot start a thread, because the program exits")
+        native_thread.start_new_thread(run, ())
     except RuntimeError as error:
+        _starting.discard(thread)
         _start_despite(error, function)
 
 
