@@ -119,15 +119,30 @@ fn unit_stops_before_its_lease_is_released_even_if_quorumctl_is_killed() {
 }
 
 #[test]
-fn unit_survives_a_daemon_restart_and_stops_if_the_daemon_hangs() {
+fn unit_survives_a_daemon_restart() {
     let mut fixture = Fixture::new();
-    let _first = fixture.elect(0, "5s");
+    let _first = fixture.elect(0, "60s");
     wait_until("the first host runs the unit", || fixture.runs(0).then_some(()));
-    let _second = fixture.elect(1, "5s");
+    let _second = fixture.elect(1, "60s");
+
     fixture.cluster.nodes[0].kill();
     fixture.cluster.restart_node(0);
+
+    // The note changes with each renewal, which shows that the supervisor has found the new daemon.
+    let note = fixture.cluster.nodes[0].home.join("notes/held.json");
+    let before = fs::read(&note).unwrap();
+    wait_until("the lease is renewed", || (fs::read(&note).unwrap() != before).then_some(()));
     let calls = fixture.units.join("said");
     assert!(fixture.runs(0) && !calls.exists(), "a restart of the daemon must not move the unit");
+}
+
+#[test]
+fn unit_stops_if_the_daemon_hangs() {
+    let fixture = Fixture::new();
+    let _first = fixture.elect(0, "auto");
+    wait_until("the first host runs the unit", || fixture.runs(0).then_some(()));
+    let _second = fixture.elect(1, "auto");
+    let calls = fixture.units.join("said");
 
     fixture.cluster.nodes[0].signal(Signal::STOP);
     fixture.until_runs(1, 0);
