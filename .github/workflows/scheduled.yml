@@ -95,3 +95,28 @@ jobs:
           name: programs
       - run: tar --extract --file programs.tar
       - run: .ci/systemd --programs target/programs "$GROUP"
+
+  kernel:
+    needs: programs
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # QEMU runs from an overlay in /var/tmp, which cannot be on the container's own overlay.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --volume /var/tmp
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/download-artifact@v4
+        with:
+          name: programs
+      - run: tar --extract --file programs.tar
+      - run: .ci/kernel --programs target/programs
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: kernel-journals
+          path: target/kernel
+          retention-days: 7

@@ -1,0 +1,41 @@
+# Other mount namespaces have copies of the mount, which keep the file system mounted after `umount`.
+
+# add_bystanders GUEST DIRECTORY: starts two idle units, each with a copy of the directory's mount.
+add_bystanders() {
+    on "$1" "mkdir -p $2
+        systemd-run --quiet --unit=sandboxed -p ProtectSystem=strict -p ReadWritePaths=$2 sleep infinity
+        systemd-run --quiet --unit=private unshare --mount sleep infinity"
+    await 60 "the bystanders have their namespaces" bystanders_run "$1"
+}
+bystanders_run() { is 2 "on $1 'pgrep --count --full --exact \"(/usr/bin/)?sleep infinity\"'"; }
+
+# leave_beside_bystanders COMMAND...: the command makes vm1 give up the disk.
+leave_beside_bystanders() {
+    add_bystanders vm1 /srv/backups
+    on vm1 'echo "not synced" >/srv/last'
+    "$@"
+    takeover_without_reset
+
+    prints '^not synced$' debugfs -R 'cat last' "$RUN/takeover.disk"
+    lacks needs_recovery dumpe2fs -h "$RUN/takeover.disk"
+    bystanders_run vm1
+    shown "the next host finds a clean file system with the last write, and the bystanders still run"
+}
+
+copied_mount() {
+    resume_cluster
+    run_service "$1"
+    leave_beside_bystanders ctl move db --wait 90s
+}
+
+copied_mount_under_lock() {
+    local lock=quorumd-lock@db.service
+    resume_cluster
+    put_file vm1 srv.mount.d/lock.conf '[Unit]' BindsTo=$lock After=$lock
+    put_file vm1 writer.service.d/lock.conf '[Unit]' RequiresMountsFor=/srv
+    put_file vm1 $lock.d/test.conf '[Unit]' 'Wants=srv.mount writer.service' '[Service]' "Environment=TTL=${TTL}s"
+    on vm1 "systemctl daemon-reload; systemctl start $lock"
+    await_running vm1
+    add_standby lock db
+    leave_beside_bystanders on vm1 "systemctl stop $lock"
+}

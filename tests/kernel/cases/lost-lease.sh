@@ -1,0 +1,41 @@
+# vm1 stops renewing its lease, and must have stopped writing when the lease expires.
+
+# The disk is unreachable too, so the writer hangs, and so would reboot(2).
+pulled_cable() {
+    resume_cluster
+    run_service "$1"
+    pull_cable vm1
+    takeover_after_reset
+}
+
+hung_root_disk() {
+    resume_cluster
+    run_service "$1"
+
+    # Evicts all code that is not locked. The write fails because there is less to reclaim.
+    on vm1 sync
+    fails_with 'temporarily unavailable' on vm1 'echo 1G >/sys/fs/cgroup/memory.reclaim'
+    await_running vm1
+    keeps_lease
+
+    # The daemon hangs when it appends these writes to its log.
+    limit_root_disk vm1 1
+    await 120 "the lease expires" eval "ctl put time \$SECONDS && test -e $RUN/takeover"
+    safe_takeover
+}
+
+# disable_quorumd SIGNAL CODE: signals all its processes. What systemd starts next runs CODE instead.
+disable_quorumd() {
+    resume_cluster
+    run_service watchdog
+    put_file vm1 /opt/broken '#!/bin/sh' "$2"
+    on vm1 "processes=\$(pidof quorumd quorumctl)
+        install /opt/broken /usr/bin/quorumd
+        install /opt/broken /usr/bin/quorumctl
+        kill -STOP \$processes
+        kill -$1 \$processes"
+    safe_takeover
+    is 'reset by watchdog' power_at_takeover
+}
+all_frozen() { disable_quorumd STOP 'exec sleep infinity'; }
+all_killed() { disable_quorumd KILL 'exit 1'; }

@@ -1,0 +1,75 @@
+# Everyday operations, none of which may reset the host.
+
+# undisturbed_by COMMAND...: db keeps running on vm1, with an armed watchdog.
+undisturbed_by() {
+    "$@"
+    throughout "$WATCHDOG_WINDOW" "vm1 keeps the lease" keeps_lease
+    await_running vm1
+    is active "watchdog vm1 state"
+    shown "db keeps running after: $*"
+}
+
+orderly_operations() {
+    resume_cluster
+    run_service watchdog
+    is active "watchdog vm1 state"
+    is 5 "watchdog vm1 timeout"
+    undisturbed_by on vm1 'systemctl restart quorumd-fence'
+    undisturbed_by install_package vm1
+
+    ctl move db --wait 90s
+    takeover_without_reset
+    shown "a move disarms the watchdog"
+
+    remove_standby
+    await_running vm1
+    is active "watchdog vm1 state"
+    add_standby
+    on vm1 'systemctl stop quorumd-service@db'
+    takeover_without_reset
+    throughout "$TTL" "vm1 outlives its last deadline" is_up vm1
+    shown "a stop of the supervisor disarms the watchdog"
+}
+
+orderly_reboot() {
+    resume_cluster
+    # A watchdog that is no longer fed has time to fire while the writer stops, and after quorumd has.
+    put_file vm1 writer.service.d/slow.conf '[Service]' "ExecStop=sleep $WATCHDOG_WINDOW"
+    put_file vm1 last.service '[Unit]' DefaultDependencies=no 'After=shutdown.target umount.target' \
+        Before=final.target '[Service]' Type=oneshot "ExecStart=sleep $WATCHDOG_WINDOW" \
+        '[Install]' WantedBy=final.target
+    # As in the example, the mount is directly on the iSCSI disk.
+    put_file vm1 srv.mount.d/iscsi.conf '[Mount]' What=/dev/disk/by-label/pgdata Options=_netdev
+    use_plain_disk vm1
+    on vm1 'iscsiadm --mode node --op update --name node.startup --value automatic
+        systemctl enable --quiet --no-reload last quorumd quorumd-service@db
+        systemctl start open-iscsi'
+    run_service watchdog
+
+    send vm1 'systemctl reboot'
+    await 240 "vm1 has shut down" is_reset vm1
+    is reset "power vm1"
+    prints 'Finished last.service' cat "$RUN/vm1/console"
+    prints 'reboot: Restarting system' tail "$RUN/vm1/console"
+    is up power_at_takeover
+    cmp "$RUN/takeover.disk" "$DISK"
+    lacks needs_recovery dumpe2fs -h "$DISK"
+    shown "vm1 hands over a clean file system, and completes a slow shutdown"
+
+    boot vm1
+    await 180 "vm1 is a standby" listed '^vm1 +standby'
+    is inactive "watchdog vm1 state"
+    cmp "$RUN/takeover.disk" "$DISK"
+    lacks 'ordering cycle' cat "$RUN/vm1/console"
+    shown "vm1 returns as a standby, without an armed watchdog"
+}
+
+killed_supervisor() {
+    resume_cluster
+    run_service "$1"
+    on vm1 'systemctl kill --signal=KILL --kill-whom=main quorumd-service@db'
+    takeover_without_reset
+    throughout "$TTL" "vm1 outlives its last deadline" is_up vm1
+    listed '^vm1 +standby'
+    shown "vm1 is a standby again, without a reset"
+}
