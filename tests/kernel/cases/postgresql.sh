@@ -40,6 +40,7 @@ postgresql() {
     local rows=0 version
     version=$(ls "$TREE/usr/lib/postgresql")
     resume_cluster
+    chmod 1777 "$TOOLS/dev/shm"
     tool setpriv --reuid=postgres --regid=postgres --init-groups "/usr/lib/postgresql/$version/bin/postgres" \
         --single -D "/etc/postgresql/$version/main" <<<"alter user postgres password 'secret'" &>"$RUN/postgres.log"
     format_disk -d "$TOOLS/var/lib/postgresql"
