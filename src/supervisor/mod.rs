@@ -5,6 +5,7 @@
 //! decisions out. Around them, `rounds.rs` waits for the lock and repeats, and `single_run.rs` runs
 //! a job once. `candidate/` says when a host yields although it could hold the lock. `service/`
 //! puts units, virtual IPs and a check under one lease, and `listing.rs` reports to the cluster.
+//! `kernel/` finds out whether units have really stopped, and `fence/` resets the host if not.
 //!
 //! The lease is not bound to `quorumctl`, because the daemon would then end it while the work of a
 //! killed `quorumctl` still runs. Instead `quorumctl` renews the lease, and keeps a *guard*
@@ -21,6 +22,8 @@ pub(crate) mod address;
 pub(crate) mod candidate;
 pub(crate) mod command;
 pub(crate) mod exit;
+pub(crate) mod fence;
+mod kernel;
 pub(crate) mod listing;
 mod machine;
 pub(crate) mod reporter;

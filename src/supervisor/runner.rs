@@ -16,7 +16,7 @@ use super::signals::Signals;
 use super::timing::{Validity, WorkKind};
 use super::watchdog::Watchdog;
 use crate::client::{
-    BootInstant, CandidateState, Client, Condition, HexId, Hold, HoldNote, HoldState, StopCause,
+    BootInstant, CandidateState, Client, Condition, HexId, Hold, HoldState, StopCause,
     WriteOptions,
 };
 
@@ -87,11 +87,10 @@ impl<'a> Runner<'a> {
     pub(super) async fn adopt(
         &mut self,
         mut supervisor: Supervisor,
-        note: HoldNote,
+        hold: Hold,
         work: &mut impl Work,
         interruption: impl Future<Output = Event>,
     ) -> io::Result<Outcome> {
-        let hold = self.client.adopt_hold(note);
         supervisor.handle(BootInstant::now(), Event::Adopted(Validity::of(&hold)));
         let (hold, outcome) = self.supervise(supervisor, hold, work, interruption).await?;
         let has_failed = work.kind() != WorkKind::Command || outcome.status != SUCCESS;

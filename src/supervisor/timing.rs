@@ -9,7 +9,7 @@
 //!   that 1.125 s remain with the margin.
 //! - SIGTERM its [stop time](WorkKind::stop_time) before that. For a command and 10 s: 2 s.
 //!
-//! With `fence: reboot`, the host is reset at the time of that SIGKILL, which comes an eighth of
+//! With a `fence`, the host is reset at the time of that SIGKILL, which comes an eighth of
 //! the time to live earlier instead.
 
 use std::time::Duration;

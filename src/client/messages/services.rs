@@ -272,6 +272,11 @@ impl ServiceId {
     }
 }
 
+impl ServiceReport {
+    /// Begins the `detail` of a host whose stop has failed. The obstacle follows.
+    pub const CANNOT_STOP: &str = "cannot stop: ";
+}
+
 impl ServiceView {
     /// The cause in the history of a lock that a supervisor has released without starting anything.
     pub const NOT_STARTED: &str = "nothing was started";

@@ -16,6 +16,7 @@ use crate::supervisor::candidate::request::HoldRequest;
 use crate::supervisor::candidate::requirement::Requirement;
 use crate::supervisor::command::{Restart, run_command};
 use crate::supervisor::exit::{Failure, SUCCESS};
+use crate::supervisor::fence::fencer;
 use crate::supervisor::unit::group::Job;
 use crate::supervisor::unit::{guard_unit, run_unit, stop_supervisor};
 
@@ -101,12 +102,18 @@ pub(crate) struct UnitStop {
     /// For ExecStop=: only tell this main process to exit, and wait until it has
     #[arg(long, value_name = "PID", value_parser = clap::value_parser!(i32).range(1..))]
     main: Option<Option<i32>>,
+    /// For quorumd-fence.service: reset this host whenever units outlive their lease
+    #[arg(long, hide = true, conflicts_with = "main")]
+    fence: bool,
     #[command(flatten)]
     notes: NotesOption,
 }
 
 impl UnitStop {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        if self.fence {
+            match fencer::run()? {}
+        }
         let Some(main) = self.main else {
             return guard_unit(&session.client, self.notes.notes).await;
         };

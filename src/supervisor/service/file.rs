@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::base::{Span, limits};
-use crate::client::ServiceKind;
+use crate::client::{DurationText, ServiceKind};
 use crate::supervisor::Queue;
 use crate::supervisor::address::{Address, TTL_MIN, address, interface_name};
-use crate::supervisor::unit::fence::Fence;
+use crate::supervisor::fence::{Fence, WATCHDOG_TTL};
 use crate::support::yaml::{
     self, ConfigError, Finding, Node, NodeIndex, Report, Section, Setting, read_texts,
 };
@@ -131,22 +131,29 @@ fn read_service(
     options.addresses.extend(list(top, "addresses", report, address));
     options.replaces = list(top, "replaces", report, replaced_queue);
     options.check = top.take("check").and_then(|node| check(node, &options.units, report));
-    let fence = top.text("fence", report, |text| match text {
-        "none" => Ok(Fence::None),
-        "reboot" => Ok(Fence::Reboot),
-        _ => Err("reboot or none".to_owned()),
+    let fence = top.text("fence", report, |text| {
+        Fence::named(text).ok_or_else(|| "watchdog, reboot or none".to_owned())
     });
     let mount = options.units.iter().find(|unit| unit.ends_with("mount"));
     match (&fence, mount) {
         (Setting::Absent, Some(mount)) => {
             let text = format!(
-                "a service with {mount} needs `fence: reboot`, which resets this host if it cannot \
-                 unmount in time, or `fence: none`, which risks that two hosts write to the disk"
+                "a service with {mount} needs `fence: reboot` or `fence: watchdog`, which reset \
+                 this host if it cannot unmount in time, or `fence: none`, which risks that two \
+                 hosts write to the disk"
             );
             report.errors.push((root, text));
         }
-        (Setting::Given(at, Fence::Reboot), _) if options.units.is_empty() && has_valid_units => {
-            report.errors.push((*at, "`fence: reboot` needs `units`".to_owned()));
+        (Setting::Given(at, fence @ (Fence::Reboot | Fence::Watchdog)), _)
+            if options.units.is_empty() && has_valid_units =>
+        {
+            report.errors.push((*at, format!("`fence: {}` needs `units`", fence.name())));
+        }
+        (Setting::Given(at, Fence::Watchdog), _)
+            if options.ttl.is_some_and(|ttl| ttl < WATCHDOG_TTL) =>
+        {
+            let least = DurationText(WATCHDOG_TTL);
+            report.errors.push((*at, format!("`fence: watchdog` needs `ttl: {least}` or more")));
         }
         _ => {}
     }
@@ -313,6 +320,8 @@ mod tests {
         for (text, wanted) in [
             ("units: [srv.mount]", "needs `fence: reboot`"),
             ("fence: reboot", "needs `units`"),
+            ("fence: watchdog", "needs `units`"),
+            ("units: [a]\nfence: watchdog\nttl: 14s", "needs `ttl: 15s`"),
             ("units: nginx", "must be a list"),
             ("units: ['ngin*']", "the name of a unit"),
             ("units: [--all]", "the name of a unit"),

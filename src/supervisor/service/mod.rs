@@ -26,9 +26,9 @@ use super::candidate::preference::Preference;
 use super::candidate::request::HoldRequest;
 use super::candidate::requirement::Requirement;
 use super::exit::{Failure, SUCCESS, USAGE};
+use super::fence::{self, Fence, WATCHDOG_TTL};
 use super::reporter::Reporter;
 use super::runner::Runner;
-use super::unit::fence::{self, Fence};
 use super::unit::group::Job;
 use super::unit::notes::RuntimeDir;
 use super::unit::{UnitOptions, run_units, stop_leftovers, systemctl};
@@ -80,7 +80,12 @@ pub(crate) async fn run_service(
         addresses.is_whole_service = true;
         return runner.run_rounds(candidate, &mut addresses).await;
     }
-    if let Some(report) = fence::last_reset() {
+    if options.fence == Fence::Watchdog {
+        let ttl = options.ttl.unwrap_or(WATCHDOG_TTL);
+        let verdict = fence::requests::keep_checking_watchdog(ttl).await;
+        candidate.requirements.insert(0, Requirement::Healthy(verdict));
+    }
+    if let Some(report) = fence::record::last_reset() {
         reporter.print_note(&report.detail);
         runner.listing.update(|listed| listed.failure = Some(report));
     }

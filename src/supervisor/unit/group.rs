@@ -2,17 +2,22 @@
 //! failed, and in which order they stop.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::changes::{LOOK_OFTEN, UnitChanges};
-use super::fence::Fence;
+use super::footprint::{Footprint, Sweeps};
 use super::killer::kill_users;
+use super::notes::RuntimeDir;
 use super::state::UnitState;
 use super::systemctl::{self, Order};
-use crate::client::StopCause;
+use crate::client::{ServiceId, StopCause};
+use crate::supervisor::fence::Fence;
+use crate::supervisor::kernel::cgroup::BlockedThread;
+use crate::supervisor::kernel::disk::Disk;
 use crate::supervisor::timing::WorkKind;
 
 /// Pause before a unit that does not stop is stopped again.
@@ -20,6 +25,9 @@ const STOP_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// How long a mount of a service file may stay busy after all other units have stopped. Then its
 /// users are killed even if the lease is valid, because a forgotten shell must not block a move.
 const BUSY_MOUNT_GRACE: Duration = Duration::from_secs(2);
+/// How long the leftovers of one unit delay the stop of the next, which may take their disk away.
+/// After that, the other units must not keep running.
+const LEFTOVER_PATIENCE: Duration = Duration::from_secs(3);
 /// How often systemd may restart a unit (`Restart=`) under one lease before another host takes
 /// over, since the unit may be failing only on this host.
 const RESTARTS_MAX: u32 = 3;
@@ -39,6 +47,10 @@ pub(crate) enum Job {
 /// The units of a [`Job`], their followers, and their followers, without the unit of this process.
 pub(crate) struct UnitGroup {
     pub(crate) job: Job,
+    /// Their entry in the list of services.
+    pub(super) id: Option<ServiceId>,
+    /// Present while this host has the lease.
+    footprint: RefCell<Option<Rc<Footprint>>>,
     /// The last response of systemd, for decisions that cannot wait for another one.
     seen: RefCell<Vec<UnitState>>,
     default_stop_timeout: Cell<Option<Duration>>,
@@ -46,7 +58,45 @@ pub(crate) struct UnitGroup {
 
 impl UnitGroup {
     pub(crate) fn new(job: Job) -> Self {
-        Self { job, seen: RefCell::default(), default_stop_timeout: Cell::default() }
+        Self {
+            job,
+            id: None,
+            footprint: RefCell::default(),
+            seen: RefCell::default(),
+            default_stop_timeout: Cell::default(),
+        }
+    }
+
+    /// Records what the units use from now on, so that [`stop`](Self::stop) can verify its result.
+    pub(super) fn begin_lease(&self, notes: &RuntimeDir) {
+        self.footprint.replace(Some(Rc::new(Footprint::load(notes))));
+    }
+
+    pub(super) fn end_lease(&self) {
+        self.footprint.take();
+    }
+
+    fn footprint(&self) -> Option<Rc<Footprint>> {
+        self.footprint.borrow().clone()
+    }
+
+    pub(super) fn disks(&self) -> Vec<Disk> {
+        self.footprint().map(|footprint| footprint.disks()).unwrap_or_default()
+    }
+
+    pub(super) fn blocked_threads(&self) -> Vec<(String, BlockedThread)> {
+        self.footprint().map(|footprint| footprint.blocked_threads()).unwrap_or_default()
+    }
+
+    /// Returns what a stop waits for, unless that is a unit which is still shutting down.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        let seen = self.seen.borrow();
+        let next = next_to_stop(&seen);
+        if next.iter().any(|unit| unit.kind() != "mount") {
+            return None;
+        }
+        let mounted = next.first().map(|unit| format!("{} cannot be unmounted", unit.mount_point));
+        self.footprint()?.leftover().or(mounted)
     }
 
     fn named(&self) -> &[String] {
@@ -76,7 +126,7 @@ impl UnitGroup {
     pub(crate) fn kind(&self) -> WorkKind {
         match self.fence() {
             Fence::None => WorkKind::Units(self.stop_time()),
-            Fence::Reboot => WorkKind::FencedUnits(self.stop_time()),
+            Fence::Reboot | Fence::Watchdog => WorkKind::FencedUnits(self.stop_time()),
         }
     }
 
@@ -209,26 +259,45 @@ impl UnitGroup {
     /// Stops the units, cancels their queued starts, and returns when none of them runs. A single
     /// request to systemd would not do: it would leave the service of a timer running, and would
     /// also stop the unit of this process, if that is a part of the first one.
+    ///
+    /// Under a lease, this returns only when the kernel confirms that nothing is left of them.
     pub(crate) async fn stop(&self) {
+        let mut sweeps = Sweeps::default();
+        let mut leftovers_since = None;
         let mut busy_since = None;
         loop {
-            if let Some(units) = self.read_states().await {
-                let next = next_to_stop(&units);
-                if next.is_empty() {
-                    return;
-                }
-                let has_only_mounts = next.iter().all(|unit| unit.kind() == "mount");
-                let points = next.iter().map(|unit| unit.mount_point.clone()).collect();
-                if stop_some(next).await {
+            let Some(units) = self.read_states().await else {
+                sleep(STOP_AGAIN_AFTER).await;
+                continue;
+            };
+            let next = next_to_stop(&units);
+
+            if let Some(footprint) = self.footprint()
+                && !footprint.sweep(&units, &mut sweeps).await
+            {
+                let waited = leftovers_since.get_or_insert_with(Instant::now).elapsed();
+                if next.is_empty() || waited < LEFTOVER_PATIENCE {
+                    sleep(STOP_AGAIN_AFTER).await;
                     continue;
                 }
-                if has_only_mounts
-                    && matches!(self.job, Job::Service { .. })
-                    && busy_since.get_or_insert_with(Instant::now).elapsed() >= BUSY_MOUNT_GRACE
-                {
-                    // If the search has panicked, the next one follows.
-                    let _ = kill_users(points).await;
-                }
+            } else if next.is_empty() {
+                return;
+            } else {
+                leftovers_since = None;
+            }
+
+            let has_only_mounts = next.iter().all(|unit| unit.kind() == "mount");
+            let points = next.iter().map(|unit| unit.mount_point.clone()).collect();
+            if stop_some(next).await {
+                continue;
+            }
+
+            if has_only_mounts
+                && matches!(self.job, Job::Service { .. })
+                && busy_since.get_or_insert_with(Instant::now).elapsed() >= BUSY_MOUNT_GRACE
+            {
+                // If the search has panicked, the next one follows.
+                let _ = kill_users(points, Vec::new()).await;
             }
             sleep(STOP_AGAIN_AFTER).await;
         }
@@ -259,6 +328,9 @@ impl UnitGroup {
             found.remove(0);
         }
         found.retain(|state| !state.is_own);
+        if let Some(footprint) = self.footprint() {
+            footprint.record(&found);
+        }
         self.seen.replace(found.clone());
         Some(found)
     }

@@ -5,9 +5,12 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 
-use super::fence::{Fence, PendingReset};
 use super::group::UnitGroup;
-use super::{mounts, systemctl};
+use super::systemctl;
+use crate::supervisor::fence::Fence;
+use crate::supervisor::fence::record::PendingReset;
+use crate::supervisor::kernel::disk::Disk;
+use crate::supervisor::kernel::mount_users;
 use crate::support::terminal::print_note;
 
 /// Pause before units are killed again. systemd finds all their processes at once, and the pause
@@ -26,7 +29,7 @@ pub(super) struct Killer {
 impl Killer {
     /// Sends SIGKILL to the processes of the units, and to those that use one of their mounts.
     pub(super) fn kill(&mut self, units: &UnitGroup) {
-        if units.fence() == Fence::Reboot {
+        if units.fence() != Fence::None {
             self.reset.get_or_insert_with(|| PendingReset::begin(&units.running_names()));
         }
         let (services, points) = (units.with_processes(), units.mount_points());
@@ -34,16 +37,21 @@ impl Killer {
             self.last = Some(Instant::now());
             tokio::spawn(systemctl::kill(services));
         }
-        if !points.is_empty() && self.search.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.search = Some(kill_users(points));
+
+        let disks = units.disks();
+        let has_mounts = !points.is_empty() || !disks.is_empty();
+        if has_mounts && self.search.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.search = Some(kill_users(points, disks));
         }
     }
 }
 
-/// Kills the processes that use these mounts, in the background.
-pub(super) fn kill_users(points: Vec<String>) -> JoinHandle<()> {
+/// Kills the processes that use these mounts or leftover copies of these disks, in the background.
+pub(super) fn kill_users(points: Vec<String>, disks: Vec<Disk>) -> JoinHandle<()> {
     spawn_blocking(move || {
-        let reports: Vec<_> = points.iter().flat_map(|it| mounts::kill_users(it)).collect();
+        let mut reports: Vec<_> =
+            points.iter().flat_map(|it| mount_users::kill_users(it)).collect();
+        reports.extend(disks.iter().flat_map(mount_users::kill_users_of_copies));
         reports.iter().for_each(|line| print_note(line));
     })
 }

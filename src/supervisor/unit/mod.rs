@@ -6,13 +6,13 @@
 //! systemd then runs its guard `unit-stop` as `ExecStopPost=`.
 
 pub(super) mod changes;
-pub(crate) mod fence;
+mod footprint;
 pub(crate) mod group;
 mod killer;
-mod mounts;
 pub(super) mod notes;
 pub(super) mod single_run;
 pub(super) mod state;
+mod stop_monitor;
 pub(super) mod systemctl;
 mod task;
 
@@ -38,7 +38,7 @@ use super::runner::Runner;
 use super::service::check::Check;
 use super::timing::UNITS_TTL_MIN;
 use super::watchdog::Watchdog;
-use crate::client::{BootInstant, Client};
+use crate::client::{BootInstant, Client, ServiceId};
 use crate::support::os::Backoff;
 use crate::support::systemd::{NotifyState, notify};
 
@@ -90,7 +90,8 @@ pub(super) async fn run_units<'a>(
     if !matches!(job, Job::Is(_)) {
         notify(&[NotifyState::Ready]);
     }
-    let units = UnitGroup::new(job);
+    let mut units = UnitGroup::new(job);
+    units.id.clone_from(&candidate.id);
     let mut task = UnitTask::new(&units, &notes, &runner, pauses);
     (task.addresses, task.check) = (addresses, check);
     candidate.make_service();
@@ -131,12 +132,17 @@ pub(super) async fn stop_leftovers(
         runner.reporter.print_note(&format!("cannot remove the virtual IPs: {error}"));
     }
     let Some(note) = notes.read()? else { return Ok(None) };
-    let units = UnitGroup::new(note.job);
+    let mut units = UnitGroup::new(note.job);
+    units.id = note.service.as_deref().and_then(ServiceId::parse);
+    // Otherwise the service would be listed as running for as long as its stop hangs.
+    let _publisher = units.id.clone().map(|id| runner.listing.publish(runner.client, id));
+
+    let hold = runner.client.adopt_hold(note.hold);
     let pauses = Backoff::new(PAUSE_DEFAULT, PAUSE_DEFAULT);
-    let mut task = UnitTask::new(&units, notes, runner, pauses).already_running();
+    let mut task = UnitTask::new(&units, notes, runner, pauses).already_running(hold.lease());
     let mut supervisor = Supervisor::new(units.kind());
     supervisor.handle(BootInstant::now(), Event::SupervisorEnded);
-    let outcome = runner.adopt(supervisor, note.hold, &mut task, pending()).await?;
+    let outcome = runner.adopt(supervisor, hold, &mut task, pending()).await?;
     notes.remove();
     Ok(outcome.signal)
 }

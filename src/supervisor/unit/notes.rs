@@ -3,15 +3,16 @@
 //! The drop-ins of `systemd/quorumd-generator` let a unit start only while [`ENVIRONMENT`] exists
 //! and [`STOPPING`] does not.
 
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::group::Job;
+use super::footprint::Resources;
+use super::group::{Job, UnitGroup};
 use crate::client::{HexId, Hold, HoldNote};
-use crate::support::os::replace_file;
 
 /// The [`UnitNote`]. After an upgrade, the next version reads it.
 const NOTE: &str = "held.json";
@@ -19,16 +20,19 @@ const NOTE: &str = "held.json";
 /// systemd reads it again for `ExecStop=`.
 pub(crate) const ENVIRONMENT: &str = "environment";
 const STOPPING: &str = "stopping";
+const RESOURCES: &str = "resources.json";
 
 /// What `unit-stop` must know.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct UnitNote {
     pub(crate) job: Job,
     pub(crate) hold: HoldNote,
+    /// `KIND/NAME` in the list of services. The notes of released versions lack it.
+    pub(crate) service: Option<String>,
 }
 
 /// The directory with the note. `None`: no note is written.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RuntimeDir(Option<PathBuf>);
 
 impl RuntimeDir {
@@ -49,9 +53,19 @@ impl RuntimeDir {
         }
     }
 
-    pub(crate) fn write(&self, job: &Job, hold: &Hold) -> io::Result<()> {
-        let note = UnitNote { job: job.clone(), hold: hold.note() };
+    pub(crate) fn write(&self, units: &UnitGroup, hold: &Hold) -> io::Result<()> {
+        let service = units.id.as_ref().map(ToString::to_string);
+        let note = UnitNote { job: units.job.clone(), hold: hold.note(), service };
         self.replace(NOTE, &serde_json::to_vec(&note)?)
+    }
+
+    pub(super) fn read_resources(&self) -> Resources {
+        let bytes = self.path().and_then(|directory| fs::read(directory.join(RESOURCES)).ok());
+        bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    }
+
+    pub(super) fn write_resources(&self, resources: &Resources) -> io::Result<()> {
+        self.replace(RESOURCES, &serde_json::to_vec(resources)?)
     }
 
     pub(crate) fn allow_starts(&self, token: u64, lease: HexId) -> io::Result<()> {
@@ -67,17 +81,21 @@ impl RuntimeDir {
         self.replace(STOPPING, b"")
     }
 
+    /// Replaces a file without an fsync, which could delay a stop. No note may outlive the boot.
     fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        match &self.0 {
-            Some(directory) => replace_file(&directory.join(name), 0o600, content),
-            None => Ok(()),
-        }
+        let Some(directory) = &self.0 else { return Ok(()) };
+        let new = directory.join(format!("{name}.new"));
+        // It exists only after a crash.
+        let _ = fs::remove_file(&new);
+
+        File::options().write(true).create_new(true).mode(0o600).open(&new)?.write_all(content)?;
+        fs::rename(new, directory.join(name))
     }
 
     pub(crate) fn remove(&self) {
         if let Some(directory) = &self.0 {
             // In this order no start is allowed in between, and a guard finishes the removal.
-            for name in [ENVIRONMENT, STOPPING, NOTE] {
+            for name in [ENVIRONMENT, STOPPING, RESOURCES, NOTE] {
                 // A file may be missing.
                 let _ = fs::remove_file(directory.join(name));
             }

@@ -45,7 +45,8 @@ impl<'a> UnitRun<'a> {
         reporter: &'a Reporter,
     ) -> io::Result<Self> {
         let notes = RuntimeDir::new(Some(directory.to_owned()));
-        notes.write(&units.job, hold)?;
+        notes.write(units, hold)?;
+        units.begin_lease(&notes);
         let (lease, token) = (hold.lease(), hold.token());
         let lines = format!("{name}={value}\nQUORUMD_LEASE={lease}\nQUORUMD_TOKEN={token}\n");
         replace_file(&directory.join(ENVIRONMENT), 0o600, lines.as_bytes())?;
@@ -61,7 +62,7 @@ impl Work for UnitRun<'_> {
 
     fn inform_guard(&mut self, hold: &Hold) {
         // With an older note, `unit-stop` only stops the unit sooner.
-        let _ = self.notes.write(&self.units.job, hold);
+        let _ = self.notes.write(self.units, hold);
     }
 
     fn terminate(&mut self, _: Cause) -> io::Result<()> {

@@ -75,6 +75,11 @@ async fn manager_property(name: &str) -> Option<String> {
     answer(&mut systemctl(&["show", "--value", "--property", name])).await
 }
 
+/// Sends SIGTERM to every process of a unit, even if the unit is inactive.
+pub(crate) async fn terminate(unit: &str) {
+    answer(&mut systemctl(&["kill", "--", unit])).await;
+}
+
 /// Sends SIGKILL to every process of the units, including those of `ExecStop=`.
 pub(crate) async fn kill(units: Vec<String>) {
     answer(systemctl(&["kill", "--signal=KILL", "--"]).args(units)).await;

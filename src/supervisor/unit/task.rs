@@ -3,27 +3,31 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
+use std::sync::Once;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::fence::{Fence, reset_host};
 use super::group::{Job, UnitGroup, failed};
 use super::killer::Killer;
 use super::notes::RuntimeDir;
+use super::stop_monitor::StopMonitor;
 use super::{Activity, systemctl};
-use crate::client::{CandidateState, DurationText, Hold, Place, StopCause};
+use crate::client::{CandidateState, Client, DurationText, HexId, Hold, Place, StopCause};
 use crate::supervisor::address::SUCCESSOR_WAITS;
 use crate::supervisor::address::work::AddressTask;
 use crate::supervisor::exit::{Failure, HOLD_LOST, SUCCESS};
+use crate::supervisor::fence::deadlines::DeadlineLink;
+use crate::supervisor::fence::failed_stop::forget_reset;
+use crate::supervisor::fence::{self, Fence, WATCHDOG_TTL};
 use crate::supervisor::listing::Listing;
 use crate::supervisor::machine::{Cause, Outcome};
 use crate::supervisor::reporter::Reporter;
 use crate::supervisor::rounds::{Next, Task};
 use crate::supervisor::runner::{Runner, Work};
 use crate::supervisor::service::check::Check;
-use crate::supervisor::timing::{WorkKind, units_ttl};
+use crate::supervisor::timing::{Validity, WorkKind, units_ttl};
 use crate::supervisor::watchdog::report;
 use crate::support::os::Backoff;
 use crate::support::systemd::{NotifyState, notify};
@@ -45,8 +49,11 @@ enum Phase<'a> {
 pub(super) struct UnitTask<'a> {
     units: &'a UnitGroup,
     notes: &'a RuntimeDir,
+    client: &'a Client,
     reporter: &'a Reporter,
     listing: Listing,
+    /// The lease under which the units run or stop.
+    lease: Option<HexId>,
     /// Added before the units start, and removed after they have stopped.
     pub(super) addresses: Option<AddressTask<'a>>,
     pub(super) check: Option<Check>,
@@ -73,6 +80,8 @@ impl<'a> UnitTask<'a> {
         Self {
             units,
             notes,
+            client: runner.client,
+            lease: None,
             reporter: runner.reporter,
             listing: runner.listing.clone(),
             addresses: None,
@@ -89,8 +98,9 @@ impl<'a> UnitTask<'a> {
     }
 
     /// Returns the task of units that another process has started.
-    pub(super) fn already_running(self) -> Self {
-        Self { phase: Phase::Running(Box::pin(pending())), ..self }
+    pub(super) fn already_running(self, lease: HexId) -> Self {
+        self.units.begin_lease(self.notes);
+        Self { lease: Some(lease), phase: Phase::Running(Box::pin(pending())), ..self }
     }
 
     fn end(&mut self, cause: StopCause) {
@@ -113,9 +123,43 @@ impl<'a> UnitTask<'a> {
         if let Err(error) = self.notes.forbid_starts() {
             self.reporter.print_note(&format!("cannot forbid further starts: {error}"));
         }
-        self.phase = Phase::Stopping(Box::pin(self.units.stop()));
+        self.phase = Phase::Stopping(Box::pin(self.monitor().stop(reason.clone())));
         report(self.reporter, &format!("stopping {}: {reason}", self.units.name()));
         self.last_stop = Some(reason);
+    }
+
+    fn monitor(&self) -> StopMonitor<'a> {
+        let Self { units, client, reporter, .. } = *self;
+        let lease = self.lease.expect("units are stopped only under a lease");
+        StopMonitor { units, client, reporter, listing: self.listing.clone(), lease }
+    }
+
+    fn deadline(&self) -> Option<DeadlineLink> {
+        self.lease.filter(|_| self.units.fence() != Fence::None).map(DeadlineLink::of)
+    }
+
+    /// Sets the first deadline. The future ends when the units may start, or says why they may not.
+    fn arm_fence(&self, hold: &Hold) -> impl Future<Output = Result<(), String>> + use<'a> {
+        let fence = self.units.fence();
+        let reporter = self.reporter;
+        let validity = Validity::of(hold);
+        let created = self.deadline().map(|link| link.create(fence, validity.kill_at()));
+
+        async move {
+            let armed = match created {
+                None => Ok(()),
+                Some(Ok(())) => fence::requests::arm(fence, validity.ttl).await,
+                Some(Err(error)) => Err(format!("cannot reach quorumd-fence.service: {error}")),
+            };
+            match armed {
+                // The units of released versions have no fencer, and must keep working.
+                Err(reason) if fence == Fence::Reboot => {
+                    reporter.print_note(&format!("{reason}; a hung disk can delay the fence"));
+                    Ok(())
+                }
+                armed => armed,
+            }
+        }
     }
 
     fn set_status(&mut self, status: String) {
@@ -138,7 +182,12 @@ impl Work for UnitTask<'_> {
 
     fn inform_guard(&mut self, hold: &Hold) {
         // With an older note, `unit-stop` only stops the unit sooner.
-        let _ = self.notes.write(&self.units.job, hold);
+        let _ = self.notes.write(self.units, hold);
+        if let Some(deadline) = self.deadline()
+            && let Err(error) = deadline.postpone(Validity::of(hold).kill_at())
+        {
+            self.end(failed(format!("cannot postpone the reset of this host: {error}")));
+        }
         self.addresses.iter_mut().for_each(|addresses| addresses.inform_guard(hold));
     }
 
@@ -151,9 +200,10 @@ impl Work for UnitTask<'_> {
             && let Job::Is(own) = &units.job
         {
             // systemd then starts the bound units again when this host holds the next time.
+            let monitor = self.monitor();
             self.phase = Phase::Stopping(Box::pin(async move {
                 systemctl::queue_restart(own).await;
-                units.stop().await;
+                monitor.stop(cause.to_string()).await;
             }));
         }
         Ok(())
@@ -165,7 +215,9 @@ impl Work for UnitTask<'_> {
     }
 
     fn fence(&mut self) {
-        if let Err(error) = reset_host() {
+        // A forced takeover comes before the deadline. reboot(2) is for a host without a fencer.
+        let expired = self.deadline().map_or(Ok(()), |deadline| deadline.expire());
+        if let Err(error) = fence::reboot_unless_watched().and(expired) {
             self.set_status(format!("cannot reset this host: {error}"));
         }
     }
@@ -198,6 +250,10 @@ impl Work for UnitTask<'_> {
                 self.end(cause);
             } else if let Phase::Idle(_) = self.phase {
                 self.killer = Killer::default();
+                self.units.end_lease();
+                if let Some(deadline) = self.deadline() {
+                    deadline.remove()?;
+                }
                 return self.remove_addresses().map(|()| SUCCESS);
             }
         }
@@ -217,7 +273,11 @@ impl Task for UnitTask<'_> {
     async fn service_ttl(&self) -> Option<Duration> {
         let ttl = units_ttl(self.units.read_stop_time().await.unwrap_or(Duration::MAX));
         // The time before a reset must not shorten the time to stop.
-        Some(if self.units.fence() == Fence::Reboot { ttl * 3 / 2 } else { ttl })
+        Some(match self.units.fence() {
+            Fence::None => ttl,
+            Fence::Reboot => ttl * 3 / 2,
+            Fence::Watchdog => WATCHDOG_TTL.max(ttl * 3 / 2),
+        })
     }
 
     fn report_unmet(&mut self, reason: &str) {
@@ -234,15 +294,20 @@ impl Task for UnitTask<'_> {
     }
 
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
-        let Self { units, notes, reporter, .. } = *self;
+        let Self { units, notes, client, reporter, .. } = *self;
         let (token, lease, ttl) = (hold.token(), hold.lease(), hold.ttl());
-        notes.write(&units.job, hold)?;
+        notes.write(units, hold)?;
         let mut delay = Duration::ZERO;
         if let Some(addresses) = &mut self.addresses {
             addresses.start(hold)?;
             // The units may want to listen on the addresses.
             delay = SUCCESSOR_WAITS;
         }
+
+        self.lease = Some(lease);
+        units.begin_lease(notes);
+        let fence_armed = self.arm_fence(hold);
+
         self.status = format!("held, token {token}, lease {lease}");
         self.started_at = Instant::now();
         let (held, listing, check) =
@@ -250,6 +315,9 @@ impl Task for UnitTask<'_> {
         report(reporter, &format!("{held}; starting {}", units.name()));
         self.phase = Phase::Running(Box::pin(async move {
             sleep(delay).await;
+            if let Err(reason) = fence_armed.await {
+                return failed(reason);
+            }
             if let Some(line) = units.stop_strays().await {
                 reporter.print_note(&line);
             }
@@ -261,7 +329,13 @@ impl Task for UnitTask<'_> {
             if let Err(error) = notes.allow_starts(token, lease) {
                 return failed(format!("cannot write the token: {error}"));
             }
-            let (started, healthy) = (Notify::new(), || listing.set(CandidateState::Running, ""));
+
+            let started = Notify::new();
+            let has_run = Once::new();
+            let healthy = || {
+                listing.set(CandidateState::Running, "");
+                has_run.call_once(|| allow_next_reset(client, units));
+            };
             if let Job::Is(_) = units.job {
                 notify(&[NotifyState::Ready, NotifyState::Status(&held)]);
                 healthy();
@@ -313,6 +387,16 @@ impl Task for UnitTask<'_> {
             }
             Err(failure) => Err(failure),
         }
+    }
+}
+
+/// Tells the cluster in the background that the service has run since a reset.
+fn allow_next_reset(client: &Client, units: &UnitGroup) {
+    if units.fence() != Fence::None
+        && let Some(id) = units.id.clone()
+    {
+        let client = client.clone();
+        tokio::spawn(async move { forget_reset(&client, &id).await });
     }
 }
 

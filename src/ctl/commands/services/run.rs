@@ -12,12 +12,12 @@ use crate::ctl::commands::work::NotesOption;
 use crate::ctl::session::Session;
 use crate::supervisor::address::Interface;
 use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
+use crate::supervisor::fence::Fence;
 use crate::supervisor::listing::report_invalid;
 use crate::supervisor::service::check::Check;
 use crate::supervisor::service::claimed::{Claims, FILES};
 use crate::supervisor::service::file::{Followed, ServiceOptions, load};
 use crate::supervisor::service::run_service;
-use crate::supervisor::unit::fence::Fence;
 use crate::support::terminal::print_note;
 
 #[derive(Args, Debug)]
@@ -28,7 +28,7 @@ The unit quorumd-service@NAME runs this command. Every setting in the file is op
   addresses: [10.0.0.100]
   interface: eth0
   check: {command: [pg_isready, -q]}
-  fence: reboot
+  fence: watchdog
 
 Examples:
   quorumctl service db --check
@@ -140,6 +140,7 @@ fn summary(options: &ServiceOptions) -> String {
     line.extend(options.preempts.then_some(", preempts"));
     line.extend(options.check.iter().map(|it| format!(", a check every {}", time(it.interval))));
     line.extend((options.fence == Fence::Reboot).then_some(", fenced by a reboot"));
+    line.extend((options.fence == Fence::Watchdog).then_some(", fenced by a watchdog"));
     line
 }
 

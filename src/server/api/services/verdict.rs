@@ -3,7 +3,7 @@
 use super::facts::{Entry, HostReport, Hosts};
 use crate::client::messages::{
     CandidateState, CandidateView, EndReason, ServiceKind, ServiceProblem,
-    ServiceProblemCode as Code, ServiceState, ServiceView,
+    ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
 };
 
 /// A host that has shut down counts as rebooting for this long, and then as absent.
@@ -111,22 +111,12 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     } else {
         ServiceState::Down
     };
-    let stuck = entry.reports.iter().find_map(|HostReport { host, report, .. }| {
-        let text = match report.state {
-            CandidateState::Starting => format!("its start on {host} has not completed"),
-            CandidateState::Stopping => {
-                format!("it does not stop on {host}, so no other host can start it")
-            }
-            _ => return None,
-        };
-        let is_late = hosts.now_ms.saturating_sub(report.since_ms) > STUCK_MS;
-        (entry.is_held_by(host) && is_late).then_some(text)
-    });
+    let holders = || entry.reports.iter().filter(|it| entry.is_held_by(&it.host));
+    let stuck = holders().find_map(|holder| stuck(holder, hosts.now_ms));
     let all: Vec<&CandidateView> = view.candidates.iter().collect();
     let away = in_states(view, &[CandidateState::Drained, CandidateState::Rebooting]);
     let lost = in_states(view, &[CandidateState::Absent, CandidateState::Unfit]);
-    let mut active = entry.reports.iter().filter(|it| entry.is_held_by(&it.host));
-    let conflict = active.find_map(|it| it.report.conflict.clone());
+    let conflict = holders().find_map(|it| it.report.conflict.clone());
     let found = match (view.state, stuck) {
         (ServiceState::Paused, _) => None,
         (ServiceState::Down, _) => {
@@ -144,6 +134,24 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     let missing = [away, lost].concat();
     let missing = (found.is_none() && !missing.is_empty()).then(|| reasons(&missing));
     (view.problem, view.note) = (found, view.note.take().or(moving).or(missing));
+}
+
+/// Describes the start or stop of a holder, if it has failed or takes too long.
+fn stuck(HostReport { host, report, .. }: &HostReport, now_ms: u64) -> Option<String> {
+    let is_late = now_ms.saturating_sub(report.since_ms) > STUCK_MS;
+    let obstacle = report.detail.strip_prefix(ServiceReport::CANNOT_STOP);
+    match (report.state, obstacle) {
+        (CandidateState::Stopping, Some(obstacle)) => {
+            Some(format!("it cannot stop on {host}: {obstacle}"))
+        }
+        (CandidateState::Stopping, None) if is_late => {
+            Some(format!("it does not stop on {host}, so no other host can start it"))
+        }
+        (CandidateState::Starting, _) if is_late => {
+            Some(format!("its start on {host} has not completed"))
+        }
+        _ => None,
+    }
 }
 
 /// Returns the holders, then the waiters in their order, then the other members that report.

@@ -9,7 +9,8 @@ const NOW_MS: u64 = 100_000_000;
 /// Judges the hosts a, b and c, and returns the state and the problem.
 ///
 /// `reports` has each host's state, followed by its marks: `holds`, `waits`, `drained`, `slot` (to
-/// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`.
+/// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`,
+/// `stuck` (in a stop).
 fn verdict(id: &str, reports: &str) -> String {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
     let mut hosts = Hosts { now_ms: NOW_MS, ..Hosts::default() };
@@ -21,7 +22,7 @@ fn verdict(id: &str, reports: &str) -> String {
         let report = ServiceReport {
             state: serde_json::from_value(words[0].into()).unwrap(),
             since_ms,
-            detail: "why".to_owned(),
+            detail: if words.contains(&"stuck") { "cannot stop: why" } else { "why" }.to_owned(),
             failure: host_if("failed")
                 .map(|detail| ServiceFailure { at_ms: NOW_MS - 60_000, detail }),
             conflict: host_if("conflict"),
@@ -71,6 +72,8 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
         ("standby, standby waits target", "starting"),
         ("starting holds old, standby waits", "starting down!"),
         ("stopping holds, standby waits", "stopping"),
+        ("stopping holds stuck, standby waits", "stopping down!"),
+        ("stopping holds stuck paused, standby", "stopping down!"),
         ("stopping holds old, standby waits", "stopping down!"),
         ("running holds, unfit failed, standby waits failed", "running"),
         ("starting holds failed, unfit failed, standby waits", "starting"),

@@ -1,4 +1,4 @@
-//! Resets a host whose units cannot be stopped, and finds that out after the next boot.
+//! Tells the next boot that the host was fenced.
 //!
 //! The reset waits for no write, because the disk may be what hangs. So a note is written in the
 //! background from the first SIGKILL on, and removed if the units do stop. After a reset, the note
@@ -9,21 +9,10 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Sender, channel};
 use std::time::SystemTime;
 
-use rustix::system::{RebootCommand, reboot};
-use rustix::thread::{CapabilitySet, capabilities};
 use serde::{Deserialize, Serialize};
 
 use crate::client::ServiceFailure;
 use crate::support::os::{millis_since_1970, replace_file};
-
-/// What happens if units still run when their lease is about to end.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Fence {
-    #[default]
-    None,
-    Reboot,
-}
 
 #[derive(Serialize, Deserialize)]
 struct Note {
@@ -33,14 +22,14 @@ struct Note {
 
 /// Removes the note when it is dropped.
 #[derive(Debug)]
-pub(super) struct PendingReset {
+pub(crate) struct PendingReset {
     _ends_thread: Sender<()>,
 }
 
 impl PendingReset {
     /// Writes the note in the background. `units` are those that still run.
-    pub(super) fn begin(units: &str) -> Self {
-        let detail = format!("this host was fenced: {units} did not stop before the lease ran out");
+    pub(crate) fn begin(units: &str) -> Self {
+        let detail = format!("this host was fenced: {units} did not stop in time");
         let failure = ServiceFailure { at_ms: millis_since_1970(SystemTime::now()), detail };
         let (sender, dropped) = channel();
         std::thread::spawn(move || {
@@ -53,17 +42,6 @@ impl PendingReset {
         });
         Self { _ends_thread: sender }
     }
-}
-
-/// Resets the host at once, without a sync. In a container, this ends the container (reboot(2)).
-pub(super) fn reset_host() -> std::io::Result<()> {
-    Ok(reboot(RebootCommand::Restart)?)
-}
-
-/// Fails if [`reset_host`] would, which must not be found out when it is needed.
-pub(crate) fn check_privilege() -> Result<(), String> {
-    let has_it = capabilities(None).is_ok_and(|it| it.effective.contains(CapabilitySet::SYS_BOOT));
-    has_it.then_some(()).ok_or_else(|| "`fence: reboot` needs root with CAP_SYS_BOOT".to_owned())
 }
 
 /// Returns the reset that has ended an earlier boot, and forgets it.

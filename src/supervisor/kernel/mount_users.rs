@@ -5,16 +5,32 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirEntry};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, open};
 use rustix::process::{Pid, PidfdFlags, Signal, getpid, pidfd_open, pidfd_send_signal};
 
+use super::disk::Disk;
+use super::procfs::{entries, field, ids_in, mount_id_at, mounts_of, read};
+
 /// Sends SIGKILL to the processes that use the mount at `point`, and returns a report for each.
+pub(crate) fn kill_users(point: &str) -> Vec<String> {
+    Mount::at(point).map(|mount| kill_all(&mount)).unwrap_or_default()
+}
+
+/// Does the same for the copies that other namespaces have kept of a disk that the host has
+/// unmounted.
+pub(crate) fn kill_users_of_copies(disk: &Disk) -> Vec<String> {
+    if !disk.mounts_of(Pid::INIT).is_empty() {
+        return Vec::new();
+    }
+    let copies = disk.namespaces().into_iter().flat_map(|pid| disk.mounts_of(pid));
+    let ids = copies.map(|copy| copy.id).collect();
+    kill_all(&Mount { point: &disk.point, ids, sockets: BTreeSet::new() })
+}
+
 /// Spares PID 1, the daemon and this process.
-pub(super) fn kill_users(point: &str) -> Vec<String> {
-    let Some(mount) = Mount::at(point) else { return Vec::new() };
+fn kill_all(mount: &Mount<'_>) -> Vec<String> {
+    let point = mount.point;
     let daemon = std::env::current_exe().unwrap_or_default().with_file_name("quorumd");
     let kill = |pid: Pid| {
         // With a pidfd from before the check, the signal cannot reach a successor of the process.
@@ -44,15 +60,15 @@ struct Mount<'a> {
 
 impl<'a> Mount<'a> {
     fn at(point: &'a str) -> Option<Self> {
-        let escaped = |it: char| match it {
-            ' ' | '\t' | '\n' | '\\' => format!("\\{:03o}", u32::from(it)),
-            _ => it.to_string(),
-        };
-        let listed: String = point.chars().map(escaped).collect();
-        // The sandbox of this process may hide the mount. The last line is the topmost one.
-        let (_, source) = mounts_at(&listed, Pid::INIT).pop()?;
-        let all = ids_in("/proc").flat_map(|pid| mounts_at(&listed, pid));
-        let ids = all.filter(|(_, other)| *other == source).map(|(id, _)| id).collect();
+        // The last mount at a point is the topmost one.
+        let original = mounts_of(Pid::INIT).into_iter().rfind(|mount| mount.point == point)?;
+        let copies = ids_in("/proc").flat_map(mounts_of).filter(|mount| {
+            mount.point == point
+                && mount.device_number == original.device_number
+                && mount.root == original.root
+        });
+        let ids = copies.map(|mount| mount.id).collect();
+
         let sockets = read("/proc/1/net/unix");
         let sockets = sockets.lines().filter(|line| ends_with_path_below(line, point));
         let inodes = sockets.filter_map(|line| line.split_whitespace().nth(6));
@@ -65,14 +81,12 @@ impl<'a> Mount<'a> {
 
     fn is_used_by(&self, pid: Pid) -> bool {
         let is_here = |fdinfo: String| {
-            let fdinfo = read(&fdinfo);
-            let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:"));
-            id.is_some_and(|id| self.ids.contains(id.trim()))
+            field(&read(&fdinfo), "mnt_id").is_some_and(|id| self.ids.contains(id))
         };
         let leads_here = |link: &str| {
-            let flags = OFlags::PATH | OFlags::CLOEXEC;
-            let target = open(format!("/proc/{pid}/{link}"), flags, Mode::empty());
-            target.is_ok_and(|fd| is_here(format!("/proc/self/fdinfo/{}", fd.as_raw_fd())))
+            let read_own = |name: &str| read(&format!("/proc/self/{name}"));
+            mount_id_at(&format!("/proc/{pid}/{link}"), read_own)
+                .is_some_and(|id| self.ids.contains(&id))
         };
         let is_open_here = |fd: DirEntry| {
             is_here(format!("/proc/{pid}/fdinfo/{}", fd.file_name().display()))
@@ -80,12 +94,10 @@ impl<'a> Mount<'a> {
         };
         // Opening a mapped file needs CAP_SYS_ADMIN, so its path stands in for its mount ID.
         let is_mapped = || {
-            let has_id =
-                |line: &str| line.split(' ').next().is_some_and(|id| self.ids.contains(id));
             read(&format!("/proc/{pid}/maps"))
                 .lines()
                 .any(|it| ends_with_path_below(it, self.point))
-                && read(&format!("/proc/{pid}/mountinfo")).lines().any(has_id)
+                && mounts_of(pid).iter().any(|mount| self.ids.contains(&mount.id))
         };
         ["cwd", "root", "exe"].into_iter().any(leads_here)
             || entries(&format!("/proc/{pid}/fd")).any(is_open_here)
@@ -93,34 +105,8 @@ impl<'a> Mount<'a> {
     }
 }
 
-/// Returns the mounts that a process has at a point: each ID, with its device and its directory
-/// on that device.
-fn mounts_at(listed_point: &str, pid: Pid) -> Vec<(String, String)> {
-    let mount = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
-        [id, _, device, root, point, ..] if point == listed_point => {
-            Some((id.to_owned(), format!("{device} {root}")))
-        }
-        _ => None,
-    };
-    read(&format!("/proc/{pid}/mountinfo")).lines().filter_map(mount).collect()
-}
-
 fn ends_with_path_below(line: &str, point: &str) -> bool {
     line.find(" /").is_some_and(|at| Path::new(&line[at + 1..]).starts_with(point))
-}
-
-fn ids_in(directory: &str) -> impl Iterator<Item = Pid> + use<> {
-    entries(directory).filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
-}
-
-/// Returns no entries if the process has ended.
-fn entries(directory: &str) -> impl Iterator<Item = DirEntry> + use<> {
-    fs::read_dir(directory).into_iter().flatten().flatten()
-}
-
-/// Returns an empty text if the process has ended.
-fn read(path: &str) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 #[cfg(test)]

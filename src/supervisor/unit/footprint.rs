@@ -1,0 +1,149 @@
+//! Remembers the control groups and disks that units have used under a lease, and clears them.
+//!
+//! systemd forgets both when a unit stops, which is just when the kernel must be asked about them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+
+use super::notes::RuntimeDir;
+use super::state::UnitState;
+use super::systemctl;
+use crate::supervisor::fence::requests::release_disk;
+use crate::supervisor::kernel::cgroup::{BlockedThread, Cgroup};
+use crate::supervisor::kernel::disk::Disk;
+
+/// The time between SIGTERM and SIGKILL for processes that systemd has left (`KillMode=process`).
+const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
+/// After this time the probe of a disk continues in the background.
+const PROBE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// What each unit has used, by its name. The guard reads it, possibly after an upgrade.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Resources {
+    cgroups: BTreeMap<String, Cgroup>,
+    disks: BTreeMap<String, Disk>,
+}
+
+/// The resources of the units under one lease.
+#[derive(Debug)]
+pub(super) struct Footprint {
+    notes: RuntimeDir,
+    resources: RefCell<Resources>,
+    /// What the last sweep has found.
+    leftover: RefCell<Option<String>>,
+}
+
+/// What the sweeps of one stop have begun, by the name of the unit.
+#[derive(Debug, Default)]
+pub(super) struct Sweeps {
+    terminated_at: BTreeMap<String, Instant>,
+    /// At most one for each disk, because a probe hangs with its disk.
+    probes: BTreeMap<String, JoinHandle<Option<String>>>,
+}
+
+impl Footprint {
+    /// Begins with what an earlier process has recorded under the same lease.
+    pub(super) fn load(notes: &RuntimeDir) -> Self {
+        let resources = RefCell::new(notes.read_resources());
+        Self { notes: notes.clone(), resources, leftover: RefCell::default() }
+    }
+
+    /// Adds what the units use now.
+    pub(super) fn record(&self, units: &[UnitState]) {
+        let mut resources = self.resources.borrow_mut();
+        let before = resources.clone();
+        for unit in units {
+            if !unit.control_group.is_empty() {
+                resources.cgroups.insert(unit.id.clone(), Cgroup(unit.control_group.clone()));
+            }
+            if unit.kind() == "mount"
+                && let Some(disk) = Disk::mounted_at(&unit.mount_point)
+            {
+                resources.disks.insert(unit.id.clone(), disk);
+            }
+        }
+
+        // Otherwise the instances of a socket with `Accept=yes` would pile up.
+        resources.cgroups.retain(|name, cgroup| {
+            units.iter().any(|unit| unit.id == *name) || cgroup.is_populated()
+        });
+        if *resources != before {
+            // Without the file, the guard still finds what is in use when it begins.
+            let _ = self.notes.write_resources(&resources);
+        }
+    }
+
+    /// Clears what is left of the units that systemd counts as stopped. Returns true if the kernel
+    /// confirms that nothing is.
+    pub(super) async fn sweep(&self, units: &[UnitState], sweeps: &mut Sweeps) -> bool {
+        let has_stopped = |name: &str| units.iter().all(|it| it.id != name || it.is_at_rest());
+        let Resources { cgroups, disks } = self.resources.borrow().clone();
+        let mut leftover = None;
+
+        for (name, cgroup) in cgroups {
+            if has_stopped(&name) && cgroup.is_populated() {
+                leftover = Some(format!("{} is left of {name}", cgroup.describe_member()));
+                sweeps.end_processes(name).await;
+            }
+        }
+
+        for (name, disk) in disks.into_iter().filter(|(name, _)| has_stopped(name)) {
+            if let Some(obstacle) = sweeps.probe(&name, disk).await {
+                leftover.get_or_insert(obstacle);
+            } else {
+                // The next unit to stop may remove the device, and another may get its name.
+                self.resources.borrow_mut().disks.remove(&name);
+            }
+        }
+
+        let is_clean = leftover.is_none();
+        self.leftover.replace(leftover);
+        is_clean
+    }
+
+    pub(super) fn leftover(&self) -> Option<String> {
+        self.leftover.borrow().clone()
+    }
+
+    pub(super) fn disks(&self) -> Vec<Disk> {
+        self.resources.borrow().disks.values().cloned().collect()
+    }
+
+    /// Returns the threads in uninterruptible sleep, each with the name of its unit.
+    pub(super) fn blocked_threads(&self) -> Vec<(String, BlockedThread)> {
+        let mut blocked = Vec::new();
+        for (name, cgroup) in &self.resources.borrow().cgroups {
+            blocked.extend(cgroup.blocked_threads().into_iter().map(|it| (name.clone(), it)));
+        }
+        blocked
+    }
+}
+
+impl Sweeps {
+    async fn end_processes(&mut self, unit: String) {
+        match self.terminated_at.get(&unit) {
+            None => {
+                systemctl::terminate(&unit).await;
+                self.terminated_at.insert(unit, Instant::now());
+            }
+            Some(at) if at.elapsed() >= LEFTOVER_GRACE => systemctl::kill(vec![unit]).await,
+            Some(_) => {}
+        }
+    }
+
+    /// Returns why the disk is not known to be free.
+    async fn probe(&mut self, unit: &str, disk: Disk) -> Option<String> {
+        let silence = format!("{} does not respond", disk.device);
+        let probe = self.probes.entry(unit.to_owned());
+        let probe = probe.or_insert_with(|| tokio::spawn(release_disk(disk)));
+
+        let Ok(finished) = timeout(PROBE_PATIENCE, probe).await else { return Some(silence) };
+        self.probes.remove(unit);
+        finished.expect("probing does not panic")
+    }
+}
