@@ -41,6 +41,7 @@ use super::commands::watch::command::Watch;
 use super::commands::work::UnitStop;
 use super::dashboard::top::top;
 use super::dashboard::ui::Ui;
+use super::generator::command::Generator;
 use super::output::Output;
 use super::session::{Session, duration};
 use super::{habits, yaml};
@@ -152,6 +153,8 @@ pub(super) enum Command {
     Files(Files),
     /// Erase the previous values of a key, such as an old password
     Forget(Forget),
+    #[command(name = "__generator", hide = true)]
+    Generator(Generator),
     /// Print the value of a key
     Get(Get),
     #[command(name = "__guard", hide = true)]
@@ -331,6 +334,7 @@ impl CommandLine {
             Command::Export(export) => export.run(session).await,
             Command::Files(files) => files.run(session).await,
             Command::Forget(forget) => forget.run(session).await,
+            Command::Generator(generator) => Ok(generator.run()),
             Command::Get(get) => get.run(session).await.map_err(Failure::into_read_failure),
             Command::Guard { command } => guard(&session.own, &command).await,
             Command::Import(import) => import.run(session).await,

@@ -3,12 +3,14 @@
 //! `command.rs` lists all commands. Each has a file or a folder in `commands/`, and uses the daemon
 //! only through [`crate::client`]. `dashboard/` is `top` and `ui`, and `files/` renders files from
 //! keys, so that templates never run in the process that votes. `output.rs` formats the output.
+//! `generator/` writes the systemd drop-ins that keep units from starting on a standby.
 
 pub(crate) mod command;
 mod commands;
 mod confirm;
 mod dashboard;
 mod files;
+mod generator;
 mod habits;
 mod hints;
 mod http_server;

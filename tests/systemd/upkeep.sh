@@ -125,7 +125,7 @@ standby_package() {
         until_so 20 "web2 runs nginx" active web2 nginx
         inside web1 systemctl enable --quiet --now "$unit"
         exits 0 inside web1 dpkg-reconfigure --frontend=noninteractive nginx-common nginx
-        [[ $unit == *service* ]] || refused web1 start proxied
+        if [[ $unit == *service* ]]; then skipped web1 start proxied; else refused web1 start proxied; fi
         is web2 "holders nginx"
         MACHINES="web1 web2" on_all systemctl disable --quiet --now "$unit"
         until_so 20 "nginx has stopped" is "" "holders nginx"

@@ -42,9 +42,13 @@ const LAYERS: &[(&str, &str)] = &[
 ];
 
 /// The code that may not use clocks, threads, files, sockets, floats, unordered maps or unseeded
-/// randomness, because the simulator runs it.
+/// randomness, because the simulator or golden scripts run it.
 const PURE: &[&str] = &[
     "src/base/",
+    "src/ctl/generator/drop_ins.rs",
+    "src/ctl/generator/names.rs",
+    "src/ctl/generator/settings.rs",
+    "src/ctl/generator/units.rs",
     "src/engine/",
     "src/supervisor/machine.rs",
     "src/supervisor/timing.rs",

@@ -11,7 +11,7 @@ use crate::client::ServiceKind;
 use crate::support::os::replace_file;
 
 /// Has the `StateDirectory=` of each `quorumd-service@NAME`.
-const STATES: &str = "/var/lib/quorumd-service";
+pub(crate) const STATES: &str = "/var/lib/quorumd-service";
 /// Has the file of each service.
 pub(crate) const FILES: &str = "/etc/quorumd/services";
 const LIST: &str = "units";
@@ -40,6 +40,11 @@ impl<'a> Claims<'a> {
         // Without the record, the units only lack a second line of defence.
         let _ = replace_file(&directory.join(LIST), 0o644, units.join("\n").as_bytes());
         Ok(())
+    }
+
+    /// Returns true if systemd has ever started the supervisor of this service on this host.
+    pub(crate) fn has_been_candidate(&self) -> bool {
+        self.states.join(self.name).is_dir()
     }
 
     /// Says which other service has `unit`, if one has started with it and still names it.

@@ -1,0 +1,54 @@
+//! Waits for the other generators, whose units may need drop-ins too.
+//!
+//! systemd runs all generators at once, as children of one process, and offers no order among them.
+
+use std::fs;
+use std::os::unix::process::parent_id;
+use std::time::{Duration, Instant};
+
+use crate::support::terminal::print_note;
+
+/// Well below the time after which systemd gives up on all generators.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns when this is the last generator that runs, or at once if systemd has not started it.
+pub(super) fn wait_for_other_generators() {
+    let parent = parent_id();
+    let name = fs::read(format!("/proc/{parent}/comm")).unwrap_or_default();
+    if !name.starts_with(b"(sd-") {
+        return;
+    }
+
+    let deadline = Instant::now() + WAIT_MAX;
+    while !is_last_child(parent) {
+        if Instant::now() >= deadline {
+            print_note("another systemd generator hangs, so its units may start on a standby");
+            return;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn is_last_child(parent: u32) -> bool {
+    // The parent sleeps only after it has started the last generator.
+    if !matches!(state_and_parent(parent), Some(('S', _))) {
+        return false;
+    }
+
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(|pid| *pid != std::process::id())
+        .filter_map(state_and_parent)
+        .all(|(state, its_parent)| its_parent != parent || state == 'Z')
+}
+
+fn state_and_parent(pid: u32) -> Option<(char, u32)> {
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+
+    // The name of the process comes before these fields, and may contain anything.
+    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
+}

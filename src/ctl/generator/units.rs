@@ -1,0 +1,130 @@
+//! Finds the units that require a given unit. A generator cannot query systemd, which has not
+//! loaded the units yet.
+
+#![deny(clippy::disallowed_types, clippy::disallowed_methods)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::names::{instance, is_template, stem, template, with_instance};
+use super::settings::Settings;
+
+/// The content of all unit directories, by the path below the directory. Of several entries with
+/// the same path, this has the one that takes precedence.
+#[derive(Debug, Default)]
+pub(super) struct UnitFiles {
+    /// Unit files and drop-ins. A masked one is empty.
+    pub(super) texts: BTreeMap<String, String>,
+    /// Symbolic links, each with the file name of its target.
+    pub(super) links: BTreeMap<String, String>,
+}
+
+/// A unit that requires another one.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Dependent {
+    pub(super) unit: String,
+    /// The name by which it does so, which may be an alias or an instance of the other unit.
+    pub(super) required: String,
+}
+
+/// The units of a host.
+#[derive(Debug, Default)]
+pub(super) struct Units {
+    /// The settings under each name. Those of an instance do not include those of its template.
+    pub(super) settings: BTreeMap<String, Settings>,
+    /// The unit for which each alias stands.
+    aliases: BTreeMap<String, String>,
+    /// The part after `@` of every unit that has a file or a link, or that a service lists.
+    instances: BTreeSet<String>,
+}
+
+impl Units {
+    pub(super) fn new<'a>(files: &UnitFiles, listed: impl Iterator<Item = &'a String>) -> Self {
+        let mut units = Self::default();
+        units.instances.extend(listed.filter_map(|unit| instance(unit)).map(str::to_owned));
+
+        // A unit file sorts before its drop-ins, and systemd sorts those by name too.
+        for (path, text) in &files.texts {
+            // Under an alias, the file would lack the drop-ins that override its settings.
+            if let Some(target) = files.links.get(path)
+                && is_alias(path, target)
+                && files.texts.contains_key(target)
+            {
+                continue;
+            }
+
+            let unit = path.split_once(".d/").map_or(path.as_str(), |(unit, _)| unit);
+            units.settings.entry(unit.to_owned()).or_default().read(text);
+            units.instances.extend(instance(unit).map(str::to_owned));
+        }
+
+        for (path, target) in &files.links {
+            if let Some((unit, required)) = path.split_once(".requires/") {
+                units.settings.entry(unit.to_owned()).or_default().push("Requires", required);
+            } else if is_alias(path, target) {
+                units.aliases.insert(path.clone(), target.clone());
+            }
+            units.instances.extend(path.rsplit('/').next().and_then(instance).map(str::to_owned));
+        }
+        units
+    }
+
+    /// Returns the units that directly require `unit`, or any instance of it if it is a template.
+    /// A template in the result stands for all its instances.
+    pub(super) fn dependents(&self, unit: &str) -> BTreeSet<Dependent> {
+        let names = self.names(unit);
+        let is_unit = |name: &String| {
+            names.contains(name.as_str())
+                || template(name).is_some_and(|template| names.contains(template.as_str()))
+        };
+        let matches = |name: &str, settings: &Settings| -> Vec<Dependent> {
+            let required = settings.requirements(name).into_iter().filter(is_unit);
+            required.map(|required| Dependent { unit: name.to_owned(), required }).collect()
+        };
+        let instances = self.instances_to_try(unit);
+
+        let mut dependents = BTreeSet::new();
+        for (name, settings) in &self.settings {
+            let found = matches(name, settings);
+            if found.is_empty() && is_template(name) {
+                for instance in &instances {
+                    dependents.extend(matches(&with_instance(name, instance), settings));
+                }
+            }
+            dependents.extend(found);
+        }
+        dependents
+    }
+
+    /// Returns all names of a unit, given one of them.
+    fn names<'a>(&'a self, unit: &'a str) -> BTreeSet<&'a str> {
+        let main = self.aliases.get(unit).map_or(unit, String::as_str);
+        let aliases = self.aliases.iter().filter(|(_, target)| *target == main);
+        aliases.map(|(alias, _)| alias.as_str()).chain([main]).collect()
+    }
+
+    /// Returns the instances with which a template might require `unit`. An instance needs no file,
+    /// so this includes the parts of the name: `db@%i.service` and `/srv/%i` can expand to it.
+    fn instances_to_try(&self, unit: &str) -> BTreeSet<String> {
+        let mut instances = self.instances.clone();
+
+        // No unit can require a template itself, so its name is of no use.
+        if is_template(unit) {
+            return instances;
+        }
+
+        let parts: Vec<&str> = instance(unit).unwrap_or(stem(unit)).split('-').collect();
+        for length in 1..=parts.len() {
+            for part in parts.windows(length).map(|window| window.join("-")) {
+                instances.insert(part.replace("\\x2d", "-"));
+                instances.insert(part);
+            }
+        }
+        instances
+    }
+}
+
+/// Other links enable or mask a unit, lead to its file elsewhere, or instantiate a template.
+fn is_alias(path: &str, target: &str) -> bool {
+    let is_other_name = !path.contains('/') && target != path && target != "null";
+    is_other_name && is_template(path) == is_template(target)
+}
