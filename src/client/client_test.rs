@@ -461,6 +461,17 @@ async fn a_hold_outlives_its_connection_and_ends_when_the_daemon_says_so() {
 }
 
 #[tokio::test]
+async fn a_reported_loss_does_not_end_the_lease_before_its_deadline() {
+    let (stream, daemon, client) = locking();
+    stream.line(HELD);
+    let hold = client.lock("l", &AcquireOptions::default()).await.unwrap();
+    let deadline = hold.valid_until();
+    stream.line(r#"{"state":"lost","reason":"the lease could not be renewed in time"}"#);
+    until_revoked(&daemon).await;
+    assert!(BootInstant::now() >= deadline);
+}
+
+#[tokio::test]
 async fn hold_expires_without_confirmation() {
     let (stream, reply) = StreamHandle::new();
     let reply = Mutex::new(Some(reply));

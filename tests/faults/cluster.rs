@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::channel;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLock};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::history::{Recorder, SECOND, Time, now};
 use crate::machine::disk::WholePages;
 use crate::machine::host::Host;
 use crate::machine::network::Network;
-use crate::machine::programs::Version;
+use crate::machine::programs::{Program, Version};
 use crate::support::harness::repository;
 use crate::support::http::{read_answer, request, send};
 
@@ -36,6 +37,11 @@ pub struct Cluster {
     pub recorder: Recorder,
     /// The folder with the history and the logs.
     pub results: PathBuf,
+    /// Shared by everything that can break a link, and exclusive while a clone runs: only peers
+    /// that are connected to the original can refuse its copy.
+    pub links: RwLock<()>,
+    /// False while a host runs an older release, and once a host is damaged for good.
+    pub allows_clones: AtomicBool,
     claimed: Mutex<BTreeSet<(usize, Part)>>,
 }
 
@@ -81,7 +87,15 @@ impl Cluster {
         let hosts: Vec<_> = (0..HOSTS).map(host).collect();
         hosts.iter().for_each(Host::power_on);
         let recorder = Recorder::open(&results.join("history"), "");
-        Self { hosts, network, recorder, results: results.to_owned(), claimed: Mutex::default() }
+        Self {
+            hosts,
+            network,
+            recorder,
+            results: results.to_owned(),
+            links: RwLock::default(),
+            allows_clones: false.into(),
+            claimed: Mutex::default(),
+        }
     }
 
     /// Returns `None` if another fault keeps this part for `patience` more seconds.
@@ -106,6 +120,16 @@ impl Cluster {
         }
         drop(sender);
         leaders.recv().ok().map(|index| &self.hosts[index])
+    }
+
+    /// Returns true if every daemon is connected to all its peers, and is not about to stop.
+    pub fn is_connected(&self) -> bool {
+        self.hosts.iter().all(|host| {
+            let is_stopping = host.state().is_stopping(Program::Daemon);
+            let status = query(host, "/v1/status").unwrap_or_default();
+            let mut links = status["links"].as_array().into_iter().flatten();
+            !is_stopping && status["ready"] == true && links.all(|link| link["connected"] == true)
+        })
     }
 
     pub fn any_host(&self, rng: &mut Rng) -> &Arc<Host> {

@@ -2,14 +2,16 @@
 
 use std::fs;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::Duration;
 
 use quorumd::base::Rng;
 use rustix::process::Signal;
 
-use crate::cluster::{Claim, Cluster, HOSTS, Part};
-use crate::history::{Event, MILLISECOND, Time, now};
+use crate::cluster::{Claim, Cluster, HOSTS, Part, repeat_until};
+use crate::history::{Event, MILLISECOND, SECOND, Time, now};
+use crate::machine::clone::ClonedHost;
 use crate::machine::disk::{GarbledPages, USUAL_FREE_BYTES, USUAL_SYNC_TIME, WholePages};
 use crate::machine::host::{Host, send_signal};
 use crate::machine::network::{Effect, Rule};
@@ -49,14 +51,17 @@ pub enum Fault {
     StepDate,
     /// Restarts a daemon with clocks that NTP slews at its greatest rate, or no longer slews.
     SlewClock,
+    /// Boots a copy of a host's disk at another address, at once and again when it is outdated.
+    Clone,
 }
 
 use Fault::*;
 
 impl Fault {
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Kill, Pause, Restart, Freeze, PowerCut, Blackout, Isolate, Partition, LinkDown, Loss,
         Delay, NarrowLink, Flood, LowDisk, FullDisk, SlowDisk, HungDisk, StepDate, SlewClock,
+        Clone,
     ];
     /// The faults that one host can have for good.
     pub const LASTING: [Self; 6] = [Freeze, PowerCut, Isolate, LowDisk, FullDisk, HungDisk];
@@ -69,8 +74,12 @@ impl Fault {
             LowDisk | FullDisk => Some(Part::DiskSpace),
             SlowDisk | HungDisk => Some(Part::DiskSpeed),
             StepDate => Some(Part::Date),
-            Blackout | Isolate | Partition | Loss | Delay | NarrowLink | Flood => None,
+            Blackout | Isolate | Partition | Loss | Delay | NarrowLink | Flood | Clone => None,
         }
+    }
+
+    fn can_break_links(self) -> bool {
+        !matches!(self, Flood | LowDisk | SlowDisk | Clone)
     }
 }
 
@@ -103,6 +112,7 @@ impl<'a> Nemesis<'a> {
             let longest = choose(&mut self.rng, &longest);
             let span = self.rng.between(300, longest).cast_signed() * MILLISECOND;
             let host = self.cluster.victim(&mut self.rng);
+            let _links = fault.can_break_links().then(|| self.cluster.links.read().unwrap());
             if now() >= end {
                 return;
             }
@@ -116,6 +126,8 @@ impl<'a> Nemesis<'a> {
 
     /// Injects a fault that never heals. Returns false if the host is not free for it.
     pub fn damage(&mut self, fault: Fault, host: &'a Arc<Host>) -> bool {
+        self.cluster.allows_clones.store(false, Ordering::Relaxed);
+        let _links = self.cluster.links.read().unwrap();
         let Some(claim) = self.claim(fault, host, 15) else { return false };
         host.recorder.note("the next fault never heals");
         let heal = self.inject(fault, host, Time::MAX);
@@ -149,6 +161,7 @@ impl<'a> Nemesis<'a> {
                 set("down");
                 (String::new(), Box::new(move || set("up")))
             }
+            Clone => return self.clone_host(host),
             Flood => (String::new(), flood(host, end)),
             LowDisk | FullDisk => {
                 let mebibytes = if fault == LowDisk { self.rng.between(8, 60) } else { 0 };
@@ -178,6 +191,32 @@ impl<'a> Nemesis<'a> {
         let at = if fault == Blackout { now() } else { at };
         host.recorder.record_at(at, Event::Fault { kind: format!("{fault:?}"), detail });
         heal
+    }
+
+    fn clone_host(&self, host: &'a Host) -> Heal<'a> {
+        let cluster = self.cluster;
+        let is_allowed = || cluster.allows_clones.load(Ordering::Relaxed);
+        let links = is_allowed().then(|| cluster.links.write().unwrap());
+        let connect = || repeat_until(now() + 10 * SECOND, || cluster.is_connected().then_some(()));
+        if links.is_none() || !is_allowed() || connect().is_none() {
+            return Box::new(|| ());
+        }
+
+        host.recorder.record(Event::Fault { kind: format!("{Clone:?}"), detail: String::new() });
+        let clone = ClonedHost::new(host, &cluster.network);
+        let boot = move || {
+            let message = clone.boot(&cluster.results.join("clone.log"));
+            if !message.as_ref().is_some_and(|message| message.contains("a copy")) {
+                let detail = format!("the clone did not exit as a copy: {message:?}");
+                host.recorder.record(Event::Crashed { detail });
+            }
+        };
+        boot();
+        Box::new(move || {
+            boot();
+            // The clone must be gone before the next one is created.
+            drop((boot, links));
+        })
     }
 
     fn signal_process(&mut self, fault: Fault, host: &'a Host) -> (String, Heal<'a>) {

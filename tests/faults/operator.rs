@@ -134,6 +134,8 @@ impl Operator<'_> {
     fn perform(&mut self, task: Task) -> Result<(), String> {
         let host = self.cluster.any_host(&mut self.rng);
         host.recorder.note(format!("the operator begins {task:?}"));
+        let breaks_links = matches!(task, Task::ChangeVoters | Task::Replace);
+        let _links = breaks_links.then(|| self.cluster.links.read().unwrap());
         // Faults can make these commands fail. That does no harm, and the timeline shows it.
         let has_succeeded = match task {
             Task::TransferLeadership => self.on_leader("members transfer-leader").is_some(),

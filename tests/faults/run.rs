@@ -153,6 +153,7 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
         if has_known_bugs {
             set_upgraded();
         }
+        cluster.allows_clones.store(true, Ordering::Relaxed);
         // The operator stops before the damage, because a second lost voter would be one too many.
         let last_task = plan.lasting.map_or(end, |_| end - plan.duration / 4);
         operator.run(&plan.tasks, last_task)?;

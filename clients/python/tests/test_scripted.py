@@ -2,13 +2,14 @@
 
 import contextlib
 import json
+import queue
 import socket
 import time
 import unittest
 from unittest import mock
 
 import quorumd
-from harness import serve, some, until
+from harness import PATIENCE, serve, some, until
 
 
 def stream(*messages: object) -> bytes:
@@ -60,6 +61,26 @@ class Scripted(unittest.TestCase):
         with mock.patch("quorumd._follower.now", return_value=end - 2.9):
             self.assertEqual(some(hold.state().loss).kind, "expired")
         self.assertEqual((hold.remaining(), hold.valid_until()), (0, end))
+
+    def test_a_reported_loss_does_not_end_the_lease_before_its_deadline(self) -> None:
+        """A restarted daemon gives up before the deadline that its predecessor has reported."""
+        lease = document(
+            lease="1f", ttl_ms=3000, valid_for_ms=3000, bind="process", revision=1, uid=0
+        )
+        streams, revoked_at = queue.Queue[bytes](), queue.Queue[float]()
+
+        def answer(connection: socket.socket) -> None:
+            with connection, contextlib.suppress(OSError, queue.Empty):
+                request = connection.recv(65536)
+                if request.startswith(b"DELETE"):
+                    revoked_at.put(quorumd.now())
+                connection.sendall(streams.get_nowait() if b"/v1/locks/" in request else lease)
+
+        streams.put(stream({"state": "held", "token": 2, "valid_for_ms": 3000}))
+        hold = quorumd.Client(serve(self, answer)).lock("a", ttl=3)
+        deadline = hold.valid_until()
+        streams.put(stream({"state": "lost", "reason": "the lease could not be renewed in time"}))
+        self.assertGreaterEqual(revoked_at.get(timeout=PATIENCE), deadline)
 
     def test_a_clock_that_is_a_tenth_slow_ends_the_validity_before_the_lease(self) -> None:
         client = self.client(document(lease="1f", ttl_ms=64_000, valid_for_ms=60_000))

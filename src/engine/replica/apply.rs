@@ -9,7 +9,9 @@ use bytes::Bytes;
 use super::{Action, Replica, View};
 use crate::base::{Index, Instant, LeaseId, Term};
 use crate::engine::raft::{Entry, Payload};
-use crate::engine::state::{Applied, Bind, Command, Holder, LeaseChange, Operation, Outcome};
+use crate::engine::state::{
+    Applied, Bind, Command, Holder, LeaseChange, Operation, Outcome, StateMachine,
+};
 use crate::engine::watch::History;
 use crate::engine::wire::decode_stamped;
 
@@ -77,7 +79,7 @@ impl Replica {
             }
         };
         let applied = view.machine.apply(index, term, stamp, &command);
-        if !self.follow_format(view.machine.format()) {
+        if !self.follow_format(view.machine.format()) || !self.check_sole_daemon(&view.machine) {
             return false;
         }
         self.admission.applied(&command.request);
@@ -108,6 +110,23 @@ impl Replica {
         self.published.queues.extend(applied.queues.iter().cloned());
         self.complete_own_request(view, now, &command, applied);
         true
+    }
+
+    /// Returns false, and stops the process, if another daemon has made requests as this node.
+    ///
+    /// With the same boot, this daemon would revoke the other one's leases as its own orphans. With
+    /// a lower boot, all its requests would be stale. A restart raises the boot.
+    pub(super) fn check_sole_daemon(&mut self, machine: &StateMachine) -> bool {
+        if !machine.has_reached(self.requests.next_id()) {
+            return true;
+        }
+        self.stopped = true;
+        self.actions.push(Action::Fatal(
+            "another daemon has made requests as this member: one of the two data directories is a \
+             copy; stop the copy, and start the original again"
+                .to_owned(),
+        ));
+        false
     }
 
     /// Responds to the caller, if the entry is a request of this node.

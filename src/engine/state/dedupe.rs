@@ -82,6 +82,13 @@ impl StateMachine {
         Some(if is_retry { first.outcome } else { Refusal::IdempotencyKeyReused.into() })
     }
 
+    /// Returns true if this request, or a later one of the same node, was applied.
+    pub(crate) fn has_reached(&self, request: RequestId) -> bool {
+        self.requests.get(&request.node).is_some_and(|known| {
+            (known.boot, known.applied.last()) >= (request.boot, Some(&request.sequence))
+        })
+    }
+
     fn record_request(&mut self, request: RequestId, floor: Sequence) -> Result<(), Outcome> {
         let RequestId { node, boot, sequence } = request;
         if self.requests.get(&node).is_none_or(|known| known.boot < boot) {

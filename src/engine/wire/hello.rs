@@ -197,8 +197,12 @@ pub enum HelloRefusal {
          directory and run `quorumctl members replace NAME` on a voter"
     )]
     RolledBack,
-    /// One of the two nodes has no cluster identity yet. The dialer retries.
-    #[error("one of the two nodes is still starting or joining; the connection is retried")]
+    /// One of the two nodes has no cluster identity yet, or another daemon is still connected
+    /// under the dialer's identity. The dialer retries.
+    #[error(
+        "one of the two nodes is still starting or joining; the connection is retried (if this \
+         persists, the refused node may be a copy of a member that is still connected)"
+    )]
     NotReady,
 }
 

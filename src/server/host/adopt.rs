@@ -25,6 +25,9 @@ struct CheckedLeases {
     alive: Vec<(LeaseId, Arc<Process>)>,
     ended: Vec<LeaseId>,
     unknown: usize,
+    /// The leases of another boot of the kernel. They expire, because a reboot cannot be told from
+    /// the boot of a clone, whose original still relies on them.
+    of_other_kernel: usize,
     /// Those of the unknown leases whose processes can be recognized, with the inode of the pidfd.
     recognizable: Vec<(LeaseId, u64)>,
 }
@@ -107,6 +110,12 @@ impl Bindings {
                 "checked the leases that were bound to processes before this start"
             );
         }
+        if checked_leases.of_other_kernel > 0 {
+            tracing::info!(
+                leases = checked_leases.of_other_kernel,
+                "leases that were bound to processes before this host booted are left to expire"
+            );
+        }
         if checked_leases.unknown > 0 {
             tracing::warn!(
                 leases = checked_leases.unknown,
@@ -136,6 +145,7 @@ fn check_leases(
     enum Known {
         Alive(Arc<Process>),
         Ended,
+        OtherKernel,
         Unknown(Option<u64>),
     }
     let mut known: BTreeMap<String, Known> = BTreeMap::new();
@@ -148,12 +158,14 @@ fn check_leases(
             match Process::find(&identity, kept) {
                 Found::Alive(process) => Known::Alive(Arc::new(process)),
                 Found::Ended => Known::Ended,
+                Found::Unknown if identity.is_of_this_kernel() == Some(false) => Known::OtherKernel,
                 Found::Unknown => Known::Unknown(identity.inode()),
             }
         });
         match found {
             Known::Alive(process) => checked_leases.alive.push((lease, process.clone())),
             Known::Ended => checked_leases.ended.push(lease),
+            Known::OtherKernel => checked_leases.of_other_kernel += 1,
             Known::Unknown(inode) => {
                 checked_leases.unknown += 1;
                 checked_leases.recognizable.extend(inode.map(|inode| (lease, inode)));

@@ -81,10 +81,9 @@ impl Process {
 
     /// Looks for a process that an earlier daemon saw. `kept` is its pidfd, if systemd kept one.
     pub fn find(identity: &ProcessIdentity, kept: Option<OwnedFd>) -> Found {
-        match identity.is_of_this_kernel() {
-            Some(true) => {}
-            Some(false) => return Found::Ended,
-            None => return Found::Unknown,
+        // Another kernel may still be running, if this host has booted from a copy of its disk.
+        if identity.is_of_this_kernel() != Some(true) {
+            return Found::Unknown;
         }
         if let Some(pidfd) = kept
             && let Some(found) = Self::kept(identity, pidfd)

@@ -76,7 +76,7 @@ fn processes_of_another_kernel_or_namespace_are_not_found_by_pid() {
     let text = process.identity().to_string();
     let parts: Vec<&str> = text.split('.').collect();
     let kernel = format!("b{:032x}.{}", 9, parts[1..].join(".")).parse().unwrap();
-    assert!(matches!(Process::find(&kernel, None), Found::Ended), "the host was restarted");
+    assert!(matches!(Process::find(&kernel, None), Found::Unknown), "this host may be a clone");
     let elsewhere = format!("{}.1.{}", parts[0], parts[2..].join(".")).parse().unwrap();
     assert!(matches!(Process::find(&elsewhere, None), Found::Unknown));
     // A pidfd from systemd identifies the process in any pid namespace.

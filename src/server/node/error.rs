@@ -63,6 +63,18 @@ pub enum StartError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Ended {
+    /// Another daemon with the same incarnation runs at this member's address.
+    #[error(
+        "this data directory is a copy: the original member {name} is running at {address}; to \
+         make this host a member too, delete its copies of the data and configuration directories, \
+         and run `quorumd join` with another name"
+    )]
+    Copy {
+        /// The name of the member.
+        name: String,
+        /// The address at which the original has responded.
+        address: String,
+    },
     /// The state of this node is wrong, so that the node must be replaced.
     #[error(transparent)]
     Diverged(Divergence),

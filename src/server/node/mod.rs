@@ -38,6 +38,7 @@ mod introduce;
 mod mailbox;
 #[cfg(test)]
 mod node_test;
+mod original;
 mod pauses;
 mod peer_auth;
 mod polls;

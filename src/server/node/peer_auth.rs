@@ -9,6 +9,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::Past;
 use super::error::Ended;
+use super::original::SelfProbe;
 use crate::base::{NodeId, limits};
 use crate::engine::replica::KnownPeers;
 use crate::engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
@@ -23,6 +24,7 @@ pub(super) struct NodePeerAuth {
     hellos: Mutex<BTreeMap<String, Claim>>,
     /// Notified only about news, because blank nodes would otherwise wake each other without end.
     pub(super) hellos_changed: Notify,
+    pub(super) self_probe: SelfProbe,
     past: Past,
     /// The last rejection by each peer that has not accepted this node since. Contains only reasons
     /// that must be repeated before they count.
@@ -57,6 +59,7 @@ impl NodePeerAuth {
             has_replica: AtomicBool::new(false),
             hellos: Mutex::default(),
             hellos_changed: Notify::new(),
+            self_probe: SelfProbe::new(),
             past: past.clone(),
             refusals: Mutex::default(),
             voters_before,
@@ -161,6 +164,7 @@ impl PeerAuth for NodePeerAuth {
     }
 
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
+        self.self_probe.observe(hello);
         let known_peers = self.known_peers();
         let mut known_peers = lock(&known_peers);
         let response = known_peers.answer_hello(hello);
@@ -197,6 +201,9 @@ impl PeerAuth for NodePeerAuth {
                 known_peers.mark_claim(claim);
             }
             HelloAnswer::Refused(refusal) => {
+                if matches!(refusal, HelloRefusal::NotReady | HelloRefusal::RolledBack) {
+                    self.self_probe.due.notify_one();
+                }
                 self.notice_refusal(peer_name, *refusal, &known_peers.voters());
             }
             _ => {}

@@ -121,6 +121,7 @@ impl Node {
                 forward_report(&shared, reports);
             }
         });
+        tokio::spawn(node.clone().end_if_copy());
         Ok(node)
     }
 }

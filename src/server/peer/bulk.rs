@@ -46,7 +46,7 @@ async fn dial_and_send(shared: &LinkContext, peer: &Peer) -> Result<(), PeerErro
 /// Receives on a connection that the peer has dialed for snapshots. Ends it with the link, and when
 /// the certificate must be checked again. The peer then dials again.
 pub(super) async fn receive(shared: &LinkContext, peer: &Peer, accepted: Accepted) {
-    let Accepted { mut connection, mut verified } = accepted;
+    let Accepted { mut connection, mut verified, .. } = accepted;
     let link_ended = peer.link_ended.notified();
     if !peer.is_linked() {
         return;

@@ -99,6 +99,12 @@ pub enum PeerFault {
         "the peer does not use TLS: another program uses the peer port; find it by its address"
     )]
     NotTls,
+    /// Another daemon with the peer's identity still has a link with this node.
+    #[error(
+        "another daemon is still connected as this member: unless the member has just restarted, \
+         one of the two runs on a copy of the member's disk; stop the copy"
+    )]
+    SecondDaemon,
     /// The sender named in a consensus message is not the node of the link.
     #[error(
         "the peer sent a message in another node's name: check that host, its program is not \

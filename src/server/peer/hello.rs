@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
 use super::connection::Connection;
+use super::incumbent::{Conflict, Remote};
 use super::links::{LinkContext, Peer, lock};
 use super::{Options, PeerAuth, PeerError, PeerFault, join, socket};
 use crate::base::{NodeId, limits};
@@ -47,6 +48,7 @@ pub(super) struct VerifiedChain {
 pub(super) struct Accepted {
     pub(super) connection: Connection,
     pub(super) verified: VerifiedChain,
+    pub(super) remote: Remote,
 }
 
 /// The purpose of a connection that another host has dialed.
@@ -124,6 +126,7 @@ pub(super) async fn exchange_hello(
     class: LinkClass,
 ) -> Result<Accepted, PeerError> {
     let OpenedConnection { verified, mut stream } = opened;
+    let ip = stream.get_ref().0.peer_addr()?.ip().to_canonical();
     let hello = Hello {
         class,
         cluster_name: shared.options.cluster_name.clone(),
@@ -134,6 +137,15 @@ pub(super) async fn exchange_hello(
     };
     let response = timeout(HANDSHAKE_TIMEOUT, ask(&mut stream, &hello));
     let (response, received) = response.await.map_err(|_| PeerError::TimedOut)??;
+
+    // The peer's address may lead to a copy, for example if the copy has registered the DNS name.
+    if let HelloAnswer::Accepted { claim } = &response
+        && peer.incumbent().is_some_and(|incumbent| incumbent.remote.boot != claim.boot)
+    {
+        peer.resolve(Conflict::OtherBoot);
+        return Err(PeerFault::SecondDaemon.into());
+    }
+
     let node = match &response {
         // The link has proved that the peer is a member. Its acknowledgements there may overtake
         // this response, so the claim in the response says nothing.
@@ -151,9 +163,13 @@ pub(super) async fn exchange_hello(
         // first one.
         return Err(PeerFault::HelloRefused(HelloRefusal::Incarnation).into());
     }
+    let HelloAnswer::Accepted { claim } = &response else {
+        return Err(PeerFault::HelloRefused(HelloRefusal::NotReady).into());
+    };
+    let remote = Remote { boot: claim.boot, ip };
     let connection =
         Connection::new(node, format(&hello, &response), stream, received, BytesMut::new());
-    Ok(Accepted { connection, verified })
+    Ok(Accepted { connection, verified, remote })
 }
 
 /// Returns the newest format that both sides of a connection can read.
@@ -246,19 +262,24 @@ pub(super) async fn receive(
     let stream = TlsStream::from(stream?);
     let identity = proven_identity(&stream)?;
     let verified = VerifiedChain { chain: chain(&stream), tls };
-    let received = receive_hello(shared, &identity, verified, stream).await;
+    let received = receive_hello(shared, &identity, from, verified, stream).await;
     received.map_err(|error| Rejected { identity: Some(identity), error })
 }
 
 async fn receive_hello(
     shared: &LinkContext,
     identity: &Identity,
+    from: IpAddr,
     verified: VerifiedChain,
     mut stream: TlsStream<TcpStream>,
 ) -> Result<Option<Received>, PeerError> {
     let mut buffer = BytesMut::new();
     let hello = first_frame(&mut stream, &mut buffer, read_hello).await?;
-    let response = match check_names(&shared.options, identity, &hello) {
+    let remote = Remote { boot: hello.claim.boot, ip: from };
+    let names = check_names(&shared.options, identity, &hello);
+    let conflict = names.ok().and_then(|()| check_incumbent(shared, &hello, remote));
+    let response = match names {
+        Ok(()) if conflict.is_some() => refuse_second_daemon(&*shared.peer_auth, &hello),
         Ok(()) => authorize(&*shared.peer_auth, &hello),
         Err(refusal) => HelloAnswer::Refused(refusal),
     };
@@ -267,7 +288,7 @@ async fn receive_hello(
         let format = format(&hello, &response);
         let (node, name) = (hello.claim.node, hello.name);
         let connection = Connection::new(node, format, stream, buffer, encoded.into());
-        let accepted = Accepted { connection, verified };
+        let accepted = Accepted { connection, verified, remote };
         return Ok(Some(match hello.class {
             LinkClass::Bulk => Received::Bulk { node, name, accepted },
             _ => Received::Link { node, name, accepted },
@@ -276,6 +297,7 @@ async fn receive_hello(
     stream.write_all(&encoded).await?;
     stream.shutdown().await?;
     match response {
+        _ if conflict == Some(Conflict::OtherBoot) => Err(PeerFault::SecondDaemon.into()),
         HelloAnswer::Refused(refusal) => Err(PeerFault::HelloRefused(refusal).into()),
         _ => Ok(None),
     }
@@ -296,6 +318,28 @@ fn check_names(options: &Options, identity: &Identity, hello: &Hello) -> Result<
         return Err(HelloRefusal::WrongNode);
     }
     Ok(())
+}
+
+/// Returns why the dialer must not replace an existing link, and starts to resolve the conflict.
+fn check_incumbent(shared: &LinkContext, hello: &Hello, dialer: Remote) -> Option<Conflict> {
+    if hello.class != LinkClass::Consensus {
+        return None;
+    }
+    let peer = shared.peer(hello.claim.node, &hello.name)?;
+    let conflict = peer.incumbent()?.conflict(dialer, Instant::now())?;
+    peer.resolve(conflict);
+    Some(conflict)
+}
+
+/// Returns a refusal after which every release dials again, unless there is a more serious one.
+fn refuse_second_daemon(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
+    // The claim of an introduction is checked but not remembered. The higher boot of a copy would
+    // make the original look rolled back.
+    let introduction = Hello { class: LinkClass::Bootstrap, ..hello.clone() };
+    match authorize(peer_auth, &introduction) {
+        refused @ HelloAnswer::Refused(_) => refused,
+        _ => HelloAnswer::Refused(HelloRefusal::NotReady),
+    }
 }
 
 fn authorize(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {

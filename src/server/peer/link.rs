@@ -138,7 +138,8 @@ async fn carry_frames(
     let sending_bulk = bulk::send(shared, peer);
     tokio::pin!(sending_bulk);
     loop {
-        let Accepted { mut connection, verified } = newest;
+        let Accepted { mut connection, verified, remote } = newest;
+        peer.set_incumbent(remote);
         let mut renewal = Renewal::new(shared, peer, verified, rng);
         newest = loop {
             tokio::select! {
@@ -150,7 +151,12 @@ async fn carry_frames(
                     let _ = timeout(FLUSH_TIMEOUT, connection.finish(&shared.inbound)).await;
                     return Ok(());
                 }
-                Some(newer) = accepted.recv() => break newer,
+                Some(newer) = accepted.recv() => {
+                    // Two daemons may both have been accepted while there was no link.
+                    if newer.remote.boot == remote.boot {
+                        break newer;
+                    }
+                }
                 opened = renewal.open_connection() => {
                     let newer = exchange_hello(shared, peer, opened?, accepted);
                     match timeout(RENEWAL_TIMEOUT, newer).await {

@@ -13,11 +13,12 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::hello::Accepted;
+use super::incumbent::{Conflict, Incumbent, Remote};
 use super::outbox::Outbox;
 use super::refusals::RefusalLog;
 use super::{JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener, window};
 use crate::base::{NodeId, limits};
-use crate::engine::wire::PeerMessage;
+use crate::engine::wire::{ForwardRefusal, PeerMessage};
 use crate::server::pki::LiveTls;
 
 /// Timeout for writing the queued messages of a link after its outbox was closed.
@@ -164,6 +165,8 @@ pub(super) struct Peer {
     pub(super) bulk: Outbox,
     /// Notifies the tasks that receive on second connections.
     pub(super) link_ended: Notify,
+    /// Holds a permit if this node should renew the link, after refusing the peer's attempt.
+    pub(super) callback_due: Notify,
     accepted: mpsc::Sender<Accepted>,
     state: Mutex<PeerState>,
 }
@@ -172,6 +175,7 @@ struct PeerState {
     /// The address to dial, "host:port". `None` if the peer is no target.
     address: Option<String>,
     connected: Option<Instant>,
+    incumbent: Option<Incumbent>,
     last_error: Option<PeerError>,
     failures: u64,
 }
@@ -326,13 +330,15 @@ impl LinkContext {
         delay: Duration,
     ) -> Arc<Peer> {
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
-        let state = PeerState { address, connected: None, last_error: None, failures: 0 };
+        let state =
+            PeerState { address, connected: None, incumbent: None, last_error: None, failures: 0 };
         let peer = Arc::new(Peer {
             node,
             name,
             outbox: Outbox::new(limits::PEER_QUEUE_FRAMES_MAX),
             bulk: Outbox::new(limits::PEER_BULK_QUEUE_FRAMES_MAX),
             link_ended: Notify::new(),
+            callback_due: Notify::new(),
             accepted: sender,
             state: Mutex::new(state),
         });
@@ -398,9 +404,44 @@ impl Peer {
         lock(&self.state).connected = Some(since);
     }
 
+    /// Returns the daemon at the other end of the link, if there is a link.
+    pub(super) fn incumbent(&self) -> Option<Incumbent> {
+        lock(&self.state).incumbent
+    }
+
+    /// Records the other end of the connection that the link uses from now on.
+    pub(super) fn set_incumbent(&self, remote: Remote) {
+        lock(&self.state).incumbent = Some(Incumbent::new(remote));
+    }
+
+    /// See [`Incumbent::expect_callback`].
+    pub(super) fn expect_callback(&self) {
+        if let Some(incumbent) = &mut lock(&self.state).incumbent {
+            incumbent.expect_callback(Instant::now());
+        }
+    }
+
+    /// Makes sure that a refused daemon soon gets a connection if it is the real member.
+    pub(super) fn resolve(&self, conflict: Conflict) {
+        match conflict {
+            // This message has no effect in any release. A host that has rebooted responds with a
+            // TCP reset, which ends the stale link without waiting for a keepalive.
+            Conflict::OtherBoot => {
+                let reason = ForwardRefusal::Quota;
+                self.outbox.push(PeerMessage::ForwardRefused { requests: Vec::new(), reason });
+            }
+            // The real member is the one that listens at the member's address.
+            Conflict::OtherAddress => self.callback_due.notify_one(),
+        }
+    }
+
     /// Records that the link has ended.
     pub(super) fn unlinked(&self) {
-        lock(&self.state).connected = None;
+        let mut state = lock(&self.state);
+        state.connected = None;
+        state.incumbent = None;
+        drop(state);
+
         self.outbox.clear();
         self.bulk.clear();
         self.link_ended.notify_waiters();

@@ -21,7 +21,8 @@
 //!    byte for byte.
 //! 3. [`PeerAuth`] compares the hello with the membership, and with what the peer has acknowledged
 //!    before. `replica/` decides.
-//! 4. The sender named in each consensus message must be the node that the hello named.
+//! 4. While a link exists, no other daemon may use the peer's identity (`incumbent.rs`).
+//! 5. The sender named in each consensus message must be the node that the hello named.
 //!
 //! A peer that fails a check is refused, without effect on other links. A peer with a valid
 //! certificate receives the reason. Each refusal is recorded once per reason and address
@@ -112,6 +113,7 @@ mod connection;
 mod error;
 mod framer;
 mod hello;
+mod incumbent;
 mod jitter;
 mod join;
 mod join_queue;

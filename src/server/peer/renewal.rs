@@ -12,6 +12,7 @@ use super::hello::{self, OpenedConnection, VerifiedChain};
 use super::jitter::{between, upper_half};
 use super::links::{LinkContext, Peer};
 use crate::base::Rng;
+use crate::engine::wire::HelloRefusal;
 use crate::support::os::Backoff;
 
 /// Longest random wait after the TLS settings changed, so that members do not all dial each other
@@ -56,6 +57,7 @@ impl<'a> Renewal<'a> {
             let next = self.distrusted.map_or(self.due, |(end, _)| self.due.min(end));
             tokio::select! {
                 () = sleep_until(next.into()) => {}
+                () = self.peer.callback_due.notified() => self.due = Instant::now(),
                 () = self.verified.tls.changed() => {
                     self.due = Instant::now() + between(self.rng, Duration::ZERO, SPREAD_MAX);
                 }
@@ -89,6 +91,11 @@ impl<'a> Renewal<'a> {
     /// Records that an attempt to renew the connection failed, and chooses the time of the next
     /// one.
     pub(super) fn failed(&mut self, error: PeerError) {
+        self.due = Instant::now() + upper_half(self.rng, self.pauses.pause());
+        if error == PeerError::Refused(HelloRefusal::NotReady) {
+            return self.peer.expect_callback();
+        }
+
         let Peer { name, .. } = self.peer;
         self.peer.failed(error);
         if self.shared.refusals.record(error, name, Instant::now()) {
@@ -97,6 +104,5 @@ impl<'a> Renewal<'a> {
                 "cannot renew the link to a peer; still using the old one"
             );
         }
-        self.due = Instant::now() + upper_half(self.rng, self.pauses.pause());
     }
 }

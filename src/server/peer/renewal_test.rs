@@ -84,6 +84,23 @@ async fn under_load(alpha: &Node, beta: &mut Node, done: impl Fn() -> bool) {
 }
 
 #[tokio::test]
+async fn a_peer_that_renews_from_another_address_is_dialed_back() {
+    let cluster = Cluster::new();
+    let mut alpha = cluster.start("alpha");
+    // Beta's own connections come from 127.0.0.1.
+    let mut beta = cluster.start_at("beta", TcpListener::bind("127.0.0.2:0").unwrap(), 1_024);
+    alpha.links.set_targets(vec![beta.target("beta")]);
+    alpha.until_up("beta").await;
+    beta.until_up("alpha").await;
+    beta.links.set_targets(vec![alpha.target("alpha")]);
+
+    replace(&beta, "beta", &cluster.authority, &[&cluster.authority]);
+    let received = Arc::clone(&beta.classes);
+    under_load(&alpha, &mut beta, || received.lock().unwrap().len() >= 2).await;
+    exchange(&mut alpha, &mut beta, 1).await;
+}
+
+#[tokio::test]
 async fn a_message_whose_fragments_a_renewal_interrupts_arrives_once() {
     let cluster = Cluster::new();
     let (alpha, mut beta) = pair(&cluster, &cluster.authority, Duration::from_millis(200)).await;

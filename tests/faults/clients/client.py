@@ -14,6 +14,7 @@ import time
 import quorumd
 
 HISTORY = os.open(os.environ["FAULTS_HISTORY"], os.O_WRONLY | os.O_APPEND)
+LONG_LOCKS = ["long-a", "long-b", "long-c"]
 
 
 def now() -> int:
@@ -47,6 +48,8 @@ def use_registers(client: quorumd.Client) -> None:
 
 def keep(lock: str, hold: quorumd.Hold, *, is_bound: bool) -> None:
     end, valid_until = now() + random.randint(200_000, 3_000_000), 0
+    if lock in LONG_LOCKS:
+        end += random.randint(15, 60) * 1_000_000
     while now() < max(end, valid_until):
         before, remaining = now(), hold.remaining()
         until = before + int(remaining * 1e6)
@@ -59,10 +62,10 @@ def keep(lock: str, hold: quorumd.Hold, *, is_bound: bool) -> None:
     record("releasing", lock=lock, token=hold.token)
 
 
-def hold_locks(client: quorumd.Client) -> None:
+def hold_locks(client: quorumd.Client, locks: list[str]) -> None:
     while True:
         time.sleep(random.uniform(0.5, 1))
-        lock, ttl = random.choice(sys.argv[1:]), random.randint(2, 5)
+        lock, ttl = random.choice(locks), random.randint(2, 5)
         is_bound = random.random() < 0.5
         with (
             contextlib.suppress(quorumd.Error),
@@ -79,6 +82,7 @@ def crash(failure: threading.ExceptHookArgs) -> None:
 
 if __name__ == "__main__":
     threading.excepthook = crash
-    for task in (use_registers, hold_locks):
-        threading.Thread(target=task, args=[quorumd.Client(retry_for=10)]).start()
+    threading.Thread(target=use_registers, args=[quorumd.Client(retry_for=10)]).start()
+    for locks in (sys.argv[1:], LONG_LOCKS):
+        threading.Thread(target=hold_locks, args=[quorumd.Client(retry_for=10), locks]).start()
     threading.Event().wait()

@@ -8,8 +8,8 @@ use quorumd::client::{self, AcquireOptions};
 use serde_json::{Value, json};
 
 use super::{Client, messages, runtime};
-use crate::history::{Event, MILLISECOND, Time, now};
-use crate::machine::programs::LOCKS;
+use crate::history::{Event, MILLISECOND, SECOND, Time, now};
+use crate::machine::programs::{LOCKS, LONG_LOCKS};
 use crate::support::http::{Answer, Stream, try_ask};
 
 /// The time that a holder waits in a queue. It is shorter than the timeout of a request.
@@ -22,9 +22,9 @@ struct Hold {
 }
 
 impl Client {
-    fn choose_lock(&mut self) -> (&'static str, u64) {
+    fn choose_lock(&mut self, locks: &[&'static str]) -> (&'static str, u64) {
         self.pause(1_000);
-        (LOCKS[self.rng.below(LOCKS.len() as u64) as usize], self.rng.between(2, 8))
+        (locks[self.rng.below(locks.len() as u64) as usize], self.rng.between(2, 8))
     }
 
     fn send(&self, line: &str, body: &Value) -> Option<Answer> {
@@ -40,7 +40,11 @@ impl Client {
     /// validity ends. `validity` returns when the current validity ends.
     fn hold(&mut self, hold: Hold, validity: impl Fn(&Self) -> Option<Time>) {
         let (lock, token, is_bound) = (hold.lock, hold.token, hold.is_bound);
-        let (end, mut valid_until) = (self.end_of_hold(), 0);
+        let mut end = self.end_of_hold();
+        if LONG_LOCKS.contains(&lock) {
+            end += self.rng.between(15, 60).cast_signed() * SECOND;
+        }
+        let mut valid_until = 0;
         loop {
             let until = validity(self).unwrap_or_default();
             if until > valid_until + 20 * MILLISECOND {
@@ -134,7 +138,7 @@ impl Client {
 
 pub fn by_http(mut client: Client) {
     loop {
-        let (lock, seconds) = client.choose_lock();
+        let (lock, seconds) = client.choose_lock(&LOCKS);
         let ttl = format!("{seconds}s");
         match client.rng.below(3) {
             0 => client.hold_with_keepalives(lock, &ttl).unwrap_or_default(),
@@ -144,14 +148,22 @@ pub fn by_http(mut client: Client) {
     }
 }
 
-pub fn by_rust(mut client: Client) {
+pub fn by_rust(client: Client) {
+    hold_with_library(client, &LOCKS);
+}
+
+pub fn for_long(client: Client) {
+    hold_with_library(client, &LONG_LOCKS);
+}
+
+fn hold_with_library(mut client: Client, locks: &[&'static str]) {
     // The library renews in the background, so its runtime needs a thread.
     let runtime = runtime();
     let handle = runtime.handle().clone();
     std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
     let library = client::Client::new(&client.socket);
     loop {
-        let (lock, seconds) = client.choose_lock();
+        let (lock, seconds) = client.choose_lock(locks);
         let options = AcquireOptions {
             ttl: Some(Duration::from_secs(seconds)),
             wait: Some(Duration::from_secs(15)),

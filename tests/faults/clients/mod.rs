@@ -90,7 +90,7 @@ fn run_client() {
     let name = variable("FAULTS_CLIENT");
     let threads: &[fn(Client)] = match name.as_str() {
         "keys" => &[registers::by_http, registers::by_etcd, registers::by_rust, watcher::watch],
-        "holders" => &[holders::by_http, holders::by_http, holders::by_rust],
+        "holders" => &[holders::by_http, holders::by_http, holders::by_rust, holders::for_long],
         _ => &[Client::work],
     };
     std::panic::set_hook(Box::new(|panic| {

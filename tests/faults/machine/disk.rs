@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use fuser::{BackgroundSession, Errno, ReplyEmpty};
 use quorumd::base::Rng;
 
-use super::files::{Files, PAGE, Tearing};
+use super::files::{Files, PAGE, ROOT, Tearing};
 use super::fuse::Fuse;
 
 pub use super::files::Tearing::{GarbledPages, WholePages};
@@ -120,6 +120,11 @@ impl Disk {
             state.files.cut_power(rng, tearing);
             state.has_power = true;
         });
+    }
+
+    /// Writes an atomic snapshot of all files into a new directory.
+    pub fn copy_to(&self, path: &Path) {
+        self.device.lock().files.export(ROOT, path);
     }
 
     pub fn erase(&self) {

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -163,6 +165,20 @@ impl Files {
     pub fn read_path(&self, path: &Path) -> Option<Vec<u8>> {
         let inode = path.iter().try_fold(ROOT, |directory, name| self.find(directory, name))?;
         Some(self.inodes[&inode].read(0, u64::MAX))
+    }
+
+    /// Writes a file, or a directory with all its content, to a real file system.
+    pub fn export(&self, inode: u64, path: &Path) {
+        let inode = &self.inodes[&inode];
+        if inode.is_directory() {
+            fs::create_dir(path).unwrap();
+            for (name, child) in &inode.current.names {
+                self.export(*child, &path.join(name));
+            }
+        } else {
+            fs::write(path, inode.read(0, u64::MAX)).unwrap();
+        }
+        fs::set_permissions(path, Permissions::from_mode(inode.mode)).unwrap();
     }
 
     /// Loses some of what was not synced, and frees the files that no longer have a name.

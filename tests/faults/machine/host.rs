@@ -69,6 +69,10 @@ impl State {
         self.children.get(&program).map(Child::id)
     }
 
+    pub fn is_stopping(&self, program: Program) -> bool {
+        self.pid(program).is_some_and(|process| self.stopping.contains(&process))
+    }
+
     /// Returns the processes that have not exited. A child may not have entered the namespace yet.
     fn processes(&mut self) -> BTreeSet<u32> {
         let is_here = |process: &u32| {

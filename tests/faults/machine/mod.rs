@@ -1,5 +1,6 @@
 //! The hardware of a run: hosts, their disks, and the network between them.
 
+pub mod clone;
 pub mod disk;
 mod files;
 mod fuse;

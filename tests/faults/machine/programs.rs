@@ -15,6 +15,8 @@ pub const RENDERED_KEY: &str = "register/file";
 pub const RENDERED_FILE: &str = "rendered";
 /// The locks of all holders. `quorumctl lock` competes for the first two.
 pub const LOCKS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+/// The locks whose holders keep them through several faults. `client.py` has the same names.
+pub const LONG_LOCKS: [&str; 3] = ["long-a", "long-b", "long-c"];
 pub const ELECTION: &str = "election";
 
 /// Elections use the default times. The log and the history are short, so that a host that was away

@@ -24,6 +24,8 @@ HOLDING = ("held", "leader", "at_risk")
 RESUME_PAUSE = 0.1
 # Each confirmation that waits for its response takes a thread and a connection.
 _OPEN_CONFIRMATIONS_MAX = 4
+# The daemon's reason if somebody has released the queue entry, which lets the next holder in.
+_PLACE_RELEASED = "the place was released"
 
 LEASE_ENDED = Loss(kind="reported", reason="its lease has ended")
 RELEASED = Loss(kind="released", reason="this program has released it")
@@ -38,6 +40,8 @@ class Standing:
         self.lease = lease
         self.grace = grace
         self._state = HoldState(condition="held", valid_until=valid_until)
+        self.latest_deadline = valid_until
+        """The latest lease deadline that the program can have seen. A loss does not lower it."""
         self._listeners: list[Callable[[], None]] = []
         # Reentrant, because a signal handler may use the `Hold`.
         self._mutex = native_thread.RLock()
@@ -58,6 +62,7 @@ class Standing:
                 return old
             new = _lost(old, EXPIRED) if now() >= old.valid_until - self.grace else change(old)
             if new != old:
+                self.latest_deadline = max(self.latest_deadline, new.valid_until)
                 self._state = new
                 for listener in list(self._listeners):
                     listener()
@@ -109,25 +114,23 @@ class Follower:
         in_thread(self._run)
 
     async def _run(self) -> None:
-        valid_until = self._standing.state().valid_until
         try:
             while not (state := self._standing.update(self._with_risk)).loss:
-                valid_until = state.valid_until
                 if now() >= self._confirm_at:
                     self._start_confirmation()
-                await self._read(min(self._confirm_at, valid_until - self._standing.grace))
+                await self._read(min(self._confirm_at, state.valid_until - self._standing.grace))
         finally:
             self._standing.lose(EXPIRED)
             self._disconnect()
-            await self._end_lease(valid_until)
+            await self._end_lease()
 
-    async def _end_lease(self, valid_until: float) -> None:
+    async def _end_lease(self) -> None:
         """The daemon would renew a bound lease forever. Any other lease expires by itself."""
         if not self._lease.is_bound or self._standing.state().loss is RELEASED:
             return
         if not self._is_place_gone:
             # The program has counted on this time, and needs its grace even if it was paused.
-            end = max(valid_until, now() + self._standing.grace)
+            end = max(self._standing.latest_deadline, now() + self._standing.grace)
             while now() < end and not self._lease.has_ended:
                 await sleep_until(min(end, now() + 1))
         self._lease.abandon()
@@ -187,7 +190,6 @@ class Follower:
         except Error as error:
             self._disconnect()
             if not error.is_transient:
-                self._is_place_gone = isinstance(error, LeaseNotFound)
                 self._standing.lose(Loss(kind="reported", reason=str(error)))
             await sleep_until(min(deadline, now() + RESUME_PAUSE))
 
@@ -200,7 +202,8 @@ class Follower:
             if until - self._standing.state().valid_until > self._lease.confirm_every:
                 self._confirm_at = 0.0
         elif state == "lost":
-            self._is_place_gone = True
+            # A restarted daemon can give up before the deadline that its predecessor has reported.
+            self._is_place_gone = message.get("reason") == _PLACE_RELEASED
             self._standing.lose(Loss(kind="reported", reason=message.get("reason", "")))
         elif state in (*HOLDING, "waiting"):
             self._is_place_gone = True

@@ -22,9 +22,9 @@ const REMOVED_MARKS_MAX: usize = 32;
 /// A *mark* is the highest boot, term and last entry that a peer has shown to this node.
 ///
 /// Invariants:
-/// - The boot and the term of a mark never decrease, and within a term its last entry does not
-///   either. Only the marks of removed nodes are dropped, and never of the last `REMOVED_MARKS_MAX`
-///   of them.
+/// - The term of a mark never decreases, and within a term its last entry does not either. Its boot
+///   decreases only for a peer with a newer log.
+/// - Only the marks of removed nodes are dropped, and never of the last `REMOVED_MARKS_MAX`.
 /// - The claim contains only what is durable on this node.
 #[derive(Debug)]
 pub struct KnownPeers {
@@ -38,6 +38,8 @@ pub struct KnownPeers {
     known: BTreeMap<NodeId, Member>,
     marks: BTreeMap<NodeId, PeerMark>,
     marks_changed: bool,
+    /// The last entry in the latest accepted claim of each peer since this node started.
+    claimed_logs: BTreeMap<NodeId, (Term, Index)>,
     /// The removed nodes that still have a mark, in the order of their removal.
     removed: VecDeque<NodeId>,
     /// The newest configuration that an accepted peer has claimed. While this node lacks it, an
@@ -64,6 +66,7 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: BTreeMap::new(),
             marks_changed: false,
+            claimed_logs: BTreeMap::new(),
             removed: VecDeque::new(),
             claimed_index: Index(0),
             format: 1,
@@ -94,6 +97,7 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: marks.into_iter().map(|mark| (mark.node, mark)).collect(),
             marks_changed: false,
+            claimed_logs: BTreeMap::new(),
             removed: VecDeque::new(),
             claimed_index: Index(0),
             format,
@@ -217,7 +221,12 @@ impl KnownPeers {
                 // while.
                 let lost = term == mark.term
                     && (last_term, last_index) < (mark.last_term, mark.last_index);
-                let older = claim.boot < mark.boot || term < mark.term || lost;
+                // A lower boot with a newer log is not an earlier state of the same disk. The
+                // higher boot was an outdated copy, which connected while the original was away.
+                let is_ahead = self.claimed_logs.get(&claim.node).is_some_and(|&claimed| {
+                    (last_term, last_index) > claimed.max((mark.last_term, mark.last_index))
+                });
+                let older = (claim.boot < mark.boot && !is_ahead) || term < mark.term || lost;
                 if older { Err(HelloRefusal::RolledBack) } else { Ok(()) }
             }
             None => Ok(()),
@@ -260,6 +269,7 @@ impl KnownPeers {
         for node in self.removed.drain(..excess) {
             self.marks.remove(&node);
             self.readable.remove(&node);
+            self.claimed_logs.remove(&node);
             self.marks_changed = true;
         }
     }
@@ -291,7 +301,18 @@ impl KnownPeers {
     /// term may still replace that entry.
     pub fn mark_claim(&mut self, claim: &Claim) {
         self.readable.insert(claim.node, claim.format);
-        let ClaimedState::Member { term, membership, .. } = claim.state else { return };
+        let ClaimedState::Member { term, last_term, last_index, membership, .. } = claim.state
+        else {
+            return;
+        };
+        // The original is back after an outdated copy: see `check_member`.
+        if let Some(mark) = self.marks.get_mut(&claim.node)
+            && claim.boot < mark.boot
+        {
+            mark.boot = claim.boot;
+            self.marks_changed = true;
+        }
+        self.claimed_logs.insert(claim.node, (last_term, last_index));
         self.claimed_index = self.claimed_index.max(membership);
         let (last_term, last_index) = (Term(0), Index(0));
         let (node, boot) = (claim.node, claim.boot);
@@ -402,6 +423,16 @@ mod tests {
         assert_eq!(check_answer(&mut known_peers, claim(2, 6, 2, (3, 60))), older, "older term");
         assert_eq!(check_answer(&mut known_peers, claim(2, 6, 3, (3, 59))), older, "shorter log");
         assert_eq!(check_answer(&mut known_peers, claim(2, 6, 3, (3, 60))), Ok(NodeId(2)));
+    }
+
+    #[test]
+    fn outdated_copy_with_a_higher_boot_does_not_lock_out_the_original() {
+        let mut known_peers = known_peers();
+        let (original, copy) = (claim(2, 5, 3, (3, 60)), claim(2, 9, 3, (3, 40)));
+        // A follower has seen no acknowledgements, so it accepts the copy.
+        for claim in [original.clone(), copy, original.clone(), original] {
+            assert_eq!(check_answer(&mut known_peers, claim), Ok(NodeId(2)));
+        }
     }
 
     fn hello(claim: Claim) -> Hello {

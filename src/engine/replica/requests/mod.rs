@@ -144,6 +144,11 @@ impl PendingRequests {
         self.add(operation, None, None, now, None);
     }
 
+    /// Returns the id that the next request will get.
+    pub(super) fn next_id(&self) -> RequestId {
+        RequestId { node: self.node, boot: self.boot, sequence: self.next }
+    }
+
     fn add(
         &mut self,
         operation: Operation,

@@ -231,6 +231,9 @@ impl Replica {
             )));
             return;
         }
+        if !self.check_sole_daemon(&machine) {
+            return;
+        }
         tracing::info!(%index, "a state from the leader was installed");
         self.checkpoint.installed(index);
         self.state_installed((term, index));

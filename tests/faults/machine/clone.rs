@@ -1,0 +1,65 @@
+//! Boots a copy of a host's disk at another IP address, as a clone of a virtual machine does.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+
+use tempfile::TempDir;
+
+use super::host::Host;
+use super::network::{Network, address};
+use super::programs::Program;
+use super::run_tool;
+use crate::cluster::{HOSTS, repeat_until};
+use crate::history::{SECOND, now};
+use crate::support::harness::Process;
+
+/// Gives the clone its own kernel boot id, and its files at the paths of the original.
+const BOOT: &str = r#"cat /proc/sys/kernel/random/uuid >boot_id &&
+    mount --bind boot_id /proc/sys/kernel/random/boot_id && mount --bind . "$0" && exec "$@""#;
+
+/// A machine with a copy of a host's disk. There can be one at a time.
+pub struct ClonedHost<'a> {
+    original: &'a Host,
+    network: &'a Network,
+    home: TempDir,
+}
+
+impl<'a> ClonedHost<'a> {
+    pub fn new(original: &'a Host, network: &'a Arc<Network>) -> Self {
+        let home = tempfile::tempdir_in("/run").unwrap();
+        original.disk.copy_to(&home.path().join("disk"));
+
+        let path = home.path().join("disk/etc/quorumd.yaml");
+        let listen = |host| format!("listen: \"{}:", address(host));
+        let config = fs::read_to_string(&path).unwrap();
+        assert!(config.contains(&listen(original.index)), "{config}");
+        fs::write(path, config.replace(&listen(original.index), &listen(HOSTS))).unwrap();
+
+        network.plug(HOSTS, "clone");
+        Self { original, network, home }
+    }
+
+    /// Runs the daemon, and returns its last message. Returns `None` if it does not exit.
+    pub fn boot(&self, log: &Path) -> Option<String> {
+        let mut command = Command::new("nsenter");
+        command.args(["--net=/run/netns/clone", "unshare", "--mount", "sh", "-c", BOOT]);
+        command.arg(&self.original.home);
+        command.args(Program::Daemon.command_line(&self.original.state().version, 0));
+        command.current_dir(self.home.path()).env_remove("NOTIFY_SOCKET");
+        command.stderr(File::options().create(true).append(true).open(log).unwrap());
+
+        let mut daemon = Process::spawn(&mut command);
+        repeat_until(now() + 30 * SECOND, || daemon.0.try_wait().unwrap())?;
+        fs::read_to_string(log).unwrap().lines().last().map(str::to_owned)
+    }
+}
+
+impl Drop for ClonedHost<'_> {
+    fn drop(&mut self) {
+        self.network.unplug(HOSTS);
+        run_tool("ip -n clone link delete eth0");
+        run_tool("ip netns delete clone");
+    }
+}
