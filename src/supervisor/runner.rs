@@ -16,8 +16,7 @@ use super::signals::Signals;
 use super::timing::{Validity, WorkKind};
 use super::watchdog::Watchdog;
 use crate::client::{
-    BootInstant, CandidateState, Client, Condition, HexId, Hold, HoldState, StopCause,
-    WriteOptions,
+    BootInstant, CandidateState, Client, Condition, HexId, Hold, HoldState, StopCause, WriteOptions,
 };
 
 /// How long to wait for the daemon to confirm a release. Without one, the lease expires.

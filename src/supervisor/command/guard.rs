@@ -138,7 +138,9 @@ impl Guarded<'_> {
             return self.ended().await;
         };
         self.has_got_sigterm = channel.is_terminating;
-        let outcome = runner.adopt(supervisor, runner.client.adopt_hold(note), self, channel.closed()).await?;
+        let outcome = runner
+            .adopt(supervisor, runner.client.adopt_hold(note), self, channel.closed())
+            .await?;
         Ok(if outcome.is_lost { HOLD_LOST } else { outcome.status })
     }
 

@@ -22,6 +22,7 @@ use crate::supervisor::unit::systemctl;
 const UNIT: &str = "quorumd-fence.service";
 /// The check also starts a fencer that was stopped, well within the timeout of the watchdog.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+const PING_EVERY: Duration = Duration::from_secs(5);
 /// For requests that touch no disk. This includes the start of the fencer on a busy host.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(20);
 /// A restart of the fencer breaks a request, which must not move a service.
@@ -60,6 +61,15 @@ pub(crate) async fn arm(fence: Fence, ttl: Duration) -> Result<(), String> {
     send_with_timeout(&request).await
 }
 
+/// Starts the fencer whenever it does not run, because `Restart=` does not undo a manual stop.
+pub(crate) async fn keep_fencer_running() {
+    loop {
+        // The supervisor reports a missing fencer when it starts its units.
+        let _ = send_with_timeout(&Request::Ping).await;
+        sleep(PING_EVERY).await;
+    }
+}
+
 /// Checks the watchdog from now on. The value says why this host has no usable one.
 pub(crate) async fn keep_checking_watchdog(ttl: Duration) -> watch::Receiver<Option<String>> {
     let request = Request::CheckWatchdog { ttl };
@@ -96,7 +106,7 @@ async fn send(request: &Request) -> io::Result<Response> {
         if let Ok(response) = exchange(request).await {
             return Ok(response);
         }
-        if !systemctl::start(UNIT).await? {
+        if !systemctl::start_at_once(UNIT).await {
             sleep(RETRY_PAUSE).await;
         }
     }

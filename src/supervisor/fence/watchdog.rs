@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::host::{WholeMachine, runtime_directory};
 use super::schedule::{Feeding, least_ttl};
@@ -14,6 +14,7 @@ use crate::client::DurationText;
 
 /// A host that stalls for longer is reset, and a longer timeout needs a longer lease.
 pub(super) const WANTED_TIMEOUT: Duration = Duration::from_secs(5);
+const SET_UP_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const CLASS: &str = "/sys/class/watchdog";
 
 /// A watchdog device.
@@ -29,7 +30,12 @@ pub(super) struct Watchdog {
 
 impl Watchdog {
     fn named(machine: WholeMachine, name: PathBuf) -> Option<Self> {
-        let timeout = Duration::from_secs(attribute(&name, "timeout")?.parse().ok()?);
+        let mut timeout = Duration::from_secs(attribute(&name, "timeout")?.parse().ok()?);
+
+        // On some boards, and in QEMU, Intel's timer resets only when it expires a second time.
+        if attribute(&name, "identity")? == "iTCO_wdt" {
+            timeout *= 2;
+        }
         Some(Self { machine, name, timeout, file: None })
     }
 
@@ -71,7 +77,7 @@ impl Watchdog {
         if ttl < least_ttl(self.timeout) {
             let timeout = DurationText(self.timeout);
             let needed = DurationText(least_ttl(self.timeout));
-            return Err(format!("has a timeout of {timeout}, which needs `ttl: {needed}`"));
+            return Err(format!("can take {timeout} to reset, which needs `ttl: {needed}`"));
         }
         Ok(self)
     }
@@ -82,6 +88,8 @@ impl Watchdog {
 pub(super) struct Chooser {
     /// The timeout that each device had after its set-up, which starts the device for a moment.
     prepared: BTreeMap<PathBuf, Duration>,
+    /// When and why the set-up of a device has last failed.
+    refused: BTreeMap<PathBuf, (Instant, String)>,
 }
 
 impl Chooser {
@@ -129,17 +137,37 @@ impl Chooser {
             return Ok(watchdog);
         }
 
-        // The ioctl would need unsafe code. A driver that refuses the timeout keeps its own.
-        let mut wdctl = Command::new("wdctl");
-        wdctl.arg(format!("--settimeout={}", WANTED_TIMEOUT.as_secs())).arg(device(name));
-        let output = wdctl.output().map_err(|error| format!("needs wdctl: {error}"))?;
-        if !String::from_utf8_lossy(&output.stdout).contains("MAGICCLOSE") {
-            return Err("would stop if its process died (wdctl shows no MAGICCLOSE)".to_owned());
+        if let Some((at, reason)) = self.refused.get(name)
+            && at.elapsed() < SET_UP_AGAIN_AFTER
+        {
+            return Err(reason.clone());
+        }
+        if let Err(reason) = set_up(name) {
+            self.refused.insert(name.to_owned(), (Instant::now(), reason.clone()));
+            return Err(reason);
         }
 
         let watchdog = read()?;
         self.prepared.insert(name.to_owned(), watchdog.timeout);
         Ok(watchdog)
+    }
+}
+
+/// Sets the timeout of a device, and checks that it keeps running when its process dies.
+fn set_up(name: &Path) -> Result<(), String> {
+    // The ioctls would need unsafe code. A driver that refuses the timeout keeps its own.
+    let mut wdctl = Command::new("wdctl");
+    wdctl.arg(format!("--settimeout={}", WANTED_TIMEOUT.as_secs())).arg(device(name));
+    let output = wdctl.output().map_err(|error| format!("needs wdctl: {error}"))?;
+
+    // A new wdctl shows no flags on an old kernel, but softdog has always had this one.
+    let is_softdog = attribute(name, "identity").as_deref() == Some("Software Watchdog");
+    if is_softdog || String::from_utf8_lossy(&output.stdout).contains("MAGICCLOSE") {
+        return Ok(());
+    }
+    match String::from_utf8_lossy(&output.stderr).trim() {
+        "" => Err("may stop if its process dies (wdctl shows no MAGICCLOSE)".to_owned()),
+        error => Err(format!("cannot be set up: {error}")),
     }
 }
 

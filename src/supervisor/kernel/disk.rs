@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
-use rustix::fs::{Mode, OFlags, open, openat};
+use rustix::fs::{Mode, OFlags, major, minor, open, openat};
 use rustix::io::Errno;
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
@@ -41,9 +42,7 @@ impl Disk {
 
         // A bind mount or a second subvolume shares its device with an older mount, which stays.
         let oldest = mounts.iter().find(|other| other.device_number == mount.device_number)?;
-        let is_exclusive = oldest.point == point
-            && mount.source.starts_with("/dev/")
-            && !CLUSTER_FILE_SYSTEMS.contains(&&*mount.file_system);
+        let is_exclusive = oldest.point == point && is_for_one_host(mount);
 
         is_exclusive.then(|| Self {
             device: mount.source.clone(),
@@ -80,6 +79,16 @@ impl Disk {
         (!self.is_free()).then_some(obstacle)
     }
 
+    /// Returns how many writes the device has completed, once the host has begun to unmount it.
+    pub(crate) fn writes_while_unmounting(&self) -> Option<u64> {
+        if !self.mounts_of(Pid::INIT).is_empty() {
+            return None;
+        }
+        let number = block_device_number(&self.device)?;
+        let path = format!("/sys/dev/block/{}:{}/stat", major(number), minor(number));
+        fs::read_to_string(path).ok()?.split_whitespace().nth(4)?.parse().ok()
+    }
+
     fn is_free(&self) -> bool {
         // A file system claims its device exclusively until it has written its last block.
         match open(&self.device, OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC, Mode::empty()) {
@@ -99,14 +108,7 @@ impl Disk {
 
     /// Returns one process of each mount namespace in which the disk is mounted.
     pub(super) fn namespaces(&self) -> Vec<Pid> {
-        let mut viewers = BTreeMap::new();
-        for pid in ids_in("/proc") {
-            // A process sees only the mounts below its root.
-            let view =
-                ["ns/mnt", "root"].map(|link| fs::read_link(format!("/proc/{pid}/{link}")).ok());
-            viewers.entry(view).or_insert(pid);
-        }
-        viewers.into_values().filter(|&pid| !self.mounts_of(pid).is_empty()).collect()
+        viewers().filter(|&pid| !self.mounts_of(pid).is_empty()).collect()
     }
 
     pub(super) fn mounts_of(&self, pid: Pid) -> Vec<MountInfo> {
@@ -164,6 +166,42 @@ impl Disk {
         // Unmounting one's own root only makes the file system read-only.
         (next.point != "/").then_some(next)
     }
+}
+
+/// Returns a process that has `device` mounted although the host has not. A new mount would reuse
+/// that file system, whose cache does not have what other hosts have written since.
+pub(crate) fn stale_mounter(device: &str) -> Option<String> {
+    let wanted = block_device_number(device)?;
+    let has_it = |pid: Pid| {
+        let mut mounts = mounts_of(pid).into_iter().filter(is_for_one_host);
+        mounts.any(|mount| block_device_number(&mount.source) == Some(wanted))
+    };
+
+    if has_it(Pid::INIT) {
+        return None;
+    }
+    viewers().find(|&pid| has_it(pid)).map(describe)
+}
+
+fn block_device_number(path: &str) -> Option<u64> {
+    // The sandbox of this process has no devices.
+    let node = fs::metadata(format!("/proc/1/root/dev/{}", path.strip_prefix("/dev/")?)).ok()?;
+    node.file_type().is_block_device().then(|| node.rdev())
+}
+
+fn is_for_one_host(mount: &MountInfo) -> bool {
+    mount.source.starts_with("/dev/") && !CLUSTER_FILE_SYSTEMS.contains(&&*mount.file_system)
+}
+
+/// Returns one process for each distinct table of mounts.
+fn viewers() -> impl Iterator<Item = Pid> {
+    let mut viewers = BTreeMap::new();
+    for pid in ids_in("/proc") {
+        // A process sees only the mounts below its root.
+        let view = ["ns/mnt", "root"].map(|link| fs::read_link(format!("/proc/{pid}/{link}")).ok());
+        viewers.entry(view).or_insert(pid);
+    }
+    viewers.into_values()
 }
 
 #[cfg(test)]

@@ -14,7 +14,8 @@ use super::procfs::{entries, field, ids_in, mount_id_at, mounts_of, read};
 
 /// Sends SIGKILL to the processes that use the mount at `point`, and returns a report for each.
 pub(crate) fn kill_users(point: &str) -> Vec<String> {
-    Mount::at(point).map(|mount| kill_all(&mount)).unwrap_or_default()
+    let Some(mount) = Mount::at(point) else { return Vec::new() };
+    kill_all(point, |thread| mount.is_used_by(thread))
 }
 
 /// Does the same for the copies that other namespaces have kept of a disk that the host has
@@ -25,12 +26,19 @@ pub(crate) fn kill_users_of_copies(disk: &Disk) -> Vec<String> {
     }
     let copies = disk.namespaces().into_iter().flat_map(|pid| disk.mounts_of(pid));
     let ids = copies.map(|copy| copy.id).collect();
-    kill_all(&Mount { point: &disk.point, ids, sockets: BTreeSet::new() })
+    let mount = Mount { point: &disk.point, ids, sockets: BTreeSet::new() };
+    kill_all(&disk.point, |thread| mount.is_used_by(thread))
+}
+
+/// Also kills the idle processes that have such a copy. The kernel lets nobody unmount one that a
+/// user namespace has inherited, so the only alternative is to reset the host.
+pub(crate) fn kill_owners_of_copies(disk: &Disk) -> Vec<String> {
+    let has_disk = |pid| !disk.mounts_of(pid).is_empty();
+    kill_all(&disk.point, |thread| has_disk(thread) && !has_disk(Pid::INIT))
 }
 
 /// Spares PID 1, the daemon and this process.
-fn kill_all(mount: &Mount<'_>) -> Vec<String> {
-    let point = mount.point;
+fn kill_all(point: &str, is_in_the_way: impl Fn(Pid) -> bool) -> Vec<String> {
     let daemon = std::env::current_exe().unwrap_or_default().with_file_name("quorumd");
     let kill = |pid: Pid| {
         // With a pidfd from before the check, the signal cannot reach a successor of the process.
@@ -40,7 +48,7 @@ fn kill_all(mount: &Mount<'_>) -> Vec<String> {
             .find_map(|it| Some((it, fs::read_link(format!("/proc/{it}/exe")).ok()?)))?;
         let is_daemon =
             daemon == Path::new(program.to_string_lossy().trim_end_matches(" (deleted)"));
-        if is_daemon || !mount.is_used_by(thread) {
+        if is_daemon || !is_in_the_way(thread) {
             return None;
         }
         pidfd_send_signal(process, Signal::KILL).ok()?;

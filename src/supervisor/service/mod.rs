@@ -80,6 +80,9 @@ pub(crate) async fn run_service(
         addresses.is_whole_service = true;
         return runner.run_rounds(candidate, &mut addresses).await;
     }
+    if options.fence == Fence::Reboot {
+        tokio::spawn(fence::requests::keep_fencer_running());
+    }
     if options.fence == Fence::Watchdog {
         let ttl = options.ttl.unwrap_or(WATCHDOG_TTL);
         let verdict = fence::requests::keep_checking_watchdog(ttl).await;

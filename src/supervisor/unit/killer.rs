@@ -55,3 +55,11 @@ pub(super) fn kill_users(points: Vec<String>, disks: Vec<Disk>) -> JoinHandle<()
         reports.iter().for_each(|line| print_note(line));
     })
 }
+
+/// Kills every process whose namespace has a leftover copy of these disks, in the background.
+pub(super) fn kill_bystanders(disks: Vec<Disk>) {
+    spawn_blocking(move || {
+        let reports: Vec<_> = disks.iter().flat_map(mount_users::kill_owners_of_copies).collect();
+        reports.iter().for_each(|line| print_note(line));
+    });
+}

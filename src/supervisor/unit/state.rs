@@ -6,7 +6,7 @@ use std::time::Duration;
 pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubState,Job,Result,\
     ConditionResult,NRestarts,MainPID,ControlPID,TimeoutStopUSec,DefaultDependencies,After,Wants,\
     BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers,Where,ConditionTimestampMonotonic,\
-    InactiveExitTimestampMonotonic,ControlGroup";
+    InactiveExitTimestampMonotonic,ControlGroup,What";
 
 /// The state of a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,6 +43,8 @@ pub(crate) struct UnitState {
     pub(crate) stop_timeout: Option<Duration>,
     /// `Where=` of a mount.
     pub(crate) mount_point: String,
+    /// `What=` of a mount.
+    pub(crate) mount_source: String,
     /// Empty if the unit has none.
     pub(crate) control_group: String,
 }
@@ -66,6 +68,7 @@ impl UnitState {
                     "Wants" => state.wants.extend(names(value)),
                     "Where" => value.clone_into(&mut state.mount_point),
                     "ControlGroup" => value.clone_into(&mut state.control_group),
+                    "What" => value.clone_into(&mut state.mount_source),
                     "Job" => state.has_job = !value.is_empty(),
                     "ConditionResult" => state.has_met_conditions = value != "no",
                     "ConditionTimestampMonotonic" => state.checked_at = value.parse().unwrap_or(0),

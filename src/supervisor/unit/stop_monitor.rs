@@ -7,12 +7,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::group::UnitGroup;
-use super::killer::Killer;
+use super::killer::{Killer, kill_bystanders};
 use crate::client::messages::ServiceReport;
 use crate::client::{CandidateState, Client, HexId};
 use crate::supervisor::fence::Fence;
 use crate::supervisor::fence::deadlines::DeadlineLink;
 use crate::supervisor::fence::failed_stop::claim_reset;
+use crate::supervisor::kernel::cgroup::BlockedThread;
 use crate::supervisor::listing::Listing;
 use crate::supervisor::reporter::Reporter;
 use crate::supervisor::watchdog::report;
@@ -34,6 +35,12 @@ pub(super) struct StopMonitor<'a> {
     pub(super) lease: HexId,
 }
 
+#[derive(Default)]
+struct Sample {
+    blocked: Vec<(String, BlockedThread)>,
+    writes: Option<u64>,
+}
+
 impl StopMonitor<'_> {
     /// Stops the units, and returns when the kernel confirms that.
     pub(super) async fn stop(self, reason: String) {
@@ -44,21 +51,13 @@ impl StopMonitor<'_> {
     }
 
     async fn watch(&self, reason: String) -> Infallible {
-        let mut blocked_before = Vec::new();
+        let mut sample = Sample::default();
         let mut progress_at = Instant::now();
         let mut shown = reason.clone();
         loop {
             sleep(SAMPLE_EVERY).await;
 
-            // A service that is merely slow has no obstacle, and gets all its `TimeoutStopSec=`.
-            let blocked = self.units.blocked_threads();
-            let hung = blocked.iter().find(|&thread| blocked_before.contains(thread));
-            let hung = hung.map(|(unit, thread)| {
-                format!("{} of {unit} hangs in the kernel", thread.description)
-            });
-            blocked_before = blocked;
-
-            let detail = match hung.or_else(|| self.units.obstacle()) {
+            let detail = match self.obstacle(&mut sample) {
                 Some(obstacle) if progress_at.elapsed() >= FAILED_AFTER => {
                     let remedy = self.escalate(progress_at.elapsed()).await;
                     format!("{}{obstacle}{remedy}", ServiceReport::CANNOT_STOP)
@@ -78,6 +77,24 @@ impl StopMonitor<'_> {
         }
     }
 
+    /// Returns what has kept the stop from progressing since the last sample, and takes the next.
+    /// A unit that is merely slow is no obstacle, and gets all its `TimeoutStopSec=`.
+    fn obstacle(&self, sample: &mut Sample) -> Option<String> {
+        let next =
+            Sample { blocked: self.units.blocked_threads(), writes: self.units.unmount_progress() };
+        let before = std::mem::replace(sample, next);
+        if before.writes.is_some() && sample.writes > before.writes {
+            return None;
+        }
+
+        match sample.blocked.iter().find(|&thread| before.blocked.contains(thread)) {
+            Some((unit, thread)) => {
+                Some(format!("{} of {unit} hangs in the kernel", thread.description))
+            }
+            None => self.units.obstacle(),
+        }
+    }
+
     /// Resets the host if that is due and allowed. Otherwise returns the end of the report.
     async fn escalate(&self, stuck_for: Duration) -> String {
         let (Fence::Watchdog, Some(id)) = (self.units.fence(), &self.units.id) else {
@@ -94,6 +111,7 @@ impl StopMonitor<'_> {
         report(self.reporter, "resetting this host unless SIGKILL ends the stop");
         let mut killer = Killer::default();
         killer.kill(self.units);
+        kill_bystanders(self.units.disks());
         sleep(LAST_CHANCE).await;
 
         match DeadlineLink::of(self.lease).expire() {

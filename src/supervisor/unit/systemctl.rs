@@ -23,6 +23,12 @@ pub(crate) async fn start(unit: &str) -> io::Result<bool> {
     Ok(systemctl(&["start", "--job-mode=fail", "--", unit]).status().await?.success())
 }
 
+/// Starts a unit that this process needs in order to stop. An ordinary start would wait for that
+/// stop. Returns true if it has succeeded in time.
+pub(crate) async fn start_at_once(unit: &str) -> bool {
+    answer(&mut systemctl(&["start", "--job-mode=ignore-dependencies", "--", unit])).await.is_some()
+}
+
 /// Whether a stop waits for other stops that systemd has queued and ordered before it.
 #[derive(Clone, Copy)]
 pub(crate) enum Order {

@@ -315,19 +315,14 @@ impl Task for UnitTask<'_> {
         report(reporter, &format!("{held}; starting {}", units.name()));
         self.phase = Phase::Running(Box::pin(async move {
             sleep(delay).await;
-            if let Err(reason) = fence_armed.await {
+            let prepared = async {
+                fence_armed.await?;
+                prepare_units(units, ttl, reporter).await?;
+                let allowed = notes.allow_starts(token, lease);
+                allowed.map_err(|error| format!("cannot write the token: {error}"))
+            };
+            if let Err(reason) = prepared.await {
                 return failed(reason);
-            }
-            if let Some(line) = units.stop_strays().await {
-                reporter.print_note(&line);
-            }
-            if let Some(advice) =
-                stop_time_advice(&units.name(), units.kind(), ttl, units.ttl_setting())
-            {
-                reporter.print_note(&advice);
-            }
-            if let Err(error) = notes.allow_starts(token, lease) {
-                return failed(format!("cannot write the token: {error}"));
             }
 
             let started = Notify::new();
@@ -388,6 +383,21 @@ impl Task for UnitTask<'_> {
             Err(failure) => Err(failure),
         }
     }
+}
+
+/// Makes sure that nothing is left of an earlier run of the units.
+async fn prepare_units(
+    units: &UnitGroup,
+    ttl: Duration,
+    reporter: &Reporter,
+) -> Result<(), String> {
+    if let Some(line) = units.stop_strays().await {
+        reporter.print_note(&line);
+    }
+    if let Some(advice) = stop_time_advice(&units.name(), units.kind(), ttl, units.ttl_setting()) {
+        reporter.print_note(&advice);
+    }
+    units.check_disks().await
 }
 
 /// Tells the cluster in the background that the service has run since a reset.
