@@ -39,3 +39,19 @@ copied_mount_under_lock() {
     add_standby lock db
     leave_beside_bystanders on vm1 "systemctl stop $lock"
 }
+
+# A new mount would share the caches of the old one, although another host may have written since.
+stale_mount() {
+    resume_cluster
+    on vm1 'mount /dev/mapper/data /srv'
+    add_bystanders vm1 /srv/backups
+    on vm1 'umount /srv'
+    supervise vm1 reboot
+    await 120 "vm1 refuses to start db" listed '^vm1 .*stale mount'
+    is 0 "property vm1 writer ExecMainStartTimestampMonotonic"
+    shown "$(ctl services db | grep ^vm1)"
+
+    on vm1 'systemctl stop sandboxed private'
+    await_running vm1
+    shown "db starts when the copies are gone"
+}

@@ -73,3 +73,30 @@ killed_supervisor() {
     listed '^vm1 +standby'
     shown "vm1 is a standby again, without a reset"
 }
+
+# The fencer has to start during the stop, to probe the disk.
+stop_without_fence() {
+    resume_cluster
+    run_service none
+    on vm1 'systemctl stop quorumd-fence; systemctl stop quorumd-service@db'
+    takeover_without_reset
+}
+
+stop_with_fencer() {
+    resume_cluster
+    put_file vm1 writer.service.d/slow.conf '[Service]' "ExecStop=sleep $WATCHDOG_WINDOW"
+    run_service watchdog
+    on vm1 'systemctl stop quorumd-fence quorumd-service@db'
+    takeover_without_reset
+}
+
+# systemd stops only the main process. Its child ignores SIGTERM, and writes to the raw device.
+leftover_process() {
+    resume_cluster
+    put_file vm1 /opt/parent '(trap "" TERM; exec perl /opt/writer /dev/mapper/data) &' wait
+    put_file vm1 parent.service '[Service]' KillMode=process 'ExecStart=sh /opt/parent'
+    UNITS=parent run_service watchdog
+    ctl move db --wait 90s
+    takeover_without_reset
+    lacks /opt/writer on vm1 'ps -e -o args'
+}
