@@ -4,6 +4,7 @@
 //! It shares no lock with the threads that serve requests, which may hang with a disk.
 
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixListener;
@@ -11,7 +12,6 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::Context as _;
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::io::retry_on_intr;
@@ -43,23 +43,23 @@ struct Fencer {
 }
 
 /// Runs the fencer until it is killed. An armed watchdog keeps running then.
-pub(crate) fn run() -> anyhow::Result<Infallible> {
-    deadlines::create_directory().with_context(|| format!("cannot write to {RUNTIME_ROOT}"))?;
+pub(crate) fn run() -> io::Result<Infallible> {
+    deadlines::create_directory().map_err(cannot(&format!("write to {RUNTIME_ROOT}")))?;
     let directory = File::open(runtime_directory())?;
-    directory.try_lock().context("another fencer runs on this host")?;
+    directory.try_lock().map_err(cannot("become the only fencer of this host"))?;
 
     let mut fencer = Fencer { sysrq: None, armed: None, reporter: Reporter::start() };
     if let Some(machine) = WholeMachine::detect() {
         mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE)
-            .context("cannot lock the memory of this process")?;
+            .map_err(cannot("lock the memory of this process"))?;
         fencer.sysrq = machine.open_sysrq().ok();
         fencer.armed = Watchdog::armed(machine);
     }
     let status = if fencer.sysrq.is_some() { "resets by sysrq" } else { "resets by reboot(2)" };
 
     let (events, inbox) = channel();
-    watch_deadlines(events.clone()).context("cannot watch the deadlines")?;
-    serve_requests(events).context("cannot listen for supervisors")?;
+    watch_deadlines(events.clone()).map_err(cannot("watch the deadlines"))?;
+    serve_requests(events).map_err(cannot("listen for supervisors"))?;
     notify(&[NotifyState::Ready, NotifyState::Status(status)]);
     fencer.enforce(&inbox)
 }
@@ -171,6 +171,10 @@ fn respond(request: Request, chooser: &Mutex<Chooser>, events: &Sender<Event>) -
             armed.recv().expect("the main thread always responds")
         }
     }
+}
+
+fn cannot<E: Display>(action: &str) -> impl FnOnce(E) -> io::Error {
+    move |error| io::Error::other(format!("cannot {action}: {error}"))
 }
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {

@@ -185,7 +185,8 @@ pub(crate) fn stale_mounter(device: &str) -> Option<String> {
 
 fn block_device_number(path: &str) -> Option<u64> {
     // The sandbox of this process has no devices.
-    let node = fs::metadata(format!("/proc/1/root/dev/{}", path.strip_prefix("/dev/")?)).ok()?;
+    let relative = path.strip_prefix('/').filter(|rest| rest.starts_with("dev/"))?;
+    let node = fs::metadata(Path::new("/proc/1/root").join(relative)).ok()?;
     node.file_type().is_block_device().then(|| node.rdev())
 }
 
