@@ -10,6 +10,9 @@ fstab_service() {
     local server=('[Service]' 'ExecStartPre=/bin/touch /run/ran.%p' 'ExecStart=/bin/sleep 1000')
     on_all mkdir -p /srv/vault
     put_file /etc/fstab 'tmpfs /srv/vault tmpfs defaults 0 0' 'tmpfs /srv/vault/wal tmpfs defaults 0 0'
+    # The machines have no block devices, so this stands in for a pass number in /etc/fstab.
+    put_file srv-vault.mount.d/fsck.conf '[Unit]' {Requires,After}=systemd-fsck@vault.service
+    put_file systemd-fsck@vault.service '[Unit]' DefaultDependencies=no "${job[@]}" RemainAfterExit=yes
     put_file prepare.service '[Unit]' RequiresMountsFor=/srv/vault "${job[@]}"
     put_file vault.service '[Unit]' RequiresMountsFor=/srv/vault {Requires,After}=prepare.service "${server[@]}"
     put_file front.service "${server[@]}"
@@ -56,7 +59,7 @@ unlisted_jobs() {
     fstab_service
     avoids_disk web3
     inside web1 systemctl start copy@vault named report tidy
-    is "copy front named prepare query report tidy vault" "ran web1"
+    is "copy front named prepare query report systemd-fsck tidy vault" "ran web1"
     shown "unlisted jobs that need a service's mount run on the active host, and a standby skips them"
 
     reboots_cleanly web3

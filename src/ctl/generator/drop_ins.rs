@@ -117,6 +117,7 @@ impl Output<'_> {
         // The assertion counts if there is no condition, or if a drop-in has reset the conditions.
         self.guard(unit, "quorumd", Start::Fails, owner);
         if is_storage(unit) {
+            self.guard_fsck(unit, "quorumd", owner);
             return;
         }
         self.guard(unit, "quorumd", Start::Skipped, owner);
@@ -136,6 +137,7 @@ impl Output<'_> {
     /// Guards the units of a service, and all that require them directly or indirectly. None may
     /// fail, because a listed unit or `local-fs.target` could require it in turn.
     fn guard_service(&mut self, name: &str, listed: &[String]) {
+        let owner = Owner { kind: "service", name };
         let file = format!("quorumd-service-{name}");
 
         // A unit with RequiresMountsFor= starts the mount, and bypasses its automount.
@@ -148,7 +150,9 @@ impl Output<'_> {
             if !seen.insert(unit.clone()) {
                 continue;
             }
-            self.guard(&unit, &file, Start::Skipped, Owner { kind: "service", name });
+            self.guard(&unit, &file, Start::Skipped, owner);
+            self.guard_fsck(&unit, &file, owner);
+
             let dependents = self.dependents(&unit).into_iter().map(|dependent| dependent.unit);
             pending.extend(dependents.filter(|unit| !BOOT_TARGETS.contains(&unit.as_str())));
         }
@@ -157,6 +161,18 @@ impl Output<'_> {
         for (position, unit) in listed.iter().enumerate().skip(1) {
             if unit_type(unit) == "service" {
                 self.add(unit, &file, &format!("After={}", listed[..position].join(" ")));
+            }
+        }
+    }
+
+    /// systemd checks a file system before it looks at the conditions of the mount. On a standby,
+    /// fsck would write to a disk that the active host has mounted.
+    fn guard_fsck(&mut self, unit: &str, file: &str, owner: Owner<'_>) {
+        let Some(settings) = self.units.settings.get(unit) else { return };
+        let lists = settings.values(&["Requires", "Wants"]);
+        for dependency in lists.into_iter().flat_map(str::split_ascii_whitespace) {
+            if dependency.starts_with("systemd-fsck@") && !dependency.contains('/') {
+                self.guard(dependency, file, Start::Skipped, owner);
             }
         }
     }
