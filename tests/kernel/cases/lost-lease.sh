@@ -9,12 +9,14 @@ pulled_cable() {
 }
 
 hung_root_disk() {
+    local cached
     resume_cluster
     run_service "$1"
 
-    # Evicts all code that is not locked. The write fails because there is less to reclaim.
-    on vm1 sync
-    fails_with 'temporarily unavailable' on vm1 'echo 1G >/sys/fs/cgroup/memory.reclaim'
+    # Evicts code that is not locked. Asking for more than is cached would thrash for minutes.
+    on vm1 'sync; echo 1 >/proc/sys/vm/drop_caches'
+    cached=$(on vm1 'cat /proc/meminfo' | awk '/\(file\)/ { sum += $2 } END { print sum }')
+    on vm1 "echo $((cached * 9 / 10))K >/sys/fs/cgroup/memory.reclaim"
     await_running vm1
     keeps_lease
 

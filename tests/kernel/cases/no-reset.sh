@@ -42,8 +42,8 @@ orderly_reboot() {
     put_file vm1 srv.mount.d/iscsi.conf '[Mount]' What=/dev/disk/by-label/pgdata Options=_netdev
     use_plain_disk vm1
     on vm1 'iscsiadm --mode node --op update --name node.startup --value automatic
-        systemctl enable --quiet --no-reload last quorumd quorumd-service@db
-        systemctl start open-iscsi'
+        systemctl start open-iscsi
+        systemctl enable --quiet last quorumd quorumd-service@db'
     run_service watchdog
 
     send vm1 'systemctl reboot'
