@@ -8,7 +8,8 @@ follow() {
     local name
     for name in $MACHINES; do
         inside "$name" cp -r "/usr/share/doc/quorumd/examples/$1" /srv
-        inside "$name" find "/srv/$1" -type f -exec sed -i \
+        # A container has no watchdog. `.ci/kernel` runs the example with one.
+        inside "$name" find "/srv/$1" -type f -exec sed -i -e 's/^fence: watchdog/fence: reboot/' \
             -e "s/\b15\([-/ ]\(main\|bin\)\)/$(pg_version)\1/" -e \
             "s/web1/$name/; s/10\.0\.0\.1:/$NET.$(number "$name"):/; s/10\.0\.0\./$NET./" {} +
         inside "$name" env --chdir="/srv/$1" SYSTEMD_LOG_LEVEL=warning sh -ec \

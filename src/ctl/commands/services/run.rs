@@ -43,7 +43,7 @@ pub(crate) struct Service {
     /// Validate the file, print a summary, and exit
     #[arg(long)]
     check: bool,
-    /// Print the units that the file lists, for quorumd-generator
+    /// Print the units that the file lists, for the quorumd-generator of 0.2.0
     #[arg(long, hide = true, conflicts_with = "check")]
     units: bool,
     #[command(flatten)]
