@@ -79,17 +79,25 @@ impl Generator {
             host.services.insert(name, units);
         }
 
-        // Without the state, this host may have been a candidate for any service.
+        // Without the state, this host may have been a candidate for any service. But it may also
+        // be a client of the service, with a network mount or a plain directory at the same path.
         let is_state_known = is_state_mounted(&host.fstab);
         for file in list(Path::new(FILES)) {
             let Some(name) = file.strip_suffix(".yaml") else { continue };
             let claims = Claims::new(name);
             if claims.has_been_candidate() || !is_state_known {
-                let units = || claims.guarded_units(&Path::new(FILES).join(&file));
-                host.services.entry(name.to_owned()).or_insert_with(units);
+                let mut units = claims.guarded_units(&Path::new(FILES).join(&file));
+                units.retain(|unit| is_state_known || may_be_disk(&host.files, unit));
+                host.services.entry(name.to_owned()).or_insert(units);
             }
         }
     }
+}
+
+fn may_be_disk(files: &UnitFiles, unit: &str) -> bool {
+    let Some(text) = files.texts.get(unit) else { return false };
+    let is_remote = |source: &str| source.contains(":/") || source.starts_with("//");
+    !text.lines().filter_map(|line| line.strip_prefix("What=")).any(is_remote)
 }
 
 /// At boot, generators run before a separate `/var` is mounted.

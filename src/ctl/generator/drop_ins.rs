@@ -77,15 +77,20 @@ pub(super) fn drop_ins(host: &Host) -> BTreeMap<String, String> {
 
     for (unit, name) in locked_units(units, &host.fstab) {
         output.tie(&unit, Owner { kind: "lock", name });
-        output.add(&unit, "quorumd", &format!("After=quorumd-lock@{name}.service"));
+        for waiting in fsck_units(units, &unit).chain([unit.as_str()]) {
+            output.add(waiting, "quorumd", &format!("After=quorumd-lock@{name}.service"));
+        }
     }
 
     let supervised = host.supervised("service");
+    let in_use: Vec<&String> =
+        supervised.iter().filter_map(|name| host.services.get(name)).flatten().collect();
     for (name, listed) in &host.services {
-        // A host that has left a service gets its units back, but the disk is still shared.
+        // A host that has left a service gets its units back, but the disk is still shared. A spare
+        // copy of a service file must not keep the real service from mounting.
         let mut guarded = listed.clone();
         if !supervised.contains(name) {
-            guarded.retain(|unit| is_storage(unit));
+            guarded.retain(|unit| is_storage(unit) && !in_use.contains(&unit));
         }
         output.guard_service(name, &guarded);
     }
@@ -168,12 +173,8 @@ impl Output<'_> {
     /// systemd checks a file system before it looks at the conditions of the mount. On a standby,
     /// fsck would write to a disk that the active host has mounted.
     fn guard_fsck(&mut self, unit: &str, file: &str, owner: Owner<'_>) {
-        let Some(settings) = self.units.settings.get(unit) else { return };
-        let lists = settings.values(&["Requires", "Wants"]);
-        for dependency in lists.into_iter().flat_map(str::split_ascii_whitespace) {
-            if dependency.starts_with("systemd-fsck@") && !dependency.contains('/') {
-                self.guard(dependency, file, Start::Skipped, owner);
-            }
+        for fsck in fsck_units(self.units, unit) {
+            self.guard(fsck, file, Start::Skipped, owner);
         }
     }
 
@@ -206,6 +207,12 @@ impl Output<'_> {
             text.extend([line, "\n"]);
         }
     }
+}
+
+fn fsck_units<'a>(units: &'a Units, mount: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let lists = units.settings.get(mount).map(|settings| settings.values(&["Requires", "Wants"]));
+    let dependencies = lists.into_iter().flatten().flat_map(str::split_ascii_whitespace);
+    dependencies.filter(|unit| unit.starts_with("systemd-fsck@") && !unit.contains('/'))
 }
 
 fn is_storage(unit: &str) -> bool {
