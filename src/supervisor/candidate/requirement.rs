@@ -23,7 +23,7 @@ pub(crate) enum Requirement {
     AddressAbsent(IpAddr),
     /// This interface is up and has a carrier.
     Carrier(String),
-    /// A health check, or that of the watchdog, passes. The value says why it does not.
+    /// A check of the service, the watchdog or the disks passes. The value says why it does not.
     Healthy(watch::Receiver<Option<String>>),
     /// A process on this node holds.
     HeldHere(Queue),

@@ -77,7 +77,9 @@ impl Watchdog {
         if ttl < least_ttl(self.timeout) {
             let timeout = DurationText(self.timeout);
             let needed = DurationText(least_ttl(self.timeout));
-            return Err(format!("can take {timeout} to reset, which needs `ttl: {needed}`"));
+            return Err(format!(
+                "the watchdog can take {timeout} to reset, which needs `ttl: {needed}`"
+            ));
         }
         Ok(self)
     }
@@ -93,26 +95,32 @@ pub(super) struct Chooser {
 }
 
 impl Chooser {
-    /// Returns the first device that is usable for a lease with this time to live, or the reasons.
+    /// Returns the fastest usable device, if it suits this time to live. The choice must not depend
+    /// on the service, because all services share the device.
     pub(super) fn choose(&mut self, ttl: Duration) -> Result<Watchdog, String> {
         let machine = WholeMachine::detect().ok_or(
             "a watchdog would reset the host of this container: use `fence: reboot` instead",
         )?;
         if let Some(armed) = Watchdog::armed(machine) {
-            return armed.for_ttl(ttl).map_err(|reason| format!("the watchdog {reason}"));
+            return armed.for_ttl(ttl);
         }
 
         let entries = fs::read_dir(CLASS).into_iter().flatten().flatten();
         let mut names: Vec<PathBuf> = entries.map(|entry| entry.file_name().into()).collect();
         names.sort();
 
+        let mut usable = Vec::new();
         let mut reasons = Vec::new();
         for name in names {
-            match self.prepare(machine, &name).and_then(|watchdog| watchdog.for_ttl(ttl)) {
-                Ok(watchdog) => return Ok(watchdog),
+            match self.prepare(machine, &name) {
+                Ok(watchdog) => usable.push(watchdog),
                 Err(reason) => reasons.push(format!("{} {reason}", device(&name).display())),
             }
         }
+        if let Some(fastest) = usable.into_iter().min_by_key(|watchdog| watchdog.timeout) {
+            return fastest.for_ttl(ttl);
+        }
+
         if !Path::new("/sys/module/softdog").exists() {
             reasons.push("`modprobe softdog` adds one".to_owned());
         }
@@ -162,7 +170,12 @@ fn set_up(name: &Path) -> Result<(), String> {
 
     // A new wdctl shows no flags on an old kernel, but softdog has always had this one.
     let is_softdog = attribute(name, "identity").as_deref() == Some("Software Watchdog");
-    if is_softdog || String::from_utf8_lossy(&output.stdout).contains("MAGICCLOSE") {
+    let is_ready = if is_softdog {
+        attribute(name, "timeout") == Some(WANTED_TIMEOUT.as_secs().to_string())
+    } else {
+        String::from_utf8_lossy(&output.stdout).contains("MAGICCLOSE")
+    };
+    if is_ready {
         return Ok(());
     }
     match String::from_utf8_lossy(&output.stderr).trim() {

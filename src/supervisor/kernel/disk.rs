@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 
-use super::procfs::{MountInfo, describe, ids_in, mount_id_at, mounts_of};
+use super::procfs::{MountInfo, describe_with_unit, ids_in, mount_id_at, mounts_of};
 
 /// These file systems are made to be mounted on several hosts.
 const CLUSTER_FILE_SYSTEMS: [&str; 2] = ["gfs2", "ocfs2"];
@@ -71,7 +71,7 @@ impl Disk {
         );
         for pid in self.namespaces() {
             if let Err(error) = self.detach_copies(pid) {
-                let process = describe(pid);
+                let process = describe_with_unit(pid);
                 obstacle =
                     format!("{device} is still mounted in the namespace of {process}: {error}");
             }
@@ -152,7 +152,12 @@ impl Disk {
             }
 
             // A lazy unmount would leave open files writable, and would only hide their process.
-            umount2(&*mount.point, MntFlags::UMOUNT_NOFOLLOW)?;
+            match umount2(&*mount.point, MntFlags::UMOUNT_NOFOLLOW) {
+                Err(nix::errno::Errno::EINVAL) => {
+                    return Err(io::Error::other("a user namespace locks it, so end the process"));
+                }
+                result => result?,
+            }
         }
     }
 
@@ -168,19 +173,22 @@ impl Disk {
     }
 }
 
-/// Returns a process that has `device` mounted although the host has not. A new mount would reuse
-/// that file system, whose cache does not have what other hosts have written since.
-pub(crate) fn stale_mounter(device: &str) -> Option<String> {
+/// Describes a mount of `device` that forbids a unit to mount it. The new mount would reuse that
+/// file system, whose cache does not have what other hosts have written, and could never end it.
+pub(crate) fn earlier_mount(device: &str) -> Option<String> {
     let wanted = block_device_number(device)?;
-    let has_it = |pid: Pid| {
+    let mount_of = |pid: Pid| {
         let mut mounts = mounts_of(pid).into_iter().filter(is_for_one_host);
-        mounts.any(|mount| block_device_number(&mount.source) == Some(wanted))
+        mounts.find(|mount| block_device_number(&mount.source) == Some(wanted))
     };
 
-    if has_it(Pid::INIT) {
-        return None;
+    if let Some(MountInfo { point, file_system, .. }) = mount_of(Pid::INIT) {
+        // The root disk is not shared, and a btrfs has a mount for each subvolume.
+        let is_intended = point == "/" || file_system == "btrfs";
+        return (!is_intended).then(|| format!("{device} is already mounted at {point:?}"));
     }
-    viewers().find(|&pid| has_it(pid)).map(describe)
+    let process = viewers().find(|&pid| mount_of(pid).is_some())?;
+    Some(format!("{} has a stale mount of {device}", describe_with_unit(process)))
 }
 
 fn block_device_number(path: &str) -> Option<u64> {

@@ -77,6 +77,16 @@ pub(super) fn describe(pid: Pid) -> String {
     format!("process {pid} ({})", name.trim_end().escape_debug())
 }
 
+/// Also names the unit of the process, which is what an operator would stop.
+pub(super) fn describe_with_unit(pid: Pid) -> String {
+    let groups = read(&format!("/proc/{pid}/cgroup"));
+    let is_unit = |name: &&str| matches!(name.rsplit_once('.'), Some((_, "scope" | "service")));
+    match groups.split(['/', '\n']).find(is_unit) {
+        Some(unit) => format!("{} of {unit}", describe(pid)),
+        None => describe(pid),
+    }
+}
+
 pub(super) fn parse_id(text: &str) -> Option<Pid> {
     Pid::from_raw(text.parse().ok()?)
 }

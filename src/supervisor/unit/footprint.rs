@@ -2,12 +2,12 @@
 //!
 //! systemd forgets both when a unit stops, which is just when the kernel must be asked about them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
 use super::notes::RuntimeDir;
@@ -16,6 +16,7 @@ use super::systemctl;
 use crate::supervisor::fence::requests::release_disk;
 use crate::supervisor::kernel::cgroup::{BlockedThread, Cgroup};
 use crate::supervisor::kernel::disk::Disk;
+use crate::support::terminal::print_note;
 
 /// The time between SIGTERM and SIGKILL for processes that systemd has left (`KillMode=process`).
 const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
@@ -36,6 +37,8 @@ pub(super) struct Footprint {
     resources: RefCell<Resources>,
     /// What the last sweep has found.
     leftover: RefCell<Option<String>>,
+    /// True while a probe has not returned, which may be unmounting the last copy of a disk.
+    is_probing: Cell<bool>,
 }
 
 /// What the sweeps of one stop have begun, by the name of the unit.
@@ -50,7 +53,12 @@ impl Footprint {
     /// Begins with what an earlier process has recorded under the same lease.
     pub(super) fn load(notes: &RuntimeDir) -> Self {
         let resources = RefCell::new(notes.read_resources());
-        Self { notes: notes.clone(), resources, leftover: RefCell::default() }
+        Self {
+            notes: notes.clone(),
+            resources,
+            leftover: RefCell::default(),
+            is_probing: Cell::default(),
+        }
     }
 
     /// Adds what the units use now.
@@ -101,6 +109,7 @@ impl Footprint {
             }
         }
 
+        self.is_probing.set(!sweeps.probes.is_empty());
         let is_clean = leftover.is_none();
         self.leftover.replace(leftover);
         is_clean
@@ -108,6 +117,14 @@ impl Footprint {
 
     pub(super) fn leftover(&self) -> Option<String> {
         self.leftover.borrow().clone()
+    }
+
+    pub(super) fn unmount_progress(&self) -> Option<u64> {
+        // Writes through a copy of the mount that is still in use are no progress.
+        if self.leftover().is_some() && !self.is_probing.get() {
+            return None;
+        }
+        Some(self.disks().iter().filter_map(Disk::writes_while_unmounting).sum())
     }
 
     pub(super) fn disks(&self) -> Vec<Disk> {
@@ -128,6 +145,8 @@ impl Sweeps {
     async fn end_processes(&mut self, unit: String) {
         match self.terminated_at.get(&unit) {
             None => {
+                let line = format!("ending the processes that {unit} has left behind");
+                spawn_blocking(move || print_note(&line));
                 systemctl::terminate(&unit).await;
                 self.terminated_at.insert(unit, Instant::now());
             }

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::changes::{LOOK_OFTEN, UnitChanges};
@@ -18,7 +17,7 @@ use super::systemctl::{self, Order};
 use crate::client::{ServiceId, StopCause};
 use crate::supervisor::fence::Fence;
 use crate::supervisor::kernel::cgroup::BlockedThread;
-use crate::supervisor::kernel::disk::{Disk, stale_mounter};
+use crate::supervisor::kernel::disk::Disk;
 use crate::supervisor::timing::WorkKind;
 
 /// Pause before a unit that does not stop is stopped again.
@@ -91,26 +90,14 @@ impl UnitGroup {
 
     /// Returns a count that changes for as long as an unmount writes its data back.
     pub(super) fn unmount_progress(&self) -> Option<u64> {
-        // Writes through a leftover copy of the mount are no progress.
-        let footprint = self.footprint().filter(|footprint| footprint.leftover().is_none())?;
-        Some(footprint.disks().iter().filter_map(Disk::writes_while_unmounting).sum())
+        self.footprint()?.unmount_progress()
     }
 
-    /// Fails if one of the disks is still mounted from an earlier time, in any namespace.
-    pub(super) async fn check_disks(&self) -> Result<(), String> {
-        let units = self.seen.borrow().clone();
-        for unit in units.into_iter().filter(|unit| unit.kind() == "mount") {
-            let device = unit.mount_source.clone();
-            let mounter = spawn_blocking(move || stale_mounter(&device));
-            if let Some(process) = mounter.await.expect("the search does not panic") {
-                let device = unit.mount_source;
-                return Err(format!(
-                    "{process} has a stale mount of {device}, which could corrupt the disk: see \
-                     docs/fencing.md"
-                ));
-            }
-        }
-        Ok(())
+    /// Returns the `What=` of the mounts that are off. An active bind mount would show its device.
+    pub(super) fn mount_sources(&self) -> Vec<String> {
+        let seen = self.seen.borrow();
+        let mounts = seen.iter().filter(|unit| unit.kind() == "mount" && !unit.runs());
+        mounts.map(|unit| unit.mount_source.clone()).collect()
     }
 
     /// Returns what a stop waits for, unless that is a unit which is still shutting down.
@@ -330,7 +317,7 @@ impl UnitGroup {
 
     /// Returns the current states, with those of the named units first. Returns `None` if systemd
     /// does not respond.
-    async fn read_states(&self) -> Option<Vec<UnitState>> {
+    pub(super) async fn read_states(&self) -> Option<Vec<UnitState>> {
         let mut asked = self.named().to_vec();
         let mut found: Vec<UnitState> = Vec::new();
         while found.len() < asked.len() {

@@ -11,6 +11,7 @@ pub(crate) mod group;
 mod killer;
 pub(super) mod notes;
 pub(super) mod single_run;
+mod stale_mounts;
 pub(super) mod state;
 mod stop_monitor;
 pub(super) mod systemctl;
@@ -92,6 +93,14 @@ pub(super) async fn run_units<'a>(
     }
     let mut units = UnitGroup::new(job);
     units.id.clone_from(&candidate.id);
+
+    // Each start checks this too, but the operator should know before the next failover.
+    units.read_states().await;
+    if let Some(requirement) = stale_mounts::requirement(units.mount_sources()).await {
+        // Only the first unmet requirement is reported, and a pause must not hide this one.
+        candidate.requirements.insert(0, requirement);
+    }
+
     let mut task = UnitTask::new(&units, &notes, &runner, pauses);
     (task.addresses, task.check) = (addresses, check);
     candidate.make_service();

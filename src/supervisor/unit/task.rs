@@ -13,7 +13,7 @@ use super::group::{Job, UnitGroup, failed};
 use super::killer::Killer;
 use super::notes::RuntimeDir;
 use super::stop_monitor::StopMonitor;
-use super::{Activity, systemctl};
+use super::{Activity, stale_mounts, systemctl};
 use crate::client::{CandidateState, Client, DurationText, HexId, Hold, Place, StopCause};
 use crate::supervisor::address::SUCCESSOR_WAITS;
 use crate::supervisor::address::work::AddressTask;
@@ -397,7 +397,7 @@ async fn prepare_units(
     if let Some(advice) = stop_time_advice(&units.name(), units.kind(), ttl, units.ttl_setting()) {
         reporter.print_note(&advice);
     }
-    units.check_disks().await
+    stale_mounts::find(&units.mount_sources()).await.map_or(Ok(()), Err)
 }
 
 /// Tells the cluster in the background that the service has run since a reset.
