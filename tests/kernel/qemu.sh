@@ -61,14 +61,13 @@ boot() {
     local boots
     boots=$(matches -c '^ready' "$RUN/$1/agent.out")
 
-    # Otherwise this reset would only halt the guest again.
+    # Neither this reset nor the one that the firmware adds may halt the guest again.
     qmp "$1" set-action '{"reboot": "reset"}'
     qmp "$1" system_reset
     await 30 "$1 can boot" prints '"prelaunch"' qmp_query "$1" query-status
-    qmp "$1" set-action '{"reboot": "shutdown"}'
-
     qmp "$1" cont
     await 600 "$1 has booted" is $((boots + 1)) "matches -c ^ready $RUN/$1/agent.out"
+    qmp "$1" set-action '{"reboot": "shutdown"}'
 }
 
 # save GUEST DIRECTORY: ends the guest, and leaves its snapshot in the directory.

@@ -110,7 +110,7 @@ storage_outage() {
 
     add_standby
     break_storage vm2
-    on vm2 'systemctl stop --no-block writer'
+    on vm2 'systemctl restart --no-block quorumd-service@db'
     await_obstacle 'writer|perl'
     throughout $RESET_WINDOW "vm2 is not reset" is_up vm2
     listed '^outside +standby'
