@@ -14,7 +14,7 @@ orderly_operations() {
     run_service watchdog
     is active "watchdog vm1 state"
     is 5 "watchdog vm1 timeout"
-    undisturbed_by on vm1 'systemctl restart quorumd-fence'
+    undisturbed_by on vm1 'systemctl restart --no-block quorumd-fence'
     undisturbed_by install_package vm1
 
     ctl move db --wait 90s
@@ -88,6 +88,14 @@ stop_with_fencer() {
     run_service watchdog
     on vm1 'systemctl stop quorumd-fence quorumd-service@db'
     takeover_without_reset
+    # The kernel says this when the fencer has left an armed watchdog alone, however briefly.
+    lacks 'watchdog did not stop' cat "$RUN/vm1/console"
+}
+
+killed_fencer() {
+    resume_cluster
+    run_service watchdog
+    undisturbed_by on vm1 'systemctl kill --signal=KILL quorumd-fence'
 }
 
 # systemd stops only the main process. Its child ignores SIGTERM, and writes to the raw device.
