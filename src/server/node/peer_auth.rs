@@ -71,7 +71,7 @@ impl NodePeerAuth {
     /// Uses the known peers of the replica, and accepts links from now on.
     pub(super) fn set_known_peers(&self, known_peers: Arc<Mutex<KnownPeers>>) {
         *lock(&self.known_peers) = known_peers;
-        self.has_replica.store(true, Ordering::Relaxed);
+        self.has_replica.store(true, Ordering::Release);
     }
 
     /// Returns the nodes that have sent a hello to this blank node: other blank members, and
@@ -165,6 +165,9 @@ impl PeerAuth for NodePeerAuth {
 
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
         self.self_probe.observe(hello);
+
+        // This is read first, or the claim could go into a table that has just been replaced.
+        let has_replica = self.has_replica.load(Ordering::Acquire);
         let known_peers = self.known_peers();
         let mut known_peers = lock(&known_peers);
         let response = known_peers.answer_hello(hello);
@@ -173,7 +176,7 @@ impl PeerAuth for NodePeerAuth {
         }
         match &response {
             HelloAnswer::Accepted { .. } if hello.class == LinkClass::Consensus => {
-                if !self.has_replica.load(Ordering::Relaxed) {
+                if !has_replica {
                     return HelloAnswer::Refused(HelloRefusal::NotReady);
                 }
                 known_peers.mark_claim(&hello.claim);
@@ -226,7 +229,7 @@ mod tests {
     use crate::base::{Boot, Index, NodeId};
 
     use crate::engine::replica::KnownPeers;
-    use crate::engine::wire::{Claim, HelloAnswer, HelloRefusal};
+    use crate::engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal, LinkClass};
     use crate::server::peer::PeerAuth;
 
     fn claim(node: u64) -> Claim {
@@ -242,6 +245,36 @@ mod tests {
         let known_peers = KnownPeers::member(claim(1), genesis, committed, Vec::new());
         // The node has started when n2 was the only voter.
         NodePeerAuth::new(known_peers, ["n2".to_owned()].into(), &Past::New)
+    }
+
+    #[test]
+    fn a_hello_that_overlaps_the_start_of_the_replica_must_be_repeated() {
+        let table_of_replica = peer_auth(3).0.known_peers();
+        let (peer_auth, _) = peer_auth(3);
+        let hello = Hello {
+            class: LinkClass::Consensus,
+            cluster_name: "blue".to_owned(),
+            name: "n2".to_owned(),
+            to_name: "n1".to_owned(),
+            to_node: Some(NodeId(1)),
+            claim: claim(2),
+        };
+
+        // The hello has taken the first table, and waits for its lock while the replica starts.
+        let first_table = peer_auth.known_peers();
+        let response = std::thread::scope(|scope| {
+            let locked = first_table.lock().unwrap();
+            let responding = scope.spawn(|| peer_auth.answer_hello(&hello));
+            while std::sync::Arc::strong_count(&first_table) < 3 && !responding.is_finished() {
+                std::thread::yield_now();
+            }
+            peer_auth.set_known_peers(table_of_replica);
+            drop(locked);
+            responding.join().unwrap()
+        });
+
+        assert_eq!(response, HelloAnswer::Refused(HelloRefusal::NotReady));
+        assert!(matches!(peer_auth.answer_hello(&hello), HelloAnswer::Accepted { .. }));
     }
 
     #[test]
