@@ -509,6 +509,17 @@ impl Node {
 
     pub fn signal(&self, sent: Signal) {
         signal(self.pid(), sent);
+
+        // The daemon keeps working until one of its threads gets a processor and takes the signal.
+        if sent == Signal::STOP {
+            let is_stopped = |thread: fs::DirEntry| {
+                fs::read_to_string(thread.path().join("stat")).is_ok_and(|it| it.contains(") T "))
+            };
+            wait_until("the daemon is stopped", || {
+                let threads = fs::read_dir(format!("/proc/{}/task", self.pid())).unwrap();
+                threads.flatten().any(is_stopped).then_some(())
+            });
+        }
     }
 
     /// Kills the process with SIGKILL, if it runs.
