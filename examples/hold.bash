@@ -1,5 +1,5 @@
-# Runs a command while a lock or an election is held: the common part of leader_election.sh and
-# lock_with_curl.sh. Needs bash 5.1, curl 7.76, jq and setpriv (util-linux).
+# Runs a command while a lock or an election is held. Source this file, as lock_with_curl.sh does.
+# Needs bash 5.1, curl 7.76, jq and setpriv (util-linux). For work in steps, see leader/leader.sh.
 #
 # QUORUMD_SOCKET names the daemon's socket. TTL is the time to live of the lease in seconds. The
 # command continues while the daemon is away for up to a third of it. It runs in the background, so

@@ -1,8 +1,9 @@
 //! Runs what the documentation teaches: the recipes for fencing, and a lock in the shell.
 //!
-//! `examples/faults.rs` runs the other examples while daemons and copies fail.
+//! `examples/faults.rs` and `examples/leaders.rs` run the other examples under faults.
 
 mod faults;
+mod leaders;
 mod proxies;
 
 use std::path::PathBuf;

@@ -1,32 +1,27 @@
-//! Runs each example in three copies through three daemons, while a daemon or a copy fails.
+//! Runs three copies of each example that uses a library, while a daemon or a copy fails.
 //!
 //! Each fault hits the copies that work, or their daemon, and lasts until others have taken over.
 //! With `QUORUMD_EXAMPLES_PAUSE=20` it lasts for at least 20 s, and leases have their default life.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::Signal;
 
 use super::example;
 use crate::api::python;
+use crate::manual::group::Group;
 use crate::manual::readme;
-use crate::support::harness::{Cluster, Process, has, wait_for, wait_until};
+use crate::support::harness::{Cluster, has, wait_for, wait_until};
 use crate::support::http::ask;
 
 /// The examples that print the times of their work.
-const WORKERS: [&str; 5] = [
-    "leader_election",
-    "leader_election.py",
-    "leader_election.mjs",
-    "leader_election.sh",
-    "lock_with_curl.sh",
-];
+const WORKERS: [&str; 3] = ["leader_election", "hold.bash", "lock_with_curl.sh"];
+/// A user's script that sources `hold.bash` for an election.
+const CAMPAIGN: &str = r#"set -u; . "$0"
+    while :; do hold elections "$1" "\"value\":\"$2\"" "${@:3}"; sleep 1; done"#;
 /// The command of the shell examples. A child does the work, and ignores SIGTERM.
 const WORK: &str = r#"(trap '' TERM; while begin=$EPOCHREALTIME; sleep 0.3; [ -d "$HOME" ]; do
     echo "it worked from $begin to $EPOCHREALTIME with token $QUORUMD_TOKEN"; done) & wait"#;
@@ -50,8 +45,7 @@ fn now() -> f64 {
 
 /// One copy of an example, in a process group of its own.
 struct Running {
-    process: Process,
-    output: PathBuf,
+    group: Group,
 }
 
 impl Running {
@@ -68,40 +62,25 @@ impl Running {
                 command.arg(example(file));
                 command
             }
-            Some((_, "mjs")) => interpreted(&["node"]),
             Some(("lock_with_curl", _)) => {
                 interpreted(&["sh", "-c", r#"while :; do bash "$0" "$@"; sleep 1; done"#])
             }
-            Some(_) => interpreted(&["bash"]),
+            Some(_) => interpreted(&["bash", "-c", CAMPAIGN]),
         };
         let home = cluster.directory.path();
-        let output = home.join(format!("{file}.{node}"));
-        let out = File::options().create(true).append(true).open(&output).unwrap();
         command.args(arguments).env("QUORUMD_SOCKET", cluster.socket(node)).env("HOME", home);
         command.env("TTL", long_pause().map_or("6", |_| "10")).env("LC_ALL", "C.UTF-8");
-        command.stdin(Stdio::null()).stderr(out.try_clone().unwrap()).stdout(out);
-        Self { process: Process::spawn(command.process_group(0)), output }
+        Self { group: Group::start(&mut command) }
     }
 
     fn worker(cluster: &Cluster, node: usize, file: &str) -> Self {
         let name = queue_name(file);
         let arguments: &[&str] = match file {
-            "leader_election.sh" => &[&name, "a\u{2028}b", "bash", "-c", WORK],
+            "hold.bash" => &[&name, "a\u{2028}b", "bash", "-c", WORK],
             "lock_with_curl.sh" => &[&name, "bash", "-c", WORK],
             _ => &[&name, "a\u{2028}b"],
         };
         Self::start(cluster, node, file, arguments)
-    }
-
-    fn signal(&self, signal: Signal) {
-        // Fails only if all processes have ended.
-        let _ = kill_process_group(Pid::from_child(&self.process.0), signal);
-    }
-
-    /// Returns the complete lines of the output.
-    fn said(&self) -> String {
-        let bytes = fs::read(&self.output).unwrap();
-        String::from_utf8_lossy(&bytes).rsplit_once('\n').unwrap_or_default().0.to_owned()
     }
 
     fn steps(&self) -> Vec<Step> {
@@ -110,7 +89,7 @@ impl Running {
             let (begin, end) = (words[0].parse().ok()?, words[2].parse().unwrap());
             Some(Step { begin, end, token: words[5].parse().unwrap() })
         };
-        self.said().lines().filter_map(step).collect()
+        self.group.said().lines().filter_map(step).collect()
     }
 
     fn works_after(&self, time: f64) -> bool {
@@ -120,16 +99,7 @@ impl Running {
     /// Returns the sums that `distributed_lock` has written.
     fn sums(&self) -> Vec<u64> {
         let sum = |line: &str| line.split_once(" with token ")?.0.parse().ok();
-        self.said().lines().filter_map(sum).collect()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.signal(Signal::KILL);
-        if std::thread::panicking() {
-            eprintln!("---- {} ----\n{}", self.output.display(), self.said());
-        }
+        self.group.said().lines().filter_map(sum).collect()
     }
 }
 
@@ -207,7 +177,7 @@ impl Scene {
     }
 
     fn signal_first_workers(&self, signal: Signal) {
-        self.workers.values().for_each(|copies| copies[0].signal(signal));
+        self.workers.values().for_each(|copies| copies[0].group.signal(signal));
     }
 
     fn suffer(&mut self, fault: Fault) {
@@ -238,11 +208,11 @@ impl Scene {
                     let has_read = holder["token"].as_u64() == token.parse().ok();
                     (holder["node"] == "n1" && has_read).then_some(())
                 });
-                self.counters[0].signal(Signal::STOP);
+                self.counters[0].group.signal(Signal::STOP);
                 self.signal_first_workers(Signal::STOP);
                 // The command of a stopped script continues, and keeps its place.
                 self.endure(&[0, 1, 2]);
-                self.counters[0].signal(Signal::CONT);
+                self.counters[0].group.signal(Signal::CONT);
                 self.signal_first_workers(Signal::CONT);
             }
             Fault::CopyIsKilled => {
@@ -260,7 +230,7 @@ impl Scene {
             };
             let overlaps: Vec<Step> = steps.iter().copied().filter(late).collect();
             // Only a store can refuse the one step in which a copy was stopped, by its older token.
-            let allowed = usize::from(fault == Fault::CopyIsStopped && !file.ends_with(".sh"));
+            let allowed = usize::from(fault == Fault::CopyIsStopped && *file == "leader_election");
             assert!(overlaps.len() <= allowed, "{file}: a later holder worked in {overlaps:?}");
             steps.sort_by(|one, other| one.begin.total_cmp(&other.begin));
             let gap = steps.windows(2).map(|two| two[1].begin - two[0].begin).fold(0.0, f64::max);
@@ -277,7 +247,7 @@ impl Scene {
         sums.sort_unstable();
         assert!(sums.windows(2).all(|two| two[0] < two[1]), "an addition was lost: {sums:?}");
         for watcher in &self.watchers {
-            wait_until("the binary value is printed", || watcher.said().find(r"\xfe"));
+            wait_until("the binary value is printed", || watcher.group.said().find(r"\xfe"));
         }
     }
 }
@@ -293,10 +263,10 @@ fn check(fault: Fault) {
     scene.check_times(fault);
 }
 
-/// One test, because each fault has some forty processes, and two at once starve a small machine.
+/// One test, because each fault has some thirty processes, and two at once starve a small machine.
 #[test]
 fn one_copy_works_while_a_daemon_or_another_copy_fails() {
-    if python::is_installed() && has(&["node", "bash", "curl", "jq", "setpriv"]) {
+    if python::is_installed() && has(&["bash", "curl", "jq", "setpriv"]) {
         check(Fault::DaemonRestarts);
         check(Fault::DaemonIsStopped);
         check(Fault::DaemonIsKilled);

@@ -1,0 +1,61 @@
+// Leader election in Go. Start several copies, and only one works at a time.
+//
+//	QUORUMD_SOCKET=quorumd-dev/n1/quorumd.sock go run examples/leader/leader.go
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"time"
+)
+
+var client = http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DialContext: dial}}
+
+func dial(ctx context.Context, _, _ string) (net.Conn, error) {
+	socket := os.Getenv("QUORUMD_SOCKET")
+	if socket == "" {
+		socket = "/run/quorumd/quorumd.sock"
+	}
+	return new(net.Dialer).DialContext(ctx, "unix", socket)
+}
+
+func post(path string) (token uint64, err error) {
+	response, err := client.Post("http://q"+path, "", nil)
+	if err != nil {
+		return 0, err
+	}
+	defer response.Body.Close()
+
+	var body struct {
+		Token  uint64
+		Detail string
+	}
+	err = json.NewDecoder(response.Body).Decode(&body)
+	if response.StatusCode != http.StatusOK {
+		return 0, fmt.Errorf("%s: %s", response.Status, body.Detail)
+	}
+	return body.Token, err
+}
+
+// Your work goes here. Finish before the deadline, and send the token with each database write.
+func work(deadline time.Time, token uint64) {
+	now := time.Now().UnixMilli()
+	left := time.Until(deadline).Milliseconds()
+	fmt.Printf("%d leading with token %d for %d ms\n", now, token, left)
+}
+
+func main() {
+	for {
+		deadline := time.Now().Add(5 * time.Second) // Read the clock before the request.
+		if token, err := post("/v1/lead/billing?for=5s"); err == nil {
+			work(deadline, token)
+		} else {
+			fmt.Println("standing by:", err)
+		}
+		time.Sleep(time.Second)
+	}
+}

@@ -1,0 +1,36 @@
+#!/usr/bin/env node
+// Leader election in Node.js 18 or newer. Start several copies, and only one works at a time.
+//
+//     QUORUMD_SOCKET=quorumd-dev/n1/quorumd.sock node examples/leader/leader.mjs
+
+import http from 'node:http';
+import { json } from 'node:stream/consumers';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+const socketPath = process.env.QUORUMD_SOCKET ?? '/run/quorumd/quorumd.sock';
+
+async function post(path) {
+  const options = { socketPath, path, method: 'POST', signal: AbortSignal.timeout(5000) };
+  const response = await new Promise((resolve, reject) => {
+    http.request(options, resolve).on('error', reject).end();
+  });
+  const body = await json(response);
+  if (response.statusCode !== 200) throw new Error(body.detail);
+  return body;
+}
+
+// Your work goes here. Finish before the deadline, and send the token with each database write.
+async function work(deadline, token) {
+  const now = Date.now();
+  const left = Math.floor(deadline - performance.now());
+  console.log(`${now} leading with token ${token} for ${left} ms`);
+}
+
+while (true) {
+  const deadline = performance.now() + 5000; // Read the clock before the request.
+  await post('/v1/lead/billing?for=5s').then(
+    (step) => work(deadline, step.token),
+    (error) => console.log(`standing by: ${error.message}`),
+  );
+  await sleep(1000);
+}

@@ -1,0 +1,43 @@
+#!/usr/bin/env python3
+"""Leader election without packages. Start several copies, and only one works at a time.
+
+QUORUMD_SOCKET=quorumd-dev/n1/quorumd.sock python3 examples/leader/leader.py
+"""
+
+import json
+import os
+import socket
+import time
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
+from typing import Any
+
+
+def post(path: str) -> Any:
+    with closing(HTTPConnection("q")) as connection:
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(5)
+        connection.sock.connect(os.environ.get("QUORUMD_SOCKET", "/run/quorumd/quorumd.sock"))
+        connection.request("POST", path)
+        response = connection.getresponse()
+        if response.status != 200:
+            raise HTTPException(response.read().decode().strip())
+        return json.load(response)
+
+
+def work(deadline: float, token: int) -> None:
+    """Your work. Finish before the deadline, and send the token with each database write."""
+    now = time.time()
+    left = deadline - time.monotonic()
+    print(f"{now * 1000:.0f} leading with token {token} for {left * 1000:.0f} ms", flush=True)
+
+
+while True:
+    deadline = time.monotonic() + 5  # Read the clock before the request.
+    try:
+        step = post("/v1/lead/billing?for=5s")  # Raises unless the status is 200.
+    except (OSError, HTTPException) as error:
+        print("standing by:", error, flush=True)
+    else:
+        work(deadline, step["token"])  # Nobody else leads until the deadline.
+    time.sleep(1)

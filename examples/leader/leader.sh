@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Leader election with curl 7.76 or newer. Start several copies, and only one works at a time.
+#
+#   QUORUMD_SOCKET=quorumd-dev/n1/quorumd.sock bash examples/leader/leader.sh
+set -u
+socket=${QUORUMD_SOCKET:-/run/quorumd/quorumd.sock}
+
+# Each curl is a new process, so the script needs an id. A PID is not unique among containers.
+id=$(</proc/sys/kernel/random/uuid)
+
+post() {
+    curl -sS --fail-with-body --max-time 5 --noproxy '*' --unix-socket "$socket" \
+        -X POST "http://q$1"
+}
+
+# $SECONDS would jump when the system time is set.
+monotonic_ms() {
+    read -r uptime _ </proc/uptime
+    echo $((10#${uptime/./} * 10))
+}
+
+# Your work goes here. Finish before the deadline, and send the token with each database write.
+work() { # DEADLINE TOKEN
+    echo "$(date +%s%3N) leading with token $2 for $(($1 - $(monotonic_ms))) ms"
+}
+
+while true; do
+    deadline=$(($(monotonic_ms) + 5000)) # Read the clock before the request.
+    if body=$(post "/v1/lead/billing?for=5s&id=$id") && [[ $body =~ \"token\":([0-9]+) ]]; then
+        work "$deadline" "${BASH_REMATCH[1]}"
+    else
+        echo "standing by: $body"
+    fi
+    sleep 1
+done

@@ -1,0 +1,169 @@
+//! Runs the code of docs/applications.md. A block that begins with `# NAME` is the file `NAME`.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use crate::api::python;
+use crate::manual::group::{Group, run};
+use crate::manual::tutorial::follow;
+use crate::support::harness::{
+    Cluster, Options, Port, has, program, quorumctl, report_missing, repository, wait_until,
+};
+
+const PAGE: &str = "docs/applications.md";
+
+/// Returns the page's code blocks in one language.
+fn blocks(language: &str) -> Vec<String> {
+    let page = fs::read_to_string(repository(PAGE)).unwrap();
+    let blocks = page.split("```").skip(1).step_by(2);
+    blocks.filter_map(|block| Some(block.strip_prefix(language)?.trim_start().to_owned())).collect()
+}
+
+/// Starts one node, and writes the page's Python files into the cluster's directory.
+fn start_host() -> Cluster {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    for block in blocks("python") {
+        let name = block.lines().next().unwrap().strip_prefix("# ").expect("a file name");
+        fs::write(cluster.directory.path().join(name), &block).unwrap();
+    }
+    cluster
+}
+
+/// Returns a command that finds the page's files, the Python package and the daemon.
+fn on_host(cluster: &Cluster, name: &str) -> Command {
+    let mut command = Command::new(name);
+    command.envs(python::interpreter().get_envs().map(|(name, value)| (name, value.unwrap())));
+    command.env("QUORUMD_SOCKET", cluster.socket(0)).current_dir(cluster.directory.path());
+    command
+}
+
+fn last_token(billing: &Group) -> Option<u64> {
+    billing.said().lines().rev().find_map(|it| it.strip_prefix("billing with token ")?.parse().ok())
+}
+
+/// Sends SIGTERM as systemd would, and checks that no candidate stays behind.
+fn stop_billing(cluster: &Cluster, mut billing: Group) {
+    assert!(billing.terminate().success());
+    let entries = cluster.nodes[0].get("/v1/kv?prefix=_elections/billing/").expect(200).text();
+    assert!(!entries.contains("create_revision"), "{entries}");
+    assert!(!billing.said().contains("Traceback"));
+}
+
+#[test]
+fn requests_return_what_the_page_shows() {
+    if has(&["curl"]) {
+        follow(PAGE);
+    }
+}
+
+#[test]
+fn leader_leaves_the_election_on_sigterm() {
+    if !python::is_installed() {
+        return;
+    }
+    let cluster = start_host();
+    let billing = Group::start(on_host(&cluster, "python3").arg("billing.py"));
+    wait_until("the program leads", || last_token(&billing));
+    stop_billing(&cluster, billing);
+}
+
+#[test]
+fn gunicorn_workers_elect_a_leader_and_follow_settings() {
+    if !python::is_installed() || !has(&["gunicorn", "curl"]) {
+        return;
+    }
+    let mut cluster = start_host();
+    let port = Port::reserve();
+    let address = port.address.to_string();
+    let until_greeting_is = |greeting: &str| {
+        wait_until(&format!("the greeting is {greeting}"), || {
+            let curl = Command::new("curl").args(["-m5", "--noproxy", "*", &address]).output();
+            (curl.unwrap().stdout == greeting.as_bytes()).then_some(())
+        });
+    };
+
+    // The application must start even while its daemon is down.
+    cluster.nodes[0].stop();
+    let arguments = ["--workers=2", "--preload", "--bind", &address, "shop:app"];
+    let gunicorn = Group::start(on_host(&cluster, "gunicorn").args(arguments));
+    until_greeting_is("hello");
+    cluster.restart_node(0);
+    for greeting in ["hi", "welcome"] {
+        cluster.nodes[0].put("shop/greeting", greeting);
+        until_greeting_is(greeting);
+    }
+
+    wait_until("a worker leads", || last_token(&gunicorn));
+    let standby = wait_until("the other worker is a candidate of its own", || {
+        cluster.nodes[0].get("/v1/elections/billing").json()["candidates"][0]["token"].as_u64()
+    });
+
+    // A reload replaces both workers.
+    gunicorn.signal_parent(Signal::HUP);
+    wait_until("a new worker leads", || last_token(&gunicorn).filter(|token| *token > standby));
+    stop_billing(&cluster, gunicorn);
+}
+
+#[test]
+fn concurrent_sales_are_all_counted() {
+    const SCRIPT: &str = r#"
+import concurrent.futures, sqlite3, stock
+def connect():
+    db = sqlite3.connect("shop.db")
+    db.execute("PRAGMA synchronous = OFF")
+    return db
+connect().executescript(stock.SCHEMA + "; INSERT INTO stock VALUES ('tea', 20, 0)")
+with concurrent.futures.ThreadPoolExecutor(4) as pool:
+    print(sum(pool.map(lambda _: stock.sell(connect(), "tea"), range(24))))
+"#;
+    if python::is_installed() {
+        let cluster = start_host();
+        assert_eq!(run(on_host(&cluster, "python3").args(["-c", SCRIPT])), "20\n");
+    }
+}
+
+#[test]
+fn tests_of_the_page_pass() {
+    if !python::is_installed() {
+        return;
+    }
+    if !python::interpreter().args(["-c", "import pytest"]).output().unwrap().status.success() {
+        return report_missing("pytest is not installed");
+    }
+    let cluster = start_host();
+    let mut pytest = on_host(&cluster, "python3");
+    pytest.args(["-m", "pytest", "-p", "quorumd.pytest_plugin", "test_stock.py"]);
+    run(pytest.env("QUORUMD", program("quorumd")));
+}
+
+#[test]
+fn units_are_valid_and_expect_the_exit_status_of_elect() {
+    if !has(&["systemd-analyze"]) {
+        return;
+    }
+    let cluster = start_host();
+    let [unit, replacement] = blocks("ini").try_into().unwrap();
+    let start = unit.lines().find(|line| line.starts_with("ExecStart=")).unwrap();
+    verify_unit(cluster.directory.path(), &unit);
+    verify_unit(cluster.directory.path(), &unit.replace(start, &replacement));
+
+    let arguments = replacement.split(' ').skip(1).take_while(|word| *word != "--");
+    let work = ["--", "sh", "-c", "echo working; exec sleep 600"];
+    let mut elect = Group::start(quorumctl(cluster.socket(0)).args(arguments).args(work));
+    wait_until("the program runs", || elect.said().find("working"));
+    let status = elect.terminate().code().unwrap();
+    assert!(replacement.contains(&format!("SuccessExitStatus={status}\n")), "{status}");
+}
+
+fn verify_unit(directory: &Path, unit: &str) {
+    // systemd requires the program to be installed.
+    let path = directory.join("billing.service");
+    fs::write(&path, unit.replace("ExecStart=", "ExecStart=/usr/bin/env ")).unwrap();
+
+    let mut analyze = Command::new("systemd-analyze");
+    let said = run(analyze.args(["verify", "--man=no", "--recursive-errors=no"]).arg(path));
+    assert!(!said.contains("billing.service"), "{said}");
+}

@@ -1,0 +1,154 @@
+//! Runs the five programs of `examples/leader/` in one election, while they and their daemons fail.
+
+use std::fs;
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+use rustix::process::Signal;
+
+use super::example;
+use crate::manual::group::{Group, run};
+use crate::support::harness::{Cluster, Options, Port, has, repository, wait_until};
+use crate::support::started::until;
+
+/// The time in which a program believed that it was the only leader, in milliseconds since 1970.
+#[derive(Debug)]
+struct Step {
+    begin: u128,
+    end: u128,
+    token: u64,
+    language: &'static str,
+}
+
+struct Candidate {
+    language: &'static str,
+    node: usize,
+    group: Group,
+}
+
+impl Candidate {
+    fn steps(&self) -> Vec<Step> {
+        let parse = |line: &str| {
+            let (begin, rest) = line.split_once(" leading with token ")?;
+            let (token, left) = rest.strip_suffix(" ms").unwrap().split_once(" for ").unwrap();
+            let begin = begin.parse().unwrap();
+
+            // A program that was paused during its request finds that the step is already over.
+            let left = u128::try_from(left.parse::<i64>().unwrap()).ok()?;
+            let token = token.parse().unwrap();
+            Some(Step { begin, end: begin + left, token, language: self.language })
+        };
+        self.group.said().lines().filter_map(parse).collect()
+    }
+
+    /// Does something, and waits until the program reports a request that granted no step.
+    fn until_refused_after(&self, action: impl FnOnce()) {
+        let refusals = || self.group.said().matches("standing by").count();
+        let before = refusals();
+        action();
+        until(&format!("{} stands by", self.language), || refusals() > before);
+    }
+}
+
+/// Starts the daemons and the programs. Java calls the first node on `port`.
+fn start(cluster: &mut Cluster, port: &Port) -> Vec<Candidate> {
+    let built = cluster.directory.path().to_owned();
+    let source = |name| example("leader").join(name);
+    let mut go = Command::new("go");
+    go.arg("build").arg(source("leader.go")).env("GOCACHE", built.join("cache"));
+    run(go.current_dir(&built));
+    let mut javac = Command::new("javac");
+    javac.args(["-J-XX:TieredStopAtLevel=1", "--release=11", "-Xlint", "-Werror", "-d", "."]);
+    run(javac.arg(source("Leader.java")).current_dir(&built));
+
+    let path = &cluster.nodes[0].config;
+    let http = format!("http: {{listen: \"{}\", auth: user}}\n", port.address);
+    fs::write(path, fs::read_to_string(path).unwrap() + &http).unwrap();
+    for node in 0..3 {
+        cluster.run(node);
+    }
+
+    let start = |language, node, command: &mut Command| {
+        command.env("QUORUMD_SOCKET", cluster.socket(node)).current_dir(&built);
+        Candidate { language, node, group: Group::start(command) }
+    };
+    let url = format!("http://{}", port.address);
+    let java = ["-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", ".", "Leader", &url];
+    vec![
+        start("Java", 0, Command::new("java").args(java)),
+        start("bash", 1, Command::new("bash").arg(source("leader.sh"))),
+        start("Python", 1, Command::new("python3").arg(source("leader.py"))),
+        start("Node.js", 2, Command::new("node").arg(source("leader.mjs"))),
+        start("Go", 2, &mut Command::new(built.join("leader"))),
+    ]
+}
+
+/// Waits until one of the candidates begins a step, and returns its index.
+fn next_leader(candidates: &[&Candidate]) -> usize {
+    let now = UNIX_EPOCH.elapsed().unwrap().as_millis();
+    wait_until("a candidate leads", || {
+        candidates.iter().position(|it| it.steps().last().is_some_and(|step| step.begin > now))
+    })
+}
+
+fn check_steps(candidates: &[Candidate]) {
+    let mut steps: Vec<Step> = candidates.iter().flat_map(Candidate::steps).collect();
+    steps.sort_by_key(|step| step.begin);
+    for (index, earlier) in steps.iter().enumerate() {
+        for later in &steps[index + 1..] {
+            assert!(earlier.token <= later.token, "the token fell: {earlier:?}, {later:?}");
+            if earlier.language != later.language {
+                assert!(earlier.end <= later.begin, "two leaders: {earlier:?}, {later:?}");
+                assert!(earlier.token < later.token, "a shared token: {earlier:?}, {later:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn every_language_leads_and_steps_never_overlap() {
+    if !has(&["bash", "curl", "python3", "node", "go", "javac", "java"]) {
+        return;
+    }
+    let mut cluster = Cluster::prepare(&Options::default());
+    let port = Port::reserve();
+    let candidates = start(&mut cluster, &port);
+
+    // Each round ends a leader for good, so every language gets its turn.
+    let mut remaining: Vec<&Candidate> = candidates.iter().collect();
+    let mut paused = Vec::new();
+    for (daemon_fault, leader_fault) in [
+        (Signal::TERM, Signal::STOP),
+        (Signal::KILL, Signal::KILL),
+        (Signal::TERM, Signal::KILL),
+        (Signal::KILL, Signal::STOP),
+    ] {
+        let leader = remaining[next_leader(&remaining)];
+        leader.until_refused_after(|| cluster.nodes[leader.node].signal(daemon_fault));
+        cluster.nodes[leader.node].until_ended();
+        cluster.restart_node(leader.node);
+
+        // This is the same leader, unless the restart took longer than its lease.
+        let leader = remaining.remove(next_leader(&remaining));
+        leader.group.signal(leader_fault);
+        if leader_fault == Signal::STOP {
+            paused.push(leader);
+        }
+    }
+
+    // Former leaders wake up beside the last one, and must be able to lead again after it.
+    let last = remaining[next_leader(&remaining)];
+    for candidate in &paused {
+        candidate.until_refused_after(|| candidate.group.signal(Signal::CONT));
+    }
+    last.group.signal(Signal::KILL);
+    next_leader(&paused);
+    check_steps(&candidates);
+}
+
+#[test]
+fn readme_shows_the_loop_of_the_python_example() {
+    let readme = fs::read_to_string(repository("README.md")).unwrap();
+    let shown = readme.split("```").find_map(|block| block.strip_prefix("python\n")).unwrap();
+    assert!(fs::read_to_string(example("leader/leader.py")).unwrap().ends_with(shown));
+}
