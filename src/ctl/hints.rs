@@ -2,6 +2,8 @@
 //!
 //! Such a line keeps its meaning and its exit status, because scripts may rely on them.
 
+use std::io::{self, IsTerminal};
+
 use crate::support::terminal::{escaped, print_note};
 
 /// Says what to type instead of a key or prefix that looks like a glob, such as `secrets/*`.
@@ -19,6 +21,27 @@ pub(crate) fn glob_advice(name: &[u8]) -> Option<String> {
 pub(crate) fn hint_at_glob(name: &[u8]) {
     if let Some(advice) = glob_advice(name) {
         print_note(&advice);
+    }
+}
+
+/// On a terminal, prints a hint if a watched key looks like a prefix, such as `app/`.
+pub(crate) fn hint_at_prefix(key: &[u8]) {
+    if key.ends_with(b"/") && io::stderr().is_terminal() {
+        let key = escaped(key);
+        print_note(&format!(
+            "watching only the key \"{key}\": --prefix \"{key}\" watches all keys below it"
+        ));
+    }
+}
+
+/// On a terminal, says that `elect NAME` takes part in the election and does not just show it.
+pub(crate) fn hint_at_campaign(name: &[u8]) {
+    if io::stderr().is_terminal() {
+        print_note(&format!(
+            "campaigning to lead \"{}\" until you press Ctrl-C: add --list or --observe to only \
+             see who leads",
+            escaped(name)
+        ));
     }
 }
 

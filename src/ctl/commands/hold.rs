@@ -5,7 +5,7 @@ use std::io;
 use serde::Serialize;
 
 use crate::client::{Condition, Hold, HoldState, Place, Turn};
-use crate::ctl::hints::hint_at_subcommand;
+use crate::ctl::hints::{hint_at_campaign, hint_at_subcommand};
 use crate::ctl::session::Session;
 use crate::supervisor::candidate::next_turn;
 use crate::supervisor::candidate::queue::waiting_line;
@@ -45,7 +45,10 @@ pub(super) async fn hold_until_interrupted(
     name: &[u8],
 ) -> Result<u8, Failure> {
     match request {
-        HoldRequest::Election(_) => hint_at_subcommand("elect", name),
+        HoldRequest::Election(_) => {
+            hint_at_campaign(name);
+            hint_at_subcommand("elect", name);
+        }
         HoldRequest::Lock(_) => hint_at_subcommand("lock", name),
     }
     let mut signals = Signals::listen()?;

@@ -562,3 +562,20 @@ fn test_client_writes_valid_requests() {
     let head = "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n";
     assert_eq!(text, format!("{head}If-Match: \"3\"\r\nContent-Length: 1\r\n\r\nv"));
 }
+
+#[test]
+fn an_invalid_json_field_is_named() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    for (target, body, expected) in [
+        ("/v1/locks/l", r#"{"wait":"0s","ttl":10}"#, "field `ttl`: invalid type"),
+        ("/v1/elections/e", r#"{"value":8080}"#, "field `value`: invalid type"),
+        ("/v1/txn", r#"{"then":[{"put":{"key":1}}]}"#, "field `then[0].put.key`: invalid type"),
+        ("/v1/leases", r#"{"tll":"5s"}"#, "unknown field `tll`"),
+        ("/v1/leases", r#"{"ttl":"5s",}"#, "trailing comma"),
+        ("/v1/leases", "{} {}", "trailing characters"),
+    ] {
+        let problem = post(cluster.socket(0), target, body).expect(400).json();
+        let detail = problem["detail"].as_str().unwrap();
+        assert!(detail.starts_with(&format!("the JSON body: {expected}")), "{detail}");
+    }
+}

@@ -337,3 +337,24 @@ fn a_forced_takeover_asks_first_on_a_terminal_only() {
         assert_eq!(err, "", "a script gets no warning");
     }
 }
+
+#[test]
+fn first_guesses_get_a_hint_on_a_terminal_only() {
+    if !has(&["script"]) {
+        return;
+    }
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let node = &cluster.nodes[0];
+    put(&node.socket, "/v1/kv/app/", "blue");
+    for (line, output, hint) in [
+        ("watch app/ --initial", "blue", r#"--prefix "app/""#),
+        ("elect job", "leader, token", r#"campaigning to lead "job""#),
+    ] {
+        let (_, shown) = on_terminal(node, &format!("quorumctl {line}"), output, "\x03");
+        assert!(shown.contains(hint), "{shown}");
+
+        let errors = node.home.join("errors");
+        on_terminal(node, &format!("quorumctl {line} 2>'{}'", errors.display()), output, "\x03");
+        assert!(!fs::read_to_string(errors).unwrap().contains(hint));
+    }
+}

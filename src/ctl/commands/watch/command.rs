@@ -11,7 +11,7 @@ use super::exec::{ExecOptions, watch_and_run};
 use crate::client::{
     Record, Target, WatchEvent, WatchEventKind, WatchMessage, WatchOptions, WatchStep,
 };
-use crate::ctl::hints::hint_at_glob;
+use crate::ctl::hints::{hint_at_glob, hint_at_prefix};
 use crate::ctl::output::{Output, bytes_of};
 use crate::ctl::session::Session;
 use crate::supervisor::exit::Failure;
@@ -63,6 +63,9 @@ impl Watch {
         };
         let (Target::Key(name) | Target::Prefix(name)) = &target;
         hint_at_glob(name);
+        if let Target::Key(key) = &target {
+            hint_at_prefix(key);
+        }
         let options = WatchOptions {
             from: self.from,
             initial: self.initial == Some(Initial::Run),

@@ -103,6 +103,24 @@ pub async fn json<T: DeserializeOwned>(body: RequestBody, max: usize) -> Result<
     if text.trim_ascii_start().starts_with(b"[") {
         return Err(ApiError::invalid("the JSON body: must be an object, not a list"));
     }
-    serde_json::from_slice(text)
-        .map_err(|error| ApiError::invalid(format!("the JSON body: {error}")))
+    serde_json::from_slice(text).map_err(|error| match invalid_field::<T>(text) {
+        // The error about an unknown field already has its name.
+        Some(field) if !error.to_string().contains(&format!("field `{field}`")) => {
+            ApiError::invalid(format!("the JSON body: field `{field}`: {error}"))
+        }
+        _ => ApiError::invalid(format!("the JSON body: {error}")),
+    })
+}
+
+/// Returns the path of the field that makes `text` an invalid `T`, such as `then[1].put.key`.
+/// Tracking the path allocates for each field, so only refused bodies are parsed this way.
+fn invalid_field<T: DeserializeOwned>(text: &[u8]) -> Option<String> {
+    let mut parser = serde_json::Deserializer::from_slice(text);
+    let error = serde_path_to_error::deserialize::<_, T>(&mut parser).err()?;
+
+    // A syntax error between two fields belongs to neither.
+    match error.path().iter().next_back()? {
+        serde_path_to_error::Segment::Unknown => None,
+        _ => Some(error.path().to_string()),
+    }
 }
