@@ -232,6 +232,15 @@ impl Call {
         self.query("timeout", DurationText(timeout).to_string())
     }
 
+    /// Lets the daemon delay its response for `wait`, in addition to the time limit.
+    pub(super) fn waiting(mut self, wait: Duration) -> Self {
+        if wait.as_millis() == 0 {
+            return self;
+        }
+        self.timeout += wait;
+        self.query("wait", DurationText(wait).to_string())
+    }
+
     /// Returns this request with a time limit of at most `longest`.
     fn shortened(&self, longest: Duration) -> Self {
         let mut call = self.clone();

@@ -11,6 +11,7 @@
 //! - A [`Hold`] knows until when nobody else can hold the lock or lead, even if the daemon hangs.
 //!   This time is counted from before the request, on a clock that runs during suspend. A hold
 //!   survives restarts of the daemon.
+//! - A [`Candidate`] leads one [`Step`] at a time, and operators can move or pause it as a service.
 //!
 //! All futures need a tokio runtime and may be dropped at any time. A write may then have been
 //! applied. Dropping a [`Hold`] releases it, and dropping an [`Acquiring`] leaves the queue.
@@ -26,6 +27,7 @@ mod backup;
 mod barrier;
 mod ca;
 mod call;
+mod candidate;
 mod clock;
 mod connection;
 mod error;
@@ -76,6 +78,7 @@ pub use acquire::{AcquireOptions, Acquiring, CampaignOptions, Turn};
 pub use backup::Backup;
 pub use barrier::{BarrierOptions, BarrierState, BarrierWait};
 pub use call::{Client, Consistency, IdempotencyKey, ReadOptions, WriteOptions};
+pub use candidate::{Candidate, Step};
 pub use clock::BootInstant;
 pub use error::Error;
 pub use hold::{Condition, Hold, HoldNote, HoldState, Loss, StopCause};

@@ -1,4 +1,4 @@
-"""Runs the code of docs/api.md: the shortest lock holder, and a client from docs/openapi.yaml."""
+"""Runs the code of docs/api.md: a client that is generated from docs/openapi.yaml."""
 
 import re
 import subprocess
@@ -7,17 +7,14 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from harness import PATIENCE, Case, Node, cluster, needs, some, stopped, until
+from harness import PATIENCE, Node, needs
 
 DOCS = Path(__file__).parents[3] / "docs"
 # A new block fails here until it has a test.
-HOLDER, GENERATED = re.findall(
+[GENERATED] = re.findall(
     "```python\n(.*?)```", (DOCS / "api.md").read_text(encoding="utf-8"), re.DOTALL
 )
 SOCKET = "/run/quorumd/quorumd.sock"
-
-# Takes one step for each line of input.
-STEPS = "def steps(): return (print for _ in sys.stdin)\nsys.stderr = sys.stdout\n"
 
 MORE_REQUESTS = """
 from quorumd_api.api.keys import restore_backup, save_backup
@@ -48,44 +45,6 @@ put(b"later")
 assert restore_backup.sync(client=client, body=backup).keys == 3
 assert (get().payload.read(), get("restored").payload.read()) == (value, b"yes")
 """
-
-
-class ShortestHolder(Case):
-    def holder(self) -> subprocess.Popen[bytes]:
-        code = HOLDER.replace(SOCKET, str(self.node.socket)).replace("deploy", self.name)
-        # The recipe leaves its sockets to the garbage collector.
-        return self.program(STEPS + code, first="import warnings; warnings.simplefilter('ignore')")
-
-    def step(self, holder: subprocess.Popen[bytes]) -> str:
-        some(holder.stdin).write(b"\n")
-        return self.said(holder)
-
-    def test_it_works_only_in_its_turn_and_releases_by_exiting(self) -> None:
-        with self.other.lock(self.name):
-            holder = self.holder()
-            token = until(lambda: self.other.lock_view(self.name).waiters)[0].token
-        self.assertEqual(self.step(holder), str(token))
-        some(holder.stdin).close()
-        self.assertEqual(holder.wait(PATIENCE), 0)
-        self.other.lock(self.name, wait=PATIENCE).release()
-
-    def test_it_stops_when_its_lock_was_released(self) -> None:
-        holder = self.holder()
-        self.client.release_lock(self.name, int(self.step(holder)))
-        self.assertIn("lease_not_found", self.step(holder))
-
-    def test_it_stops_before_its_lease_expires_without_a_majority(self) -> None:
-        holder = self.holder()
-        int(self.step(holder))
-        lease = self.client.lock_view(self.name).holders[0].lease
-
-        def is_ending() -> bool:
-            return (self.client.lease(lease, consistency="local").valid_for_ms or 0) < 1000
-
-        with stopped(cluster()[0].process), stopped(cluster()[1].process):
-            until(is_ending)
-            self.assertIn("may be lost", self.step(holder))
-        self.other.lock(self.name, wait=PATIENCE).release()
 
 
 @unittest.skipIf(sys.version_info < (3, 11), "the generator needs Python 3.11")

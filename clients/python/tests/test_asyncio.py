@@ -26,6 +26,20 @@ class Asyncio(Case, unittest.IsolatedAsyncioTestCase):
             self.assertEqual(mirror.values, {self.name: b"x" * 10})
             break
 
+    async def test_a_cancelled_request_does_not_end_the_step(self) -> None:
+        async with self.aio.candidate(self.name) as candidate:
+            step = some(await candidate.step(3600, wait=PATIENCE))
+            for turns in itertools.count():
+                request = asyncio.create_task(candidate.step(1))
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                if not request.cancel():
+                    break
+                await asyncio.wait([request])
+            self.assertTrue(step.remaining())
+            self.assertEqual(some(self.other.election(self.name).leader).token, step.token)
+        until(lambda: not self.other.election(self.name).leader)
+
     async def test_a_loss_cancels_the_block_and_not_the_task(self) -> None:
         with self.assertRaises(quorumd.HoldLost):
             async with self.aio.lead(self.name) as hold:

@@ -40,6 +40,21 @@ class Holds(Case):
                 self.assertEqual([at.info for at in raised.exception.problem.holders], ["a", ""])
             until(lambda: not self.leases())
 
+    def test_a_check_that_the_ttl_cannot_satisfy_warns_once(self) -> None:
+        program = self.program("""
+            sys.stderr = sys.stdout
+            for needed in 1, 590, 600:
+                with client.lock(name, ttl=600) as hold:
+                    if needed == 1:
+                        hold.release()
+                    try:
+                        hold.check(needed)
+                    except quorumd.HoldLost:
+                        print("lost")
+        """)
+        said = [self.said(program).split(" on ")[0] for _ in range(4)]
+        self.assertEqual(said, ["lost", "ttl=600 is too short for check(590)", "lost", "lost"])
+
     def test_a_lease_whose_answer_is_lost_is_revoked(self) -> None:
         client = quorumd.Client(self.proxy(0))
         self.assertRaises(quorumd.Broken, client.lock, self.name, info=self.name)
@@ -120,3 +135,38 @@ class Holds(Case):
         with self.client.enter_barrier(self.name, 2) as states:
             token = wait(self.name, 2)
             self.assertEqual(list(states)[-1], quorumd.messages.BarrierReady(token=token))
+
+
+class Candidates(Case):
+    def test_candidates_of_one_process_take_turns(self) -> None:
+        first, second = self.client.candidate(self.name, "a b+&"), self.client.candidate(self.name)
+        with ThreadPoolExecutor() as pool, second:
+            with first:
+                step = some(first.step(3600, wait=PATIENCE))
+                self.assertTrue(0 < step.remaining() < 3600)
+                self.assertEqual(some(self.other.election(self.name).leader).value, b"a b+&")
+                waiting = pool.submit(second.step, 3600, wait=PATIENCE)
+                until(lambda: self.other.election(self.name).candidates)
+            self.assertGreater(some(waiting.result()).token, step.token)
+
+            with first:
+                self.assertIsNone(first.step(3600))
+                self.assertEqual(step.remaining(), 0)
+
+    def test_a_step_outlasts_errors_and_a_restart(self) -> None:
+        with self.client.candidate(self.name) as candidate:
+            step = some(candidate.step(3600, wait=PATIENCE))
+            self.assertRaises(quorumd.Problem, candidate.step, 0, wait=PATIENCE)
+            with self.node.down():
+                self.assertIsNone(candidate.step(1))
+            self.assertTrue(step.remaining())
+            self.assertEqual(some(candidate.step(1, wait=PATIENCE)).token, step.token)
+
+    def test_leave_ends_the_wait_of_another_thread(self) -> None:
+        candidate = self.client.candidate(self.name)
+        with ThreadPoolExecutor() as pool, self.other.lead(self.name, ttl=PATIENCE):
+            waiting = pool.submit(candidate.step, 3600, wait=None)
+            until(lambda: self.other.election(self.name).candidates)
+            candidate.leave()
+            self.assertIsNone(waiting.result(PATIENCE))
+            until(lambda: not self.other.election(self.name).candidates)

@@ -91,6 +91,19 @@ class Processes(Case):
         self.assertEqual([self.said(parent), self.said(parent)], ["0.0 True", "b'kept'"])
         self.assertEqual(parent.wait(PATIENCE), 0)
 
+    def test_a_child_can_neither_use_nor_end_the_step_of_its_parent(self) -> None:
+        parent = self.program("""
+            with client.candidate(name) as candidate:
+                step = candidate.step(3600, wait=None)
+                for in_child in step.remaining, lambda: candidate.step(1):
+                    if not os.fork():
+                        print(in_child())
+                        sys.exit()
+                    os.wait()
+                print(client.election(name).leader.token == step.token)
+        """)
+        self.assertEqual([self.said(parent) for _ in range(3)], ["0.0", "None", "True"])
+
     def test_a_child_keeps_nothing_of_a_killed_parent_alive(self) -> None:
         parent = self.program("""
             hold = client.lock(name, ttl=3600, info=name)

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from harness import PATIENCE, PROGRAM, Case, needs, stopped, until
+from harness import PATIENCE, PROGRAM, Case, needs, some, stopped, until
 
 PAGE = (Path(__file__).parents[1] / "README.md").read_text(encoding="utf-8")
 # A new block fails here until it has a test.
-FIRST, KEYS, REGISTER, MIRROR, WATCH, LEAD, FENCE, RUN, ASYNCIO, PYTEST = re.findall(
+FIRST, KEYS, REGISTER, MIRROR, WATCH, STEPS, LEAD, FENCE, RUN, ASYNCIO, THREAD, PYTEST = re.findall(
     "```python\n(.*?)```", re.sub(r"\b(ttl|stale_after)=10\b", r"\1=2", PAGE), re.DOTALL
 )
 
@@ -52,6 +52,22 @@ wait
 """
 # As a service manager would, this starts the recipe again after a loss.
 RESTARTING = "while True:\n try: exec({!r})\n except quorumd.HoldLost: pass"
+# Cancels the recipe during its first batch, which lasts until a line of input arrives.
+CANCELLING = """
+began = threading.Event()
+def batches():
+    return range(2)
+def write(batch, token):
+    began.set()
+    input()
+async def main():
+    task = asyncio.create_task(export_in_thread())
+    await asyncio.to_thread(began.wait)
+    task.cancel()
+    await asyncio.wait([task])
+    print("cancelled")
+asyncio.run(main())
+"""
 ELECTIONS = {"work": "reports", "index": "indexer"}
 
 
@@ -68,6 +84,20 @@ class Readme(Case):
         with environment, contextlib.redirect_stdout(io.StringIO()):
             exec(FIRST + KEYS, names)
         self.assertEqual((self.value("app/color"), self.value("app/owner")), (b"BLUE", b"web1"))
+
+    def test_the_candidate_works_in_its_turn(self) -> None:
+        with self.other.lead("billing", ttl=PATIENCE):
+            program = self.program("def bill(token, timeout): print(token); sys.exit()\n" + STEPS)
+            until(lambda: self.other.election("billing").candidates)
+        self.assertTrue(self.said(program).isdigit())
+        self.assertEqual(program.wait(PATIENCE), 0)
+
+    def test_a_thread_keeps_its_lock_when_its_task_is_cancelled(self) -> None:
+        program = self.program(THREAD + CANCELLING)
+        self.assertEqual(self.said(program), "cancelled")
+        self.assertTrue(self.other.lock_view("export").holders)
+        some(program.stdin).write(b"\n")
+        self.assertEqual(program.wait(PATIENCE), 0)
 
     @needs("pytest")
     def test_the_fixture_gives_each_test_an_empty_cluster(self) -> None:

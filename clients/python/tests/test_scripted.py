@@ -36,6 +36,23 @@ class Scripted(unittest.TestCase):
 
         return quorumd.Client(serve(self, answer))
 
+    def test_a_step_counts_from_before_the_granted_request_and_retries_pause(self) -> None:
+        arrivals = []
+
+        def answer(connection: socket.socket) -> None:
+            with connection:
+                connection.recv(65536)
+                arrivals.append(quorumd.now())
+                if len(arrivals) == 3:
+                    connection.sendall(document(name="e", token=7, revision=7))
+
+        began = quorumd.now()
+        step = some(quorumd.Client(serve(self, answer)).candidate("e").step(5, wait=PATIENCE))
+        with mock.patch("quorumd._candidate.now", return_value=5):
+            counted_from = step.remaining()
+        self.assertTrue(arrivals[1] < counted_from < arrivals[2])
+        self.assertGreater(arrivals[2] - began, 0.4)
+
     def test_half_a_snapshot_is_forgotten_and_novelties_are_ignored(self) -> None:
         snapshot = {"type": "snapshot", "revision": 5, "epoch": 1, "novel": 1}
         synced = {"type": "synced", "revision": 5, "epoch": 1}
@@ -157,5 +174,5 @@ class Scripted(unittest.TestCase):
         def public(name: str) -> list[str]:
             return [member for member in dir(getattr(quorumd, name)) if member[0] != "_"]
 
-        for name in "Client", "Hold", "Acquiring", "Registration", "Stream", "Watch":
+        for name in "Client", "Hold", "Acquiring", "Candidate", "Registration", "Stream", "Watch":
             self.assertEqual(public(name), public(f"Async{name}"))

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quorumd::client::{AcquireOptions, Client, Hold, Loss};
+use quorumd::client::{AcquireOptions, Client, Code, Hold, Loss};
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -170,4 +170,32 @@ fn only_the_process_of_a_lease_can_tether_it() {
         post(cluster.socket(0), &format!("{lease}/tether"), "").expect(409);
         cluster.nodes[0].get(&lease).expect(200);
     }
+}
+
+#[test]
+fn a_step_ends_early_only_when_its_candidate_leaves() {
+    let mut cluster = one_node();
+    let (client, runtime) = (Client::new(cluster.socket(0)), Runtime::new().unwrap());
+    let [no_wait, wait, hour] = [0, 60, 3_600].map(Duration::from_secs);
+    let mut first = client.candidate("e").with_value("a b+&");
+    let mut second = client.candidate("e");
+
+    runtime.block_on(async {
+        let step = first.step(hour, wait).await.unwrap().unwrap();
+        assert!(!step.remaining().is_zero() && step.remaining() < hour);
+        assert_eq!(cluster.nodes[0].get("/v1/elections/e").json()["leader"]["value"], "a b+&");
+        assert_eq!(second.step(hour, no_wait).await.unwrap(), None);
+        let invalid = first.step(Duration::ZERO, wait).await.unwrap_err();
+        assert_eq!(invalid.code(), Some(Code::InvalidRequest));
+
+        let (next, left) = tokio::join!(second.step(hour, wait), first.leave());
+        assert!(left.unwrap().released);
+        assert!(next.unwrap().unwrap().token > step.token);
+
+        drop(second);
+        let mut third = client.candidate("e");
+        assert_eq!(third.step(hour, Duration::from_millis(300)).await.unwrap(), None);
+        cluster.nodes[0].kill();
+        assert_eq!(third.step(hour, no_wait).await.unwrap(), None);
+    });
 }

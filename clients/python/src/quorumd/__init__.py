@@ -9,8 +9,9 @@
 
 from . import messages
 from ._acquire import AsyncAcquiring, HoldOptions
-from ._blocking import Acquiring, Client, Hold, Registration, Stream, Watch
+from ._blocking import Acquiring, Candidate, Client, Hold, Registration, Stream, Watch
 from ._call import ReadOptions, WriteOptions
+from ._candidate import AsyncCandidate, Step
 from ._child import RunOptions
 from ._client import AsyncClient
 from ._errors import (
@@ -52,6 +53,7 @@ from .messages import (
 __all__ = [
     "Acquiring",
     "AsyncAcquiring",
+    "AsyncCandidate",
     "AsyncClient",
     "AsyncHold",
     "AsyncRegistration",
@@ -59,6 +61,7 @@ __all__ = [
     "AsyncWatch",
     "BarrierIncomplete",
     "Broken",
+    "Candidate",
     "Changes",
     "Client",
     "Compacted",
@@ -88,6 +91,7 @@ __all__ = [
     "Resync",
     "RunOptions",
     "Snapshot",
+    "Step",
     "Stream",
     "Synced",
     "TimedOut",

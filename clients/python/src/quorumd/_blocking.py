@@ -8,8 +8,9 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from ._acquire import AsyncAcquiring
+from ._candidate import AsyncCandidate
 from ._client import AsyncClient
-from ._codec import Duration
+from ._codec import Data, Duration
 from ._errors import HoldLost
 from ._guard import Guarded
 from ._hold import AsyncHold, BaseHold
@@ -147,6 +148,25 @@ class Acquiring(Guarded, Stream[Waiting]):
         self.close()
 
 
+class Candidate:
+    """One candidate in an election, until `leave` or the end of `with`.
+
+    Threads that compete need one each. In a forked child, the copy is a different candidate.
+    """
+
+    def __init__(self, twin: AsyncCandidate) -> None:
+        self._twin = twin
+
+    step = _blocking(AsyncCandidate.step)
+    leave = _blocking(AsyncCandidate.leave)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        block(self._twin.__aexit__())
+
+
 class Registration(Guarded):
     """A key that is written again whenever it is missing, until `close` or the end of `with`."""
 
@@ -184,6 +204,10 @@ class Client:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def candidate(self, name: Data, value: Data | None = None) -> Candidate:
+        """Returns a candidate that leads one step at a time. Its first `step` joins the queue."""
+        return Candidate(self._twin.candidate(name, value))
 
     close = _blocking(AsyncClient.close)
 

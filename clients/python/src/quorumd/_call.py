@@ -92,6 +92,7 @@ class Call:
         self._query = query
         self._timeout = daemon.timeout
         self._retry_for = daemon.retry_for if method == "GET" else 0.0
+        self._wait = 0.0
 
     def json(self, **fields: object) -> Call:
         self.headers["content-type"] = "application/json"
@@ -110,6 +111,12 @@ class Call:
             self._timeout = seconds(timeout)
         if retry_for is not None:
             self._retry_for = seconds(retry_for)
+        return self
+
+    def waiting(self, wait: float) -> Call:
+        """Lets the daemon delay its response for `wait`, in addition to the time limit."""
+        self._wait = wait
+        self._query.update(wait=duration_text(wait))
         return self
 
     def read(
@@ -170,7 +177,7 @@ class Call:
             await sleep_until(again)
 
     async def _once(self, timeout: float, deadline: float) -> bytes:
-        deadline = min(deadline, now() + timeout + ANSWER_GRACE)
+        deadline = min(deadline, now() + self._wait + timeout + ANSWER_GRACE)
         response = await self._send(timeout, deadline)
         with _closed_on_failure(response.connection):
             await response.head(deadline)

@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 from ._acquire import AsyncAcquiring, HoldOptions
 from ._call import Call, Daemon, ReadOptions, WriteOptions
+from ._candidate import AsyncCandidate
 from ._codec import Data, Duration, data_field, duration_text, seconds, to_bytes
 from ._follower import Follower, Standing
 from ._hold import AsyncHold, HoldNote
@@ -65,6 +66,10 @@ class CoordinationRequests:
     ) -> AsyncHold:
         """Waits to be elected, and publishes `value`. Raises `LockHeld` after `wait`."""
         return await (await self.campaign(name, value, **options)).held()
+
+    def candidate(self, name: Data, value: Data | None = None) -> AsyncCandidate:
+        """Returns a candidate that leads one step at a time. Its first `step` joins the queue."""
+        return AsyncCandidate(self._daemon, name, value)
 
     @opening
     async def acquire(

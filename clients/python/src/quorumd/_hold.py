@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -24,6 +25,8 @@ from .messages import HoldState, Loss, ReleaseAnswer
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
+_log = logging.getLogger("quorumd")
+
 
 class HoldNote(TypedDict):
     """What another process on this host needs for `adopt_hold`. It can be stored as JSON."""
@@ -39,6 +42,9 @@ class HoldNote(TypedDict):
 
 class BaseHold:
     """What `Hold` and `AsyncHold` do without waiting. Any thread may call these methods."""
+
+    # Shared by the whole process, because a leader loop gets a new `Hold` for each attempt.
+    _has_warned_of_ttl = False
 
     def __init__(self, name: str, token: int, place: str, standing: Standing) -> None:
         self.name = name
@@ -69,8 +75,25 @@ class BaseHold:
     def check(self, needed: Duration = 0) -> None:
         """Raises `HoldLost` unless work that takes `needed` ends before anybody else can hold."""
         if (left := self.remaining()) <= seconds(needed):
+            self._warn_if_ttl_is_short(seconds(needed))
             reason = f"its lease is valid for {left:.1f} s, and {seconds(needed):g} s are needed"
             raise HoldLost(self.name, self.state().loss or Loss(kind="expired", reason=reason))
+
+    def _warn_if_ttl_is_short(self, needed: float) -> None:
+        # A lease counts as healthy until half of its TTL has passed without a renewal.
+        if needed <= self.ttl / 2 or BaseHold._has_warned_of_ttl:
+            return
+        BaseHold._has_warned_of_ttl = True
+
+        # With `warnings`, the option -Werror would raise another exception than `HoldLost`.
+        _log.warning(
+            "ttl=%g is too short for check(%g) on %r, which can fail although nothing is wrong: "
+            "pass ttl=%g or more, or work in shorter steps",
+            self.ttl,
+            needed,
+            self.name,
+            3 * needed,
+        )
 
     def fence(self) -> Compare:
         """Returns a condition for `txn` that is false before the next holder begins."""

@@ -118,6 +118,15 @@ class ElectionMessage:
 
 
 @dataclass(frozen=True, kw_only=True)
+class LeadAnswer:
+    """A granted step of an election's leader."""
+
+    name: str
+    token: int
+    revision: int
+
+
+@dataclass(frozen=True, kw_only=True)
 class ReleaseAnswer:
     """The revision that ended or changed the queue entry with this token."""
 

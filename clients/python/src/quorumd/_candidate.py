@@ -1,0 +1,143 @@
+"""A candidate that leads an election one step at a time, through `/v1/lead/{name}`.
+
+Nothing runs in the background, so a program that hangs stops leading.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from ._call import Call, Daemon, random_key
+from ._codec import Data, Duration, deadline_after, duration_text, seconds, to_bytes
+from ._errors import Error, LockHeld
+from ._own_lease import LEAVE_WITHIN
+from ._wait import now, sleep_until
+from .messages import LeadAnswer
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+# The longest wait in one request, which is also how long a hung daemon goes unnoticed.
+_REQUEST_WAIT_MAX = 30.0
+# The shortest time from one request to its repetition, because a request can fail at once.
+_REPEAT_AFTER = 0.2
+
+
+@dataclass
+class _Candidacy:
+    """One process's use of an id, from its first request until it leaves."""
+
+    id: str
+    pid: int
+    has_left: bool = False
+
+    def is_inherited(self) -> bool:
+        # Servers such as uWSGI fork without running Python's hooks.
+        return self.pid != os.getpid()
+
+    def is_active(self) -> bool:
+        return not (self.has_left or self.is_inherited())
+
+
+class Step:
+    """A time during which nobody else leads, unless an operator forces a takeover."""
+
+    def __init__(self, token: int, valid_until: float, candidacy: _Candidacy) -> None:
+        self.token = token
+        """The fencing token, which stays the same for as long as the candidate leads."""
+        self._valid_until = valid_until
+        self._candidacy = candidacy
+
+    def __repr__(self) -> str:
+        return f"<Step token={self.token} remaining={self.remaining():.3f}>"
+
+    def remaining(self) -> float:
+        """Returns the seconds until the step ends, or 0 after `leave` and in a forked child."""
+        if not self._candidacy.is_active():
+            return 0.0
+        return max(0.0, self._valid_until - now())
+
+
+class AsyncCandidate:
+    """One candidate in an election, until `leave` or the end of `async with`.
+
+    Tasks that compete need one each. In a forked child, the copy is a different candidate.
+    """
+
+    def __init__(self, daemon: Daemon, name: Data, value: Data | None) -> None:
+        self._daemon = daemon
+        self._name = to_bytes(name)
+        self._value = None if value is None else to_bytes(value)
+        self._candidacy: _Candidacy | None = None
+
+    async def step(self, length: Duration, *, wait: Duration | None = 0) -> Step | None:
+        """Requests to lead for `length`, and repeats the request for up to `wait` (None: no limit).
+
+        Returns None if the step is refused, or if the daemon or its quorum is unavailable. Raises
+        an `Error` if repeating the request will not help. Earlier steps stay valid in all cases,
+        even if this call is cancelled.
+        """
+        length, give_up = seconds(length), deadline_after(wait)
+
+        # With a new id after `leave`, a DELETE that arrives late cannot end the new step.
+        candidacy = self._candidacy
+        if candidacy is None or not candidacy.is_active():
+            candidacy = self._candidacy = _Candidacy(random_key(), os.getpid())
+
+        while candidacy.is_active():
+            sent = now()
+            granted = await self._request(candidacy, length, give_up - sent)
+            if not candidacy.is_active():
+                # A concurrent `leave` may have overtaken the request, which then joined again.
+                await self._leave_quietly(candidacy)
+                break
+            if granted:
+                return Step(granted.token, sent + length, candidacy)
+            if now() >= give_up:
+                break
+            await sleep_until(min(sent + _REPEAT_AFTER, give_up))
+        return None
+
+    async def leave(self) -> None:
+        """Ends the current step and leaves the queue, so stop the work first.
+
+        If this fails, the queue entry expires by itself. A later `step` joins the queue again.
+        """
+        if call := self._end(self._candidacy):
+            await call.within(retry_for=self._daemon.retry_for).fetch()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._leave_quietly(self._candidacy)
+
+    async def _request(
+        self, candidacy: _Candidacy, length: float, wait: float
+    ) -> LeadAnswer | None:
+        query = {"for": duration_text(length), "id": candidacy.id, "value": self._value}
+        call = self._daemon.call("POST", "/v1/lead/", self._name, **query)
+        if wait > 0:
+            call.waiting(min(wait, _REQUEST_WAIT_MAX))
+
+        try:
+            return await call.answer(LeadAnswer)
+        except Error as error:
+            if error.is_transient or isinstance(error, LockHeld):
+                return None
+            raise
+
+    async def _leave_quietly(self, candidacy: _Candidacy | None) -> None:
+        if call := self._end(candidacy):
+            with contextlib.suppress(Error):  # The queue entry expires by itself.
+                await call.fetch(now() + LEAVE_WITHIN)
+
+    def _end(self, candidacy: _Candidacy | None) -> Call | None:
+        """Ends the steps of this process, and returns the request that tells the daemon."""
+        if candidacy is None or candidacy.is_inherited():
+            return None
+        candidacy.has_left = True
+        return self._daemon.call("DELETE", "/v1/lead/", self._name, id=candidacy.id)

@@ -1,0 +1,112 @@
+//! A candidate that leads an election one step at a time, through `/v1/lead/{name}`.
+//!
+//! Nothing runs in the background, so a program that hangs stops leading.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Method;
+
+use super::call::{Call, Client};
+use super::clock::BootInstant;
+use super::error::Error;
+use super::messages::{Code, DurationText, LeadAnswer, LeaveAnswer};
+use crate::support::os::random_bytes;
+
+/// Longest wait in one request, which is also how long a hung daemon goes unnoticed.
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Shortest time from one request to its repetition, because a request can fail at once.
+const REPEAT_AFTER: Duration = Duration::from_millis(200);
+
+/// One candidate in an election, with an id of its own.
+///
+/// Dropping it sends nothing, because the program may still rely on a [`Step`]. Its queue entry
+/// then expires, as after a crash. [`Candidate::leave`] hands over at once.
+#[derive(Debug)]
+pub struct Candidate {
+    client: Client,
+    name: Bytes,
+    value: Option<Bytes>,
+    random_id: u128,
+}
+
+/// A time during which nobody else leads. Only [`Candidate::leave`] and a forced takeover end it
+/// early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Step {
+    /// The fencing token, which stays the same for as long as the candidate leads.
+    pub token: u64,
+    /// The end of the step, counted from before the granted request was sent.
+    pub valid_until: BootInstant,
+}
+
+impl Step {
+    /// Returns the time until the step ends, or zero if it has ended.
+    pub fn remaining(&self) -> Duration {
+        self.valid_until.remaining()
+    }
+}
+
+impl Client {
+    /// Returns a new candidate for an election. Its first [`Candidate::step`] joins the queue.
+    pub fn candidate(&self, name: impl AsRef<[u8]>) -> Candidate {
+        Candidate {
+            client: self.clone(),
+            name: Bytes::copy_from_slice(name.as_ref()),
+            value: None,
+            random_id: u128::from_le_bytes(random_bytes()),
+        }
+    }
+}
+
+impl Candidate {
+    /// Sets the value that observers of the election see, such as an address.
+    pub fn with_value(self, value: impl Into<Bytes>) -> Self {
+        Self { value: Some(value.into()), ..self }
+    }
+
+    /// Requests to lead for `length`, and repeats the request for up to `wait`.
+    ///
+    /// Returns `None` if the step is refused, or if the daemon or its quorum is unavailable. An
+    /// error means that repeating the request will not help. Earlier steps stay valid in all cases,
+    /// even if this future is dropped.
+    pub async fn step(&mut self, length: Duration, wait: Duration) -> Result<Option<Step>, Error> {
+        // The request has whole milliseconds, and the step must not be longer than was requested.
+        let length = Duration::new(length.as_secs(), length.subsec_millis() * 1_000_000);
+        let mut request = self.call(Method::POST).query("for", DurationText(length).to_string());
+        if let Some(value) = &self.value {
+            request = request.query("value", value);
+        }
+
+        let give_up = BootInstant::now() + wait;
+        loop {
+            let sent = BootInstant::now();
+            let attempt = request.clone().waiting(give_up.since(sent).min(REQUEST_WAIT_MAX));
+            match self.client.json::<LeadAnswer>(&attempt).await {
+                Ok(granted) => {
+                    return Ok(Some(Step { token: granted.token, valid_until: sent + length }));
+                }
+                Err(error) if error.is_transient() || error.code() == Some(Code::LockHeld) => {}
+                Err(error) => return Err(error),
+            }
+
+            if give_up.remaining().is_zero() {
+                return Ok(None);
+            }
+            (sent + REPEAT_AFTER).min(give_up).reached().await;
+        }
+    }
+
+    /// Ends the current step and leaves the queue, so stop the work first. If this fails, the queue
+    /// entry expires by itself.
+    pub async fn leave(self) -> Result<LeaveAnswer, Error> {
+        self.client.json(&self.call(Method::DELETE)).await
+    }
+
+    fn call(&self, method: Method) -> Call {
+        // The PID makes the copy in a forked child a different candidate.
+        let id = format!("{}-{:032x}", std::process::id(), self.random_id);
+        Call::new(method, "/v1/lead/").name(&self.name).query("id", id)
+    }
+}
