@@ -6,9 +6,9 @@
 #
 # `quorumd check --config FILE` reports all errors without starting anything.
 #
-# A running daemon reads the file again when it changes. `access`, `limits`,
-# `log.level`, `tls`, `http.token_file` and `shutdown_grace` take effect at once. If another setting
-# has changed, except `members`, the daemon refuses the file and needs a restart.
+# A running daemon reads the file again when it changes. `access`, `limits`, `log.level`, `tls`,
+# `http.token_file`, `metrics.elections` and `shutdown_grace` take effect at once. If another
+# setting has changed, except `members`, the daemon refuses the file and needs a restart.
 #
 # A line that begins with "#key:" shows a default: removing the "#" changes nothing. A line that
 # begins with "##key:" is an example of a setting that is off by default.
@@ -67,12 +67,14 @@ socket:
   # The group of the socket, by name or number. Default: the group of the daemon.
   ##group: quorumd
 
-# A loopback TCP port for programs that cannot use a unix socket. Off by default. Both keys are
-# required, because every user and every web page on the host can reach a loopback port. Callers
-# must send "Authorization: Bearer <the content of token_file>". Every program with the token is an
-# administrator, so the file must have mode 0600.
+# A loopback TCP port for programs that cannot use a unix socket. Off by default.
 http:
   ##listen: "127.0.0.1:7401"
+  # user: the kernel identifies the caller's user, and `access` decides what that user may do.
+  # token: callers must send "Authorization: Bearer <the content of token_file>".
+  #auth: token
+  # Required with `auth: token`, and an error with `auth: user`. Every program with the token is an
+  # administrator, so the file must have mode 0600.
   ##token_file: /etc/quorumd/http.token
 
 # The etcd-compatible API, on a loopback port, for programs such as Patroni. Off by default.
@@ -80,10 +82,13 @@ http:
 etcd:
   ##listen: "127.0.0.1:2379"
 
-# A port on which everybody may read the metrics for Prometheus, and nothing else. Off by default.
-# Use an address that only your monitoring can reach.
+# A port on which everybody may read the metrics for Prometheus. Off by default. Use an address that
+# only your monitoring and your load balancers can reach.
 metrics:
   ##listen: "10.0.0.1:7402"
+  # Elections for which the port also serves GET /v1/lead/NAME: 200 if this host has the leader,
+  # and otherwise 503. Up to 256 exact names.
+  ##elections: [billing, service/db]
 
 # Settings of consensus. Use the same ones on all members. Increase the times for slow disks or
 # distant hosts.

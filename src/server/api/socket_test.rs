@@ -153,7 +153,7 @@ impl Server {
         let host = services.host.clone();
         let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = tcp.local_addr().unwrap().port();
-        let tcp = Some((tcp, watch::channel("secret".to_owned()).1));
+        let tcp = Some((tcp, Some(watch::channel("secret".to_owned()).1)));
         let listeners = Listeners { unix, tcp, metrics: None, etcd: None };
         let task = tokio::spawn(async move {
             let stopped = async move { drop(stopped.await) };

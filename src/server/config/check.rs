@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use super::file::{self, File};
+use super::file::{self, File, HttpAuth};
 use super::options::{self, Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 use crate::base::{Span, limits};
 use crate::engine::raft;
@@ -82,7 +82,8 @@ fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config>
         socket,
         http,
         etcd: file.etcd_listen.given().map(|(_, listen)| *listen),
-        metrics: file.metrics_listen.given().map(|(_, listen)| *listen),
+        metrics: file.metrics.listen.given().map(|(_, listen)| *listen),
+        metrics_elections: file.metrics.elections,
         election_timeout,
         heartbeat_interval,
         is_witness: file.witness.clone().or(false),
@@ -221,20 +222,31 @@ fn check_socket(file: &File, directory: &Path, report: &mut Report) -> Socket {
 
 fn check_http(file: &File, directory: &Path, report: &mut Report) -> Option<Http> {
     let at = file.http?;
-    if file.http_listen == Setting::Absent && file.http_token_file != Setting::Absent {
+    let is_by_user = matches!(file.http_auth, Setting::Given(_, HttpAuth::User));
+    let needs_token = !is_by_user && file.http_auth != Setting::Bad;
+    let has_listen = file.http_listen != Setting::Absent;
+    let has_token_file = file.http_token_file != Setting::Absent;
+
+    if !has_listen && (has_token_file || is_by_user) {
         report.errors.push((at, "`http.listen` is missing: a loopback address".into()));
     }
-    if file.http_token_file == Setting::Absent && file.http_listen != Setting::Absent {
-        report.errors.push((
-            at,
-            "`http.token_file` is missing: any user and any web page on this host can reach a \
-             loopback port, so callers must send a token"
-                .into(),
-        ));
+    if has_listen && needs_token && !has_token_file {
+        let message = "`http.token_file` is missing: any user and any web page on this host can \
+                       reach a loopback port, so callers must send a token, unless `http.auth` is \
+                       \"user\"";
+        report.errors.push((at, message.into()));
     }
+    if is_by_user && let Some((at, _)) = file.http_token_file.given() {
+        let message = "`http.auth: user` checks no token: remove `http.token_file`";
+        report.errors.push((at, message.into()));
+    }
+
     let (_, listen) = file.http_listen.given()?;
+    if is_by_user {
+        return Some(Http { listen: *listen, token_file: None });
+    }
     let (_, token_file) = file.http_token_file.given()?;
-    Some(Http { listen: *listen, token_file: directory.join(token_file) })
+    Some(Http { listen: *listen, token_file: Some(directory.join(token_file)) })
 }
 
 fn check_authority(file: &File, directory: &Path, report: &mut Report) -> Option<AuthorityOptions> {

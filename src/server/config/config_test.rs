@@ -86,7 +86,7 @@ shutdown_grace: 0s
     assert_eq!(config.socket.group.as_deref(), Some("apps"));
     assert_eq!(config.socket.path, PathBuf::from("/etc/quorumd/s"));
     let http = config.http.as_ref().expect("the file has this section");
-    assert_eq!((http.listen.port(), &http.token_file), (80, &PathBuf::from("/etc/quorumd/t")));
+    assert_eq!((http.listen.port(), config.token_file()), (80, Some(Path::new("/etc/quorumd/t"))));
     assert_eq!(config.replica_options().raft.election_timeout, Span::from_secs(3));
     assert_eq!(config.replica_options().raft.heartbeat_interval, Span::from_secs(1));
     let replica = config.replica_options();
@@ -166,10 +166,40 @@ fn a_loopback_port_is_on_loopback_and_asks_for_a_token() {
     check(
         "http:\n  listen: \"127.0.0.1:7401\"",
         &["f:7:3: `http.token_file` is missing: any user and any web page on this host can reach \
-           a loopback port, so callers must send a token"],
+           a loopback port, so callers must send a token, unless `http.auth` is \"user\""],
     );
     check("http: {token_file: t}", &["f:6:7: `http.listen` is missing: a loopback address"]);
     assert_eq!(good(&format!("{MINIMAL}http:\n  # nothing\n")).http, None);
+}
+
+#[test]
+fn a_loopback_port_that_identifies_users_has_no_token() {
+    let config = good(&format!("{MINIMAL}http: {{listen: '127.0.0.1:1', auth: user}}"));
+    assert!(config.http.is_some() && config.token_file().is_none());
+    check("http: {auth: user}", &["f:6:7: `http.listen` is missing: a loopback address"]);
+    check(
+        "http: {token_file: t, auth: user, listen: '127.0.0.1:1'}",
+        &["f:6:20: `http.auth: user` checks no token: remove `http.token_file`"],
+    );
+    check(
+        "http: {auth: none, listen: '127.0.0.1:1'}",
+        &["f:6:14: `http.auth` must be \"token\" or \"user\"; found \"none\""],
+    );
+}
+
+#[test]
+fn elections_of_the_metrics_port_are_exact_names() {
+    let file = |list: &str| format!("{MINIMAL}metrics: {{listen: ':1', elections: {list}}}");
+    assert_eq!(good(&file("[a, service/b]")).metrics_elections, ["a", "service/b"]);
+    assert!(good(&file("[]")).metrics_elections.is_empty());
+    for list in ["['service/*']", "['']"] {
+        let error = read(&file(list)).expect_err("not a name").to_string();
+        assert!(error.contains("the exact name of an election"), "{error}");
+    }
+    check(
+        "metrics: {elections: [a]}",
+        &["f:6:22: `metrics.listen` is missing: the address that serves `metrics.elections`"],
+    );
 }
 
 #[test]
@@ -328,7 +358,8 @@ fn example_shows_every_default() {
 
 /// Returns all keys that the code knows. The error about an unknown key lists the known ones.
 fn known_keys() -> Vec<String> {
-    let sections = ["tls", "socket", "http", "raft", "history", "quota", "limits", "disk", "log"];
+    let sections =
+        ["tls", "socket", "http", "metrics", "raft", "history", "quota", "limits", "disk", "log"];
     let mut text = String::from("zzz: 1\n");
     for section in sections {
         text.push_str(&format!("{section}: {{zzz: 1}}\n"));

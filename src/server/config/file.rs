@@ -10,7 +10,7 @@ use crate::base::{Span, limits};
 use crate::server::host::AccessRuleOptions;
 use crate::server::telemetry::{LogFormat, LogLevel};
 use crate::support::yaml::{
-    Node, NodeIndex, Report, Section, Setting, Value, found, path, read_text, values,
+    Node, NodeIndex, Report, Section, Setting, Value, found, path, read_text, read_texts, values,
 };
 
 /// The settings of one file.
@@ -36,9 +36,10 @@ pub(super) struct File {
     /// The position of the section, if there is one.
     pub http: Option<NodeIndex>,
     pub http_listen: Setting<SocketAddr>,
+    pub http_auth: Setting<HttpAuth>,
     pub http_token_file: Setting<String>,
     pub etcd_listen: Setting<SocketAddr>,
-    pub metrics_listen: Setting<SocketAddr>,
+    pub metrics: MetricsSettings,
     pub election_timeout: Setting<Span>,
     pub heartbeat_interval: Setting<Span>,
     pub witness: Setting<bool>,
@@ -55,6 +56,19 @@ pub(super) struct File {
     pub log_format: Setting<LogFormat>,
     pub access: Option<Vec<AccessRuleOptions>>,
     pub shutdown_grace: Setting<Span>,
+}
+
+/// How the loopback port identifies its callers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HttpAuth {
+    Token,
+    User,
+}
+
+/// The section `metrics`.
+pub(super) struct MetricsSettings {
+    pub listen: Setting<SocketAddr>,
+    pub elections: Vec<String>,
 }
 
 /// The section `limits`.
@@ -88,6 +102,8 @@ const MOVED_TO_FILES: &str = "is not part of this file any more: move it to \
                               (docs/files.md)";
 /// Minimum and maximum lifetime of a certificate in milliseconds. Only tests need the minimum.
 const CERTIFICATE_LIFE: (u64, u64) = (5_000, 10 * 8_760 * 3_600_000);
+/// Maximum number of names in `metrics.elections`.
+const METRICS_ELECTIONS_MAX: usize = 256;
 
 /// Reads the whole tree.
 pub(super) fn read(root: &Node, report: &mut Report) -> File {
@@ -135,9 +151,10 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
         socket_group: socket.text("group", report, group),
         http: http.map(|node| node.at),
         http_listen: http_section.text("listen", report, loopback),
+        http_auth: http_section.text("auth", report, http_auth),
         http_token_file: http_section.text("token_file", report, path),
-        etcd_listen: read_listen("etcd", top.take("etcd"), loopback, report),
-        metrics_listen: read_listen("metrics", top.take("metrics"), values::listen, report),
+        etcd_listen: read_etcd(top.take("etcd"), report),
+        metrics: read_metrics(top.take("metrics"), report),
         election_timeout: raft.duration("election_timeout", report, (100, 60_000)),
         heartbeat_interval: raft.duration("heartbeat_interval", report, (10, 20_000)),
         retained_entries: raft.number("retained_entries", report, (10, 100_000_000)),
@@ -161,17 +178,31 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
     file
 }
 
-/// Reads a section that has only an address.
-fn read_listen(
-    name: &str,
-    node: Option<&Node>,
-    parse: fn(&str) -> Result<SocketAddr, String>,
-    report: &mut Report,
-) -> Setting<SocketAddr> {
-    let mut section = Section::open(name, node, report);
-    let listen = section.text("listen", report, parse);
+fn read_etcd(node: Option<&Node>, report: &mut Report) -> Setting<SocketAddr> {
+    let mut section = Section::open("etcd", node, report);
+    let listen = section.text("listen", report, loopback);
     section.close(report);
     listen
+}
+
+fn read_metrics(node: Option<&Node>, report: &mut Report) -> MetricsSettings {
+    let mut section = Section::open("metrics", node, report);
+    let listen = section.text("listen", report, values::listen);
+    let list = section.take("elections");
+    section.close(report);
+
+    // A template produces an empty list for a host without elections.
+    let is_empty = |list: &Node| matches!(&list.value, Value::List(names) if names.is_empty());
+    let Some(list) = list.filter(|list| !is_empty(list)) else {
+        return MetricsSettings { listen, elections: Vec::new() };
+    };
+
+    if listen == Setting::Absent {
+        let message = "`metrics.listen` is missing: the address that serves `metrics.elections`";
+        report.errors.push((list.at, message.into()));
+    }
+    let elections = read_texts("metrics.elections", list, report, METRICS_ELECTIONS_MAX, election);
+    MetricsSettings { listen, elections: elections.unwrap_or_default() }
 }
 
 fn read_limits(node: Option<&Node>, report: &mut Report) -> LimitSettings {
@@ -263,6 +294,23 @@ fn loopback(text: &str) -> Result<SocketAddr, String> {
         .ok()
         .filter(|address| address.ip().is_loopback())
         .ok_or_else(|| "a loopback address with a port, such as \"127.0.0.1:7401\"".into())
+}
+
+fn http_auth(text: &str) -> Result<HttpAuth, String> {
+    match text {
+        "token" => Ok(HttpAuth::Token),
+        "user" => Ok(HttpAuth::User),
+        _ => Err("\"token\" or \"user\"".into()),
+    }
+}
+
+fn election(text: &str) -> Result<String, String> {
+    // A pattern, as in the access rules, would silently match nothing.
+    let max = limits::NAME_BYTES_MAX;
+    if text.is_empty() || text.len() > max || text.ends_with('*') {
+        return Err(format!("the exact name of an election, of 1 to {max} bytes"));
+    }
+    Ok(text.to_owned())
 }
 
 fn role(text: &str) -> Result<MemberRole, String> {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::base::{Span, limits};
 use crate::engine::{raft, replica};
@@ -38,6 +38,8 @@ pub struct Config {
     pub etcd: Option<SocketAddr>,
     /// The address on which everybody may read the metrics; off by default.
     pub metrics: Option<SocketAddr>,
+    /// The elections for which that address also serves `GET /v1/lead/{name}`.
+    pub metrics_elections: Vec<String>,
     /// The minimum time without a leader after which a voter starts an election.
     pub election_timeout: Span,
     /// The time between two heartbeats of an idle leader.
@@ -113,8 +115,8 @@ pub struct Socket {
 pub struct Http {
     /// The loopback address and port.
     pub listen: SocketAddr,
-    /// The file that contains the bearer token; absolute.
-    pub token_file: PathBuf,
+    /// The file that contains the bearer token; absolute. `None` if callers are identified by user.
+    pub token_file: Option<PathBuf>,
 }
 
 /// The history to keep for watches and for reads of old revisions.
@@ -154,6 +156,11 @@ pub(super) const CERTIFICATE_LIFE: Span = Span::from_secs(90 * 24 * 60 * 60);
 pub(super) const SHUTDOWN_GRACE: Span = Span::from_secs(10);
 
 impl Config {
+    /// Returns the token file of the loopback port, if there is a port that requires a token.
+    pub fn token_file(&self) -> Option<&Path> {
+        self.http.as_ref()?.token_file.as_deref()
+    }
+
     /// Returns the options of the local API.
     pub fn api_options(&self) -> api::Options {
         api::Options {
@@ -165,6 +172,7 @@ impl Config {
             request_bytes_max: self.limits.request_bytes,
             txn_operations_max: self.limits.txn_operations,
             grace: self.shutdown_grace,
+            metrics_elections: self.metrics_elections.clone(),
         }
     }
 

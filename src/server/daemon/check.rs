@@ -100,7 +100,7 @@ fn read_named_files(
 ) -> Result<CheckedFiles, Failure> {
     // Read both before returning an error, so that one problem does not hide the other.
     let credentials = credentials(&config);
-    let token = config.http.as_ref().map(|http| sockets::read_token(&http.token_file)).transpose();
+    let token = config.token_file().map(sockets::read_token).transpose();
     match (credentials, token) {
         (Ok(credentials), Ok(token)) if mistakes.is_empty() => {
             Ok(CheckedFiles { config, warnings, credentials, token })
@@ -142,7 +142,7 @@ fn guarded_files(config: &Config, file: &Path) -> GuardedFiles {
     let mut keys = vec![tls.key.clone()];
     let mut others = vec![file.to_owned(), tls.cert.clone(), tls.ca.clone()];
     others.extend(["raft.log", "state.redb"].map(|name| config.data_dir.join(name)));
-    others.extend(config.http.as_ref().map(|http| http.token_file.clone()));
+    others.extend(config.token_file().map(Path::to_owned));
     if let Some(authority) = &config.authority {
         keys.extend(["ca.key", "next/ca.key"].map(|name| authority.directory.join(name)));
         others.push(authority.directory.join("ca.pem"));

@@ -171,7 +171,7 @@ impl Reloader {
     fn paths(&self) -> Vec<PathBuf> {
         let tls = &self.config.tls;
         let mut paths = vec![self.path.clone(), tls.cert.clone(), tls.key.clone(), tls.ca.clone()];
-        paths.extend(self.config.http.as_ref().map(|http| http.token_file.clone()));
+        paths.extend(self.config.token_file().map(Path::to_owned));
         paths
     }
 
@@ -360,6 +360,7 @@ fn contents(paths: &[PathBuf]) -> Contents {
 /// Returns the settings that differ and are read only at the start.
 fn needs_restart(old: &Config, new: &Config) -> Vec<&'static str> {
     let http = |config: &Config| config.http.as_ref().map(|http| http.listen);
+    let is_by_user = |config: &Config| config.http.is_some() && config.token_file().is_none();
     let named = [
         ("cluster", old.cluster != new.cluster),
         ("name", old.name != new.name),
@@ -369,6 +370,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<&'static str> {
         ("socket.mode", old.socket.mode != new.socket.mode),
         ("socket.group", old.socket.group != new.socket.group),
         ("http.listen", http(old) != http(new)),
+        ("http.auth", is_by_user(old) != is_by_user(new)),
         ("etcd.listen", old.etcd != new.etcd),
         ("metrics.listen", old.metrics != new.metrics),
         ("raft.election_timeout", old.election_timeout != new.election_timeout),
@@ -399,6 +401,7 @@ fn with_reloadable_settings(old: &Config, new: &Config) -> Config {
     config.tls.clone_from(&new.tls);
     config.authority.clone_from(&new.authority);
     config.http.clone_from(&new.http);
+    config.metrics_elections.clone_from(&new.metrics_elections);
     config.access.clone_from(&new.access);
     config.limits.clone_from(&new.limits);
     config.log.level = new.log.level;
@@ -408,14 +411,14 @@ fn with_reloadable_settings(old: &Config, new: &Config) -> Config {
 
 /// Returns the settings that differ and may change while the daemon runs.
 fn changed_settings(old: &Config, new: &Config) -> Vec<String> {
-    let token_file = |config: &Config| config.http.as_ref().map(|http| http.token_file.clone());
     [
         ("access", old.access_options() != new.access_options()),
         ("ca", old.authority != new.authority),
         ("tls", old.tls != new.tls),
-        ("http.token_file", token_file(old) != token_file(new)),
+        ("http.token_file", old.token_file() != new.token_file()),
         ("limits", old.limits != new.limits),
         ("log.level", old.log.level != new.log.level),
+        ("metrics.elections", old.metrics_elections != new.metrics_elections),
         ("shutdown_grace", old.shutdown_grace != new.shutdown_grace),
     ]
     .into_iter()
@@ -467,6 +470,14 @@ mod tests {
                 found.into_iter().filter(|name| *name != "http.token_file").collect();
             assert_eq!(found, changed, "{more}");
         }
+    }
+
+    #[test]
+    fn another_kind_of_authentication_needs_a_restart() {
+        let by_token = config("http: {listen: '127.0.0.1:1', token_file: /t}");
+        let by_user = config("http: {listen: '127.0.0.1:1', auth: user}");
+        assert_eq!(needs_restart(&by_token, &by_user), ["http.auth"]);
+        assert_eq!(needs_restart(&by_user, &by_token), ["http.auth"]);
     }
 
     #[test]

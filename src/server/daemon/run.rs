@@ -61,7 +61,7 @@ fn start(path: &Path, parent: Option<u32>) -> Result<(), Failure> {
     umask(Mode::RWXG | Mode::RWXO);
     raise_descriptor_limit(&config);
     let credentials = check::credentials(&config)?;
-    let token = config.http.as_ref().map(|http| sockets::read_token(&http.token_file));
+    let token = config.token_file().map(sockets::read_token);
     let token = token.transpose().map_err(usage)?;
     let _lock = lock_data_dir(&config.data_dir)?;
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -164,6 +164,7 @@ async fn serve(
         node = Node::start(node_options(config, &enroll), peers, tls, joins, &starting) => node,
         never = join_requests.refuse() => match never {},
         never = api::answer_not_ready(&local.listener, &starting) => match never {},
+        never = api::fail_health_checks(metrics.as_ref(), &starting) => match never {},
         never = report_start(&starting) => match never {},
         signal = signals.next() => {
             tracing::info!(signal, "stopped before the node had started");
@@ -178,7 +179,8 @@ async fn serve(
             let (services, reloads) = services::start(node, &reloader, join_requests);
             let adopting = services.host.clone();
             tokio::spawn(async move { adopting.bindings().adopt(descriptors.processes).await });
-            let tcp = http.map(|listener| (listener, reloader.token()));
+            let token = config.token_file().map(|_| reloader.token());
+            let tcp = http.map(|listener| (listener, token));
             let listeners = api::Listeners { unix: local.listener, tcp, metrics, etcd };
             serve_until_stopped(services, reloads, listeners, &mut reloader, &mut signals).await
         }

@@ -16,11 +16,13 @@ use super::socket_owner::socket_owner;
 /// program of another user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The id of the user. On the TCP port this is the daemon's own user, because reading the file
-    /// with the token needs that user's rights.
+    /// The id of the user. A caller with the token of the loopback port has the daemon's own user,
+    /// because reading the file with the token needs that user's rights.
     pub uid: u32,
     /// The id of the user's effective group.
     pub gid: u32,
+    /// The supplementary groups of the process. Empty on a TCP port.
+    pub supplementary_groups: Arc<[u32]>,
     /// The process id in the daemon's pid namespace. `None` on the TCP port, and for a process that
     /// this namespace does not show.
     pub pid: Option<u32>,
@@ -38,6 +40,7 @@ impl Caller {
         let credentials = socket.peer_cred()?;
         let pid = credentials.pid().and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
         let (uid, gid) = (credentials.uid(), credentials.gid());
+        let supplementary_groups = supplementary_groups(socket);
         let process = match Process::of_peer(socket, pid.unwrap_or(0), uid) {
             Ok(process) => Some(Arc::new(process)),
             Err(error) => {
@@ -45,7 +48,7 @@ impl Caller {
                 None
             }
         };
-        Ok(Self { uid, gid, pid, process, is_user_only: false })
+        Ok(Self { uid, gid, supplementary_groups, pid, process, is_user_only: false })
     }
 
     /// Identifies the user that made a connection to a loopback port.
@@ -59,12 +62,32 @@ impl Caller {
 
     /// Creates a caller who may do nothing: the user and the group are `nobody` (65534).
     pub fn unknown() -> Self {
-        Self { uid: 65_534, gid: 65_534, pid: None, process: None, is_user_only: false }
+        Self {
+            uid: 65_534,
+            gid: 65_534,
+            supplementary_groups: Arc::default(),
+            pid: None,
+            process: None,
+            is_user_only: false,
+        }
     }
 
     /// Creates the caller for a request with the token of the loopback port.
     pub fn with_token() -> Self {
         let (uid, gid) = (rustix::process::getuid(), rustix::process::getgid());
         Self { uid: uid.as_raw(), gid: gid.as_raw(), ..Self::unknown() }
+    }
+}
+
+/// Returns the groups that the caller had when it connected (`SO_PEERGROUPS`). `/proc` would not
+/// show a caller outside the daemon's pid namespace.
+fn supplementary_groups(socket: &UnixStream) -> Arc<[u32]> {
+    match zocket::peer_credentials(socket) {
+        Ok(peer) => peer.groups.into_iter().flatten().map(zocket::Gid::as_raw).collect(),
+        // Rules only ever allow, so a caller gains nothing from missing groups.
+        Err(error) => {
+            tracing::debug!(%error, "cannot read the groups of a caller");
+            Arc::default()
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Reads the groups, the control group and the unit of a caller's process.
 //!
-//! They come from `/proc`, and only while the process lives. `access.rs` uses them for its rules.
+//! The control group comes from `/proc`, and only while the process lives. `access.rs` uses all
+//! three for its rules.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -12,27 +13,20 @@ use nix::unistd::{Gid, User, getgrouplist};
 use super::Caller;
 
 impl Caller {
-    /// Returns the group of the connection and the supplementary groups of the process. Returns
-    /// only the former if the process has ended, is unknown, or now runs as another user. On a
-    /// loopback port, returns the groups of the user.
+    /// Returns all groups that the process had when it connected. On a loopback port, returns the
+    /// groups of the user.
     pub fn groups(&self) -> BTreeSet<u32> {
         if self.is_user_only {
             return groups_of_user(self.uid);
         }
-        let status = self.read_proc_file("status").unwrap_or_default();
-        let mut groups = supplementary(&status, self.uid);
-        groups.insert(self.gid);
-        groups
+        self.supplementary_groups.iter().copied().chain([self.gid]).collect()
     }
 
     /// Returns the control group of the process, as a path in the hierarchy that this daemon sees.
     pub fn cgroup(&self) -> Option<String> {
-        cgroup_of(&self.read_proc_file("cgroup")?)
-    }
-
-    fn read_proc_file(&self, file: &str) -> Option<String> {
         let process = self.process.as_ref()?;
-        process.read_while_alive(|pid| fs::read_to_string(format!("/proc/{pid}/{file}"))).ok()
+        let read_cgroups = |pid| fs::read_to_string(format!("/proc/{pid}/cgroup"));
+        cgroup_of(&process.read_while_alive(read_cgroups).ok()?)
     }
 }
 
@@ -42,20 +36,6 @@ fn groups_of_user(uid: u32) -> BTreeSet<u32> {
     let name = CString::new(user.name).unwrap_or_default();
     let groups = getgrouplist(&name, user.gid).unwrap_or_default();
     groups.into_iter().chain([user.gid]).map(Gid::as_raw).collect()
-}
-
-/// Returns the supplementary groups of a process if `uid` is its effective user. If the user
-/// differs, the process has executed a set-uid program since it connected, and its groups are not
-/// those of the caller.
-///
-/// The kernel writes the user and the groups from one record (`task_state` in fs/proc/array.c), so
-/// they belong together. `SO_PEERGROUPS` would return the groups at the time of connect(2), but has
-/// no safe wrapper.
-fn supplementary(status: &str, uid: u32) -> BTreeSet<u32> {
-    let line = |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-    let effective = line("Uid:").split_whitespace().nth(1).and_then(|uid| uid.parse().ok());
-    let groups = line("Groups:").split_whitespace().filter_map(|group| group.parse().ok());
-    groups.filter(|_| effective == Some(uid)).collect()
 }
 
 /// Returns the path in the unified hierarchy, or in systemd's own hierarchy if there is none
@@ -128,18 +108,7 @@ fn maps_all(map: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use super::{cgroup_of, maps_all, supplementary, unit_of};
-
-    #[test]
-    fn groups_are_read_from_their_line() {
-        let status =
-            "Name:\tx\nUid:\t7\t8\t8\t8\nGid:\t5\t5\t5\t5\nGroups:\t4 27 1000 \nNStgid:\t1\n";
-        assert_eq!(supplementary(status, 8), BTreeSet::from([4, 27, 1000]));
-        assert_eq!(supplementary(status, 7), BTreeSet::new(), "it runs as another user now");
-        assert_eq!(supplementary("Name:\tGroups: 0\nUid:\t0\t0\nGroups:\t\n", 0), BTreeSet::new());
-    }
+    use super::{cgroup_of, maps_all, unit_of};
 
     #[test]
     fn a_control_group_is_a_path_that_this_daemon_sees() {

@@ -97,7 +97,7 @@ impl Caller {
     /// Returns the id that process `pid` of the caller's pid namespace has in the daemon's
     /// namespace.
     fn to_daemon_pid(&self, pid: u32) -> Result<u32, TargetError> {
-        // A caller with a token has the daemon's user, and uses the ids of the daemon's namespace.
+        // A caller on a TCP port uses the ids of the daemon's namespace.
         let Some(own) = &self.process else { return Ok(pid) };
         if own.pid() == 0 {
             // The process is in a namespace outside of the daemon's.
@@ -146,7 +146,7 @@ mod tests {
     fn caller(uid: u32) -> Caller {
         let pid = std::process::id();
         let process = Some(Arc::new(Process::open(pid).unwrap()));
-        Caller { uid, gid: uid, pid: Some(pid), process, is_user_only: false }
+        Caller { uid, gid: uid, pid: Some(pid), process, ..Caller::unknown() }
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub fn open_cluster(more: &str) -> Cluster {
     cluster
 }
 
-fn allow_all_users_to_connect(cluster: &Cluster) {
+pub fn allow_all_users_to_connect(cluster: &Cluster) {
     let node = &cluster.nodes[0];
     for (path, mode) in
         [(cluster.directory.path(), 0o755), (node.home.as_path(), 0o755), (&node.socket, 0o666)]

@@ -3,6 +3,8 @@
 pub mod access;
 pub mod bad_input;
 pub mod etcd;
+pub mod identity;
+pub mod load_balancer;
 pub mod monitoring;
 pub mod python;
 pub mod rights;

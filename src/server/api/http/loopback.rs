@@ -1,34 +1,75 @@
-//! Checks the requests on the loopback TCP port: they need a token and a local `Host`, and must not
-//! come from a web page.
+//! Identifies the callers of the loopback TCP port, and refuses requests from web pages.
 //!
-//! Any user of the host can connect to the port, and so can any web page in a browser on the host.
-//! The token keeps out other users. The other two checks keep out web pages whose host name
-//! resolves to the loopback address (DNS rebinding, CVE-2018-1099 of etcd).
+//! Any user of the host can connect to the port. Either a token keeps out other users, or the
+//! kernel names the user and the access rules decide.
+//!
+//! So can any web page in a browser on the host, and it then has the browser's user. Browsers add
+//! `Origin` to every request other than GET and HEAD, even without a body, so no page can write.
+//! The check of `Host` keeps a page from reading through a name of its own that resolves to the
+//! loopback address (DNS rebinding, CVE-2018-1099 of etcd).
 
+use std::io;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
-use http::HeaderMap;
-use http::header::{AUTHORIZATION, HOST, ORIGIN};
+use http::header::{AUTHORIZATION, CONNECTION, HOST, ORIGIN};
 use http::request::Parts;
-use tokio::sync::watch;
+use http::{HeaderMap, HeaderValue};
+use tokio::net::TcpStream;
+use tokio::sync::{OnceCell, watch};
 
-use super::problem::ApiError;
+use super::problem::{ApiError, ApiResult};
+use super::request::ApiRequest;
+use super::route;
+use crate::server::api::shared::context::Context;
+use crate::server::host::{Caller, Denied, Subject};
 
 /// The checks for requests on the port.
 #[derive(Clone)]
 pub struct LoopbackAuth {
-    token: watch::Receiver<String>,
+    /// `None` if callers are identified by user.
+    token: Option<watch::Receiver<String>>,
     port: u16,
 }
 
 impl LoopbackAuth {
     /// Creates the checks for a port. `token` always has the current token.
-    pub fn new(port: u16, token: watch::Receiver<String>) -> Self {
+    pub fn new(port: u16, token: Option<watch::Receiver<String>>) -> Self {
         Self { token, port }
     }
 
-    /// Refuses a request without a valid token or local `Host`, and a request from a web page.
-    pub fn check(&self, parts: &Parts) -> Result<(), ApiError> {
+    /// Identifies the caller of a new connection.
+    pub fn caller(&self, socket: &TcpStream) -> io::Result<Caller> {
+        match self.token {
+            Some(_) => Ok(Caller::with_token()),
+            None => Caller::of_loopback(socket),
+        }
+    }
+
+    /// Handles a request. `admitted` belongs to the connection, and is set once an access rule has
+    /// matched its user.
+    pub async fn answer(
+        &self,
+        context: &Arc<Context>,
+        request: ApiRequest,
+        admitted: &OnceCell<()>,
+    ) -> ApiResult {
+        if self.token.is_none() {
+            let subject = request.subject.clone();
+            if let Err(denied) = admitted.get_or_try_init(|| admit(context, subject)).await {
+                // Users without rights must not occupy connections by repeating their requests.
+                let mut response = ApiError::from(denied).into_response();
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                return Ok(response);
+            }
+        }
+
+        self.check(&request.parts)?;
+        Ok(route::answer(context, request).await)
+    }
+
+    /// Refuses a request from a web page, without a local `Host`, or without a required token.
+    fn check(&self, parts: &Parts) -> Result<(), ApiError> {
         if is_from_web_page(&parts.headers) {
             return Err(ApiError::forbidden("web pages may not use this port"));
         }
@@ -43,12 +84,12 @@ impl LoopbackAuth {
             let detail = format!("\"Host\" must be localhost:{} or a loopback address", self.port);
             return Err(ApiError::forbidden(detail));
         }
+
+        let Some(required) = &self.token else { return Ok(()) };
         let mut given = parts.headers.get_all(AUTHORIZATION).iter();
         let token = given.next().and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
         match token {
-            Some(token)
-                if same(token, self.token.borrow().as_bytes()) && given.next().is_none() =>
-            {
+            Some(token) if same(token, required.borrow().as_bytes()) && given.next().is_none() => {
                 Ok(())
             }
             _ => Err(ApiError::forbidden(
@@ -56,6 +97,24 @@ impl LoopbackAuth {
             )),
         }
     }
+}
+
+/// Refuses a user whom no access rule matches. This takes the place of the unix socket's file mode,
+/// which protects the routes that need no right.
+async fn admit(context: &Context, subject: Arc<Subject>) -> Result<(), Denied> {
+    let host = &context.services.host;
+    let rules = host.access();
+    let uid = subject.uid();
+
+    // The database of users may be slow.
+    let has_rule = tokio::task::spawn_blocking(move || rules.has_rule_for(&subject));
+    if has_rule.await.unwrap_or(false) {
+        return Ok(());
+    }
+
+    let denied = Denied { uid, what: "use the loopback port", name: None, rule: None };
+    host.log_refusal(&denied, None);
+    Err(denied)
 }
 
 /// Returns true for the names of this host that no DNS server can give to a web page.
@@ -96,7 +155,7 @@ mod tests {
 
     #[test]
     fn only_local_programs_with_the_token_pass() {
-        let auth = LoopbackAuth::new(2380, watch::channel("secret".to_owned()).1);
+        let auth = LoopbackAuth::new(2380, Some(watch::channel("secret".to_owned()).1));
         let bearer = ("authorization", "Bearer secret");
         let local = ("host", "localhost:2380");
         for host in ["localhost:2380", "127.0.0.1:2380", "[::1]:2380", "LOCALHOST:2380"] {

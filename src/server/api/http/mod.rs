@@ -1,8 +1,8 @@
 //! HTTP itself: connections, routes, parameters, bodies, errors and streams.
 //!
 //! - Before a handler: `server.rs` accepts connections (`starting.rs` until the node has started),
-//!   `connection.rs` closes silent ones, `loopback.rs` checks the token of the TCP port, and
-//!   `route.rs` finds the handler.
+//!   `connection.rs` closes silent ones, `loopback.rs` and `metrics_port.rs` guard the TCP ports,
+//!   and `route.rs` finds the handler.
 //! - What a handler reads: `request.rs`, `params.rs` and `body.rs`.
 //! - What it returns: `answer.rs`, `stream.rs` or `problem.rs`.
 
@@ -11,6 +11,7 @@ pub(super) mod body;
 pub(super) mod connection;
 mod foreign;
 pub(super) mod loopback;
+mod metrics_port;
 pub(super) mod params;
 #[cfg(test)]
 mod params_test;

@@ -15,29 +15,28 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use http::request::Parts;
-use http::{Method, Request};
+use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::body::RequestBody;
 use super::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
 use super::loopback::LoopbackAuth;
-use super::problem::ApiError;
+use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
-use super::route;
 use super::stream::Body;
+use super::{metrics_port, route};
 use crate::base::limits;
-use crate::server::api::etcd;
 use crate::server::api::shared::context::{Context, Options};
 use crate::server::api::shared::counters::RequestMetrics;
 use crate::server::api::shared::services::Services;
+use crate::server::api::{etcd, lead};
 use crate::server::host::{Caller, Subject, is_reserved_file};
 use crate::support::accept::next_connection;
 
@@ -46,9 +45,10 @@ pub struct Listeners {
     /// The local socket. The permissions of its file determine who may connect.
     pub unix: UnixListener,
     /// A loopback port, with the token that its callers must send. The sender of the channel
-    /// updates the token when the token file changes.
-    pub tcp: Option<(TcpListener, watch::Receiver<String>)>,
-    /// A port on which everybody may read `/metrics`, and nothing else.
+    /// updates the token when the token file changes. Without a token, callers are identified by
+    /// user.
+    pub tcp: Option<(TcpListener, Option<watch::Receiver<String>>)>,
+    /// A port on which everybody may read `/metrics` and check the listed elections.
     pub metrics: Option<TcpListener>,
     /// A loopback port with the API of etcd.
     pub etcd: Option<TcpListener>,
@@ -69,23 +69,35 @@ enum Entrance {
 }
 
 impl Entrance {
-    /// Refuses a request that this socket does not accept.
-    fn check(&self, parts: &Parts) -> Result<(), ApiError> {
+    /// Identifies the caller of a new TCP connection.
+    fn caller(&self, socket: &TcpStream) -> io::Result<Caller> {
         match self {
-            Self::Loopback(auth) => auth.check(parts),
-            // `etcd/` serves these connections.
-            Self::Etcd(_) => Ok(()),
-            Self::Metrics if parts.method == Method::GET && parts.uri.path() == "/metrics" => {
-                Ok(())
-            }
-            Self::Metrics => Err(ApiError::forbidden("this port serves only GET /metrics")),
-            Self::Unix => Ok(()),
+            Self::Etcd(_) => Caller::of_loopback(socket),
+            Self::Loopback(auth) => auth.caller(socket),
+            Self::Metrics | Self::Unix => Ok(Caller::unknown()),
+        }
+    }
+
+    /// Handles a request, unless this socket does not accept it.
+    async fn answer(
+        &self,
+        context: &Arc<Context>,
+        request: ApiRequest,
+        admitted: &OnceCell<()>,
+    ) -> ApiResult {
+        // Boxing keeps the rarer cases from enlarging every connection to the unix socket.
+        match self {
+            Self::Etcd(_) => unreachable!("`etcd/` serves these connections"),
+            Self::Loopback(auth) => Box::pin(auth.answer(context, request, admitted)).await,
+            Self::Metrics => Box::pin(metrics_port::answer(context, request)).await,
+            Self::Unix => Ok(route::answer(context, request).await),
         }
     }
 
     /// Returns the group of connections to which a new connection of this caller belongs.
     fn group(&self, caller: &Caller) -> ConnectionGroup {
         match self {
+            Self::Loopback(_) if caller.is_user_only => ConnectionGroup::User(caller.uid),
             Self::Loopback(_) => ConnectionGroup::Loopback,
             Self::Metrics => ConnectionGroup::Metrics,
             Self::Etcd(_) | Self::Unix => ConnectionGroup::User(caller.uid),
@@ -95,8 +107,6 @@ impl Entrance {
 
 /// Interval at which overdue connections are closed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Largest number of connections to the port for metrics.
-const METRICS_CONNECTIONS_MAX: usize = 16;
 /// Longest time for responding to a connection that exceeds a limit.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest number of such connections whose request is awaited. Further ones get their response and
@@ -142,10 +152,12 @@ pub async fn serve(
     let connections = Arc::new(Connections::new(metrics.connections.clone()));
     let contexts = watch::Sender::new(Arc::new(Context::new(services, first, metrics, stopped)));
     {
+        let context = contexts.borrow().clone();
         let accepting = accept(&contexts, &connections, &listeners, loopback, stop);
         tokio::select! {
             () = accepting => {}
             never = apply_options(&contexts, options.clone()) => match never {},
+            never = lead::hand_over(context) => match never {},
         }
     }
     let grace = options.borrow().grace.as_duration();
@@ -191,6 +203,10 @@ async fn accept(
         tracing::warn!(%error, "cannot accept a connection to the local API");
         connections.table().close_most_silent(None);
     };
+    let admit_tcp = |socket: TcpStream, entrance: Entrance| match entrance.caller(&socket) {
+        Ok(caller) => admit(contexts, connections, socket, caller, entrance),
+        Err(error) => tracing::debug!(%error, "cannot identify a caller"),
+    };
     loop {
         tokio::select! {
             () = &mut stop => return,
@@ -199,16 +215,13 @@ async fn accept(
                 accept_unix(contexts, connections, socket);
             }
             (socket, entrance) = next_connection(|| accept_tcp(loopback.as_ref()), make_room) => {
-                admit(contexts, connections, socket, Caller::with_token(), entrance);
+                admit_tcp(socket, entrance);
             }
             (socket, entrance) = next_connection(|| accept_tcp(etcd.as_ref()), make_room) => {
-                match Caller::of_loopback(&socket) {
-                    Ok(caller) => admit(contexts, connections, socket, caller, entrance),
-                    Err(error) => tracing::debug!(%error, "cannot identify a caller"),
-                }
+                admit_tcp(socket, entrance);
             }
             (socket, entrance) = next_connection(|| accept_tcp(metrics.as_ref()), make_room) => {
-                admit(contexts, connections, socket, Caller::unknown(), entrance);
+                admit_tcp(socket, entrance);
             }
         }
     }
@@ -303,21 +316,18 @@ async fn run<S>(
         let client = etcd::Client::new(caller, subject, address, activity);
         return etcd::serve_connection(contexts, io.with_copied_messages(), client).await;
     }
+    let admitted = OnceCell::new();
     let service = service_fn(|request: Request<Incoming>| {
-        let (entrance, activity) = (&entrance, &activity);
+        let (entrance, activity, admitted) = (&entrance, &activity, &admitted);
         let context = contexts.borrow().clone();
         let (caller, subject) = (caller.clone(), subject.clone());
         async move {
             activity.enter(Phase::Request);
             let (parts, body) = request.map(RequestBody::new).into_parts();
-            let mut response = match entrance.check(&parts) {
-                Err(failure) => failure.into_response(),
-                Ok(()) => {
-                    let (connection, rest) = (activity.clone(), String::new());
-                    let request = ApiRequest { caller, subject, connection, parts, body, rest };
-                    route::answer(&context, request).await
-                }
-            };
+            let (connection, rest) = (activity.clone(), String::new());
+            let request = ApiRequest { caller, subject, connection, parts, body, rest };
+            let result = entrance.answer(&context, request, admitted).await;
+            let mut response = result.unwrap_or_else(ApiError::into_response);
             match response.body_mut() {
                 Body::Full(_) => activity.enter(Phase::Idle),
                 Body::Stream(stream) => {
@@ -349,12 +359,12 @@ struct Connections {
 /// A group of connections with a common limit, so that no group can use up all connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ConnectionGroup {
-    /// All connections to the loopback port. Any user can connect to it, and the caller is unknown
-    /// until a request has the token.
+    /// All connections to a loopback port with a token. Any user can connect to it, and the caller
+    /// is unknown until a request has the token.
     Loopback,
     /// All connections to the port for metrics.
     Metrics,
-    /// The connections of one user to the local socket.
+    /// The connections of one user, to the local socket and to the ports that identify users.
     User(u32),
 }
 
@@ -405,7 +415,7 @@ impl Connections {
         let mut table = self.table();
         let open_in_group = table.open_by_group.get(&group).copied().unwrap_or_default();
         let group_max = match group {
-            ConnectionGroup::Metrics => METRICS_CONNECTIONS_MAX,
+            ConnectionGroup::Metrics => metrics_port::connections_max(options),
             ConnectionGroup::Loopback | ConnectionGroup::User(_) => options.connections_per_uid_max,
         };
         let full_group = (open_in_group >= group_max).then_some(group);

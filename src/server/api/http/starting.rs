@@ -1,8 +1,8 @@
-//! Responds to requests on the local socket while the node is still starting.
+//! Responds to requests on the local socket and the metrics port while the node is still starting.
 //!
 //! A start can take as long as people need: the first boot of a cluster waits until all members are
 //! up, and a new node waits until an operator adds it. Callers and systemd must be able to
-//! distinguish this from a daemon that hangs. After the start, `server.rs` uses the same listener.
+//! distinguish this from a daemon that hangs. After the start, `server.rs` uses the same listeners.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tokio::net::{UnixListener, UnixStream};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -33,10 +34,35 @@ const CONNECTIONS_MAX: usize = 256;
 /// only delays them.
 const LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
 
+/// Creates the response to a request.
+type Responder = fn(&Request<RequestBody>, &StartStatus) -> Response<Body>;
+
 /// Serves callers of `listener` until this future is dropped, which may happen at any await.
 /// Accepted connections still get their responses. The others stay in the backlog for the next user
 /// of the listener.
 pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> Infallible {
+    accept(|| listener.accept(), starting, answer).await
+}
+
+/// Does the same for the metrics port, if there is one. Every request gets 503.
+pub async fn fail_health_checks(listener: Option<&TcpListener>, starting: &Starting) -> Infallible {
+    let Some(listener) = listener else { return std::future::pending().await };
+
+    // The start phase may name members and their addresses, and these callers are anonymous.
+    let not_ready: Responder =
+        |_, _| ApiError::unavailable("this node is starting").into_response();
+    accept(|| listener.accept(), starting, not_ready).await
+}
+
+async fn accept<S, A, F>(
+    next: impl Fn() -> F,
+    starting: &Starting,
+    respond: Responder,
+) -> Infallible
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    F: Future<Output = std::io::Result<(S, A)>>,
+{
     let mut changes = starting.subscribe();
     let waits_for_others = changes.wait_for(|status| !matches!(status.phase, StartPhase::Loading));
     let _ = timeout(LOADING_WAIT_MAX, waits_for_others).await;
@@ -49,18 +75,23 @@ pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> I
             // The semaphore is never closed.
             return std::future::pending().await;
         };
-        let (stream, _) = next_connection(|| listener.accept(), warn).await;
-        let starting = starting.clone();
+        let (stream, _) = next_connection(&next, warn).await;
+        let serving = serve(stream, starting.clone(), respond);
         tokio::spawn(async move {
             // A caller that sends its request too slowly gets no response, and can try again.
-            let _ = timeout(limits::HEAD_TIMEOUT.as_duration(), serve(stream, starting)).await;
+            let _ = timeout(limits::HEAD_TIMEOUT.as_duration(), serving).await;
             drop(permit);
         });
     }
 }
 
-async fn serve(stream: UnixStream, starting: Starting) {
-    let answered = |request: Request<_>| answer(&request.map(RequestBody::new), &starting.status());
+async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    starting: Starting,
+    respond: Responder,
+) {
+    let answered =
+        |request: Request<_>| respond(&request.map(RequestBody::new), &starting.status());
     let service = service_fn(|request| std::future::ready(Ok::<_, Infallible>(answered(request))));
     // An error concerns only the connection of this caller.
     let _ = http1::Builder::new()

@@ -1,0 +1,45 @@
+//! Serves the metrics port, whose callers are anonymous and may be on other hosts.
+
+use std::sync::Arc;
+
+use http::Method;
+
+use super::params::path_bytes;
+use super::problem::{ApiError, ApiResult};
+use super::request::ApiRequest;
+use super::route;
+use crate::server::api::lead;
+use crate::server::api::shared::context::{Context, Options};
+
+/// Number of connections for scraping the metrics.
+const SCRAPE_CONNECTIONS: usize = 16;
+/// Number of further connections for each listed election. Several load balancers may check all
+/// elections at the same moment, and they take a 429 for a failure of the leader.
+const CONNECTIONS_PER_ELECTION: usize = 16;
+
+/// Returns the largest number of connections to the port.
+pub fn connections_max(options: &Options) -> usize {
+    // Anonymous callers must leave most connections to the programs of this host.
+    let for_checks = options.metrics_elections.len() * CONNECTIONS_PER_ELECTION;
+    SCRAPE_CONNECTIONS + for_checks.min(options.connections_max / 8)
+}
+
+/// Handles a request for the metrics or for a listed election, and refuses all others.
+pub async fn answer(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+    if request.parts.method == Method::GET && request.parts.uri.path() == "/metrics" {
+        return Ok(route::answer(context, request).await);
+    }
+
+    if matches!(request.parts.method, Method::GET | Method::HEAD)
+        && let Some(encoded_name) = request.parts.uri.path().strip_prefix("/v1/lead/")
+        && let Ok(name) = path_bytes(encoded_name, "name")
+        && context.options.metrics_elections.iter().any(|listed| name == listed.as_bytes())
+    {
+        return lead::check(context, name).await;
+    }
+
+    Err(ApiError::forbidden(
+        "this port serves only GET /metrics, and GET /v1/lead/NAME for the names in \
+         `metrics.elections`",
+    ))
+}
