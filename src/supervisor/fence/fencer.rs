@@ -50,10 +50,13 @@ pub(crate) fn run() -> io::Result<Infallible> {
 
     let mut fencer = Fencer { sysrq: None, armed: None, reporter: Reporter::start() };
     if let Some(machine) = WholeMachine::detect() {
+        // After a crash the watchdog is running out, and locking reads the whole program from disk.
+        fencer.armed = Watchdog::armed(machine);
+        fencer.feed_or_report(&Deadlines::default().read(&deadlines::directory()));
+
         mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE)
             .map_err(cannot("lock the memory of this process"))?;
         fencer.sysrq = machine.open_sysrq().ok();
-        fencer.armed = Watchdog::armed(machine);
     }
     let status = if fencer.sysrq.is_some() { "resets by sysrq" } else { "resets by reboot(2)" };
 
@@ -83,8 +86,8 @@ impl Fencer {
                 let armed = self.arm(watchdog, &deadlines);
                 // Sending fails if the supervisor has given up.
                 let _ = response.send(armed.map_err(|it| format!("cannot arm the watchdog: {it}")));
-            } else if let Err(error) = self.feed(&deadlines) {
-                self.reporter.print_note(&format!("cannot write to the watchdog: {error}"));
+            } else {
+                self.feed_or_report(&deadlines);
             }
 
             let timeout = self.armed.as_ref().map_or(Duration::ZERO, |it| it.timeout);
@@ -111,6 +114,12 @@ impl Fencer {
         match self.feed(deadlines)? {
             Feeding::Feed | Feeding::FeedAndClose => Ok(()),
             Feeding::Disarm | Feeding::Starve => Err(io::Error::other("a lease is about to end")),
+        }
+    }
+
+    fn feed_or_report(&mut self, deadlines: &[Deadline]) {
+        if let Err(error) = self.feed(deadlines) {
+            self.reporter.print_note(&format!("cannot write to the watchdog: {error}"));
         }
     }
 
