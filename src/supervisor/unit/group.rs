@@ -88,6 +88,22 @@ impl UnitGroup {
         self.footprint().map(|footprint| footprint.blocked_threads()).unwrap_or_default()
     }
 
+    /// Returns the blocked threads of the essential units that systemd is stopping.
+    pub(super) fn blocked_threads_of_stopping(&self) -> Vec<(String, BlockedThread)> {
+        let seen = self.seen.borrow();
+        let stopping: Vec<&String> = essential(&seen, self.named().len())
+            .filter(|unit| unit.is_deactivating())
+            .map(|unit| &unit.id)
+            .collect();
+        if stopping.is_empty() {
+            return Vec::new();
+        }
+
+        let mut blocked = self.blocked_threads();
+        blocked.retain(|(unit, _)| stopping.contains(&unit));
+        blocked
+    }
+
     /// Returns a count that changes for as long as an unmount writes its data back.
     pub(super) fn unmount_progress(&self) -> Option<u64> {
         self.footprint()?.unmount_progress()

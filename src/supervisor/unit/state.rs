@@ -100,6 +100,10 @@ impl UnitState {
         matches!(&*self.active_state, "active" | "reloading")
     }
 
+    pub(crate) fn is_deactivating(&self) -> bool {
+        self.active_state == "deactivating"
+    }
+
     /// Returns true if a unit that was started has ended without an error.
     pub(crate) fn has_succeeded(&self) -> bool {
         self.result == "success" && self.load_error.is_none()

@@ -21,6 +21,8 @@ use crate::supervisor::watchdog::report;
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 /// A stop has failed when it has had an obstacle for this long.
 const FAILED_AFTER: Duration = Duration::from_secs(10);
+/// A stop that somebody else has begun hangs if one of its threads has not run for this long.
+const OTHER_STOP_HANGS_AFTER: Duration = Duration::from_secs(5);
 /// With `fence: watchdog`, the host is reset after this time. It outlasts the failover of a
 /// storage path, which begins with SCSI's command timeout of 30 s.
 const RESET_AFTER: Duration = Duration::from_secs(60);
@@ -39,6 +41,20 @@ pub(super) struct StopMonitor<'a> {
 struct Sample {
     blocked: Vec<(String, BlockedThread)>,
     writes: Option<u64>,
+}
+
+/// Returns the reason to give up the service when a stop hangs that this supervisor has not begun,
+/// as in `systemctl restart` or after a crash. systemd would take minutes to report a failure.
+pub(super) async fn until_other_stop_hangs(units: &UnitGroup) -> String {
+    let mut hung = Vec::new();
+    loop {
+        sleep(OTHER_STOP_HANGS_AFTER).await;
+
+        let before = std::mem::replace(&mut hung, units.blocked_threads_of_stopping());
+        if let Some((unit, _)) = hung.iter().find(|&thread| before.contains(thread)) {
+            return format!("the stop of {unit} hangs");
+        }
+    }
 }
 
 impl StopMonitor<'_> {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::group::{Job, UnitGroup, failed};
 use super::killer::Killer;
 use super::notes::RuntimeDir;
-use super::stop_monitor::StopMonitor;
+use super::stop_monitor::{StopMonitor, until_other_stop_hangs};
 use super::{Activity, stale_mounts, systemctl};
 use crate::client::{CandidateState, Client, DurationText, HexId, Hold, Place, StopCause};
 use crate::supervisor::address::SUCCESSOR_WAITS;
@@ -348,6 +348,7 @@ impl Task for UnitTask<'_> {
             tokio::select! {
                 cause = units.run(|| started.notify_one(), show) => cause,
                 reason = unhealthy => failed(reason),
+                reason = until_other_stop_hangs(units) => failed(reason),
             }
         }));
         Ok(())

@@ -40,6 +40,17 @@ hung_data_disk() {
     resolve "$1" $RESET_WINDOW
 }
 
+# There is no check, and an operator restarts the unit that hangs.
+hung_manual_restart() {
+    resume_cluster
+    run_service reboot
+    break_storage vm1
+    on vm1 'systemctl restart --no-block writer'
+    await_obstacle 'writer|perl'
+    heal vm1
+    takeover_without_reset
+}
+
 # systemd gives up on `umount`, and no longer lists the mount.
 hung_unmount() {
     resume_cluster
