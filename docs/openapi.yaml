@@ -886,6 +886,95 @@ paths:
               schema: {$ref: "#/components/schemas/ReleaseAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
+  /v1/lead/{name}:
+    parameters:
+      - name: name
+        in: path
+        required: true
+        description: The name of the election, as in `/v1/elections/{name}`.
+        schema: {type: string, minLength: 1, maxLength: 1024}
+        example: billing
+    get:
+      operationId: checkLeader
+      tags: [elections]
+      summary: Check whether this host has the leader
+      description: For load balancers. The status is 503 if it does not, or cannot know.
+      x-access: rules
+      responses:
+        "200":
+          description: This host has the leader.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/LeadAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+    post:
+      operationId: lead
+      tags: [elections]
+      summary: Request one step of leadership
+      description: >-
+        After status 200, nobody else leads until `for` has passed since the request was sent. Any
+        other status grants nothing, and has the leader in `holders` if it is known. The first
+        request joins the queue, and each later one keeps the entry.
+      x-access: rules
+      parameters:
+        - name: for
+          in: query
+          required: true
+          description: The length of the step, from `1ms` to `12h`.
+          schema: {$ref: "#/components/schemas/DurationText"}
+          example: 5s
+        - name: id
+          in: query
+          description: >-
+            Names the candidate within its user and host. Without it, the candidate is the calling
+            process. Required on a TCP port.
+          schema: {type: string, minLength: 1, maxLength: 256}
+        - name: value
+          in: query
+          description: The value to publish, such as an address. Without it, the value stays.
+          schema: {type: string}
+        - name: wait
+          in: query
+          description: >-
+            Delays a refusal for at most this long. The refusal comes early, with `Retry-After: 0`,
+            when it is time to send the request again.
+          schema: {$ref: "#/components/schemas/DurationText"}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The step is granted.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/LeadAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+    delete:
+      operationId: leave
+      tags: [elections]
+      summary: End the candidate's step, and leave the queue
+      x-access: rules
+      parameters:
+        - name: id
+          in: query
+          description: The candidate, as in its requests for steps.
+          schema: {type: string, minLength: 1, maxLength: 256}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The candidate is not in the queue any more.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/LeaveAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
   /v1/barriers:
     get:
       operationId: listBarriers
@@ -2418,6 +2507,15 @@ components:
         key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
       required: []
       type: "object"
+    LeadAnswer:
+      description: "A granted step, or the response to `GET /v1/lead/{name}` on the leader's host."
+      properties:
+        name: {"description":"The name of the election.","type":"string"}
+        name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
+        token: {"description":"The fencing token. It stays the same from step to step, and every later leader has a greater one.","format":"int64","type":"integer"}
+      required: ["token","revision"]
+      type: "object"
     LeaderAnswer:
       description: "The response to `POST /v1/leader`."
       examples:
@@ -2499,6 +2597,13 @@ components:
         more: {"description":"True if more leases follow after the last one of this page.","type":"boolean"}
         revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
       required: ["leases","more","revision"]
+      type: "object"
+    LeaveAnswer:
+      description: "The response to `DELETE /v1/lead/{name}`."
+      properties:
+        released: {"description":"False if the candidate was not in the queue.","type":"boolean"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
+      required: ["released","revision"]
       type: "object"
     LinkView:
       description: "The connection from this node to another member."
@@ -2793,7 +2898,7 @@ components:
         code: {"$ref":"#/components/schemas/Code","description":"The kind of the error, for programs."}
         compact_revision: {"description":"With code `compacted`: the oldest revision that can still be read.","format":"int64","type":"integer"}
         detail: {"description":"A description for people: what happened, why, and often what to do next.","type":"string"}
-        holders: {"description":"With code `lock_held`: the current holders of the lock.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        holders: {"description":"With code `lock_held`: the current holders of the lock. From `/v1/lead` also with other codes: the last leader of which the node knows.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
         mod_revision: {"description":"With code `precondition_failed`: the revision that last changed the key, or 0 if the key does not exist. Absent if the request was not about a key.","format":"int64","type":"integer"}
         revision: {"description":"With code `lagged`: the last revision that was sent. With `key_not_found`: the revision that was read. With `compacted`: the store's newest revision, if known.","format":"int64","type":"integer"}
         rule: {"description":"With code `forbidden`: an access rule that applies to the caller but does not allow the request. Absent if no rule applies.","type":"string"}
@@ -2916,7 +3021,7 @@ components:
 
         - `service`: With a service file.
         - `address`: With an address file.
-        - `election`: With `quorumctl elect` or `quorumd-elect@`.
+        - `election`: With `quorumctl elect`, `quorumd-elect@` or `POST /v1/lead`.
         - `lock`: With `quorumctl lock` or `quorumd-lock@`.
         - `job`: With `quorumctl once` or `quorumd-once@`.
         - `backup`: With `quorumd-backup.timer`.
@@ -2950,7 +3055,7 @@ components:
         detail: {"description":"The reason for the state.","type":"string"}
         failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure. If it is missing, that of the previous report is kept."}
         follows: {"description":"The lock or election that the service follows, and whose pause therefore stops it.","type":["string","null"]}
-        overdue_at_ms: {"description":"When a job is overdue unless it has run again, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
+        overdue_at_ms: {"description":"When a job is overdue unless it has run again, or when the last step of an application ends, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
         since_ms: {"description":"Since when, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}
         state: {"$ref":"#/components/schemas/CandidateState","description":"What this host does."}
       required: ["state","since_ms"]

@@ -43,7 +43,8 @@ const REQUESTS: &[Root] = roots! {
 const ANSWERS: &[Root] = roots! {
     AccessAnswer AccessCheckAnswer BarrierLeaveAnswer BarrierMessage BarrierReadyAnswer BarrierView
     BarriersAnswer CaAnswer ChangeDone ClusterAnswer CompactAnswer DeleteAnswer ElectionMessage
-    ElectionView ElectionsAnswer HeldAnswer KeepaliveAnswer LeaderAnswer LeaseAnswer LeaseMessage
+    ElectionView ElectionsAnswer HeldAnswer KeepaliveAnswer LeadAnswer LeaderAnswer LeaseAnswer
+    LeaseMessage LeaveAnswer
     LeaseView LeasesAnswer ListAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer

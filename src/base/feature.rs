@@ -52,6 +52,8 @@ features! {
     RestoreKeepsActivity = 3,
     /// The operation `Withdraw` removes the queue entry of a waiter that has disconnected.
     Withdraw = 3,
+    /// The operation `Lead` keeps the queue entry of a candidate that leads in steps.
+    Steps = 4,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.

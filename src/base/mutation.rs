@@ -243,6 +243,8 @@ mutations! {
     RestartAssumesOutage,
     /// Short leases expire during an announced restart.
     RestartEndsLeases,
+    /// A restarted daemon hands over during a step that its earlier boot has granted.
+    RestartForgetsStep,
     /// A restarted leader lets a host's keepalive renew a child that the host does not know.
     RestartRenewsUnknownLease,
     /// A restore ignores the revision of its backup (etcd#16028).
@@ -258,6 +260,10 @@ mutations! {
     /// A shared queue entry acquires the lock together with other shared queue entries, although an
     /// exclusive one is ahead of it.
     SharedOvertakes,
+    /// A daemon hands over after the newest step, although an earlier one lasts longer.
+    ShortStepEndsLongStep,
+    /// A request for a short step shortens the lease that covers a long one.
+    ShortStepShortensLease,
     /// The snapshot of a silent member gets its full timeout although other members wait for one.
     SilentMemberBlocksSnapshots,
     /// A lock has one more holder than it has slots.
@@ -278,6 +284,14 @@ mutations! {
     StateHeadNotCopied,
     /// Leases are counted on a clock that NTP slews.
     SteeredClock,
+    /// A restarted daemon grants a step while a release of its earlier boot can still be applied.
+    StepBeforeFirstWrite,
+    /// A daemon grants a step after it has submitted the release of the queue entry.
+    StepGrantedDuringRelease,
+    /// A daemon hands over as if the clock of the leader could not be slow.
+    StepIgnoresSlowClock,
+    /// A step is granted without a renewal of its lease.
+    StepWithoutRenewal,
     /// A supervisor begins to stop its work only when the validity has ended.
     SupervisorKillsLate,
     /// A host is not reset although its work survives SIGKILL.

@@ -16,6 +16,7 @@ mod ca;
 mod history;
 mod key_log;
 mod kv;
+mod lead;
 mod line;
 mod members;
 mod node;
@@ -49,6 +50,7 @@ pub use kv::{
     ListAnswer, Operand, PutAnswer, Record, RestoreAnswer, Target, TxnAnswer, TxnOperation,
     TxnRequest, TxnResult,
 };
+pub use lead::{LeadAnswer, LeaveAnswer};
 pub use line::write_json_line;
 pub use members::{
     ChangeDone, ChangePhase, LeaderAnswer, LeaderRequest, MemberAddress, MemberRole, MemberView,

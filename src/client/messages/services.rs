@@ -53,7 +53,7 @@ pub enum ServiceKind {
     Service,
     /// With an address file.
     Address,
-    /// With `quorumctl elect` or `quorumd-elect@`.
+    /// With `quorumctl elect`, `quorumd-elect@` or `POST /v1/lead`.
     Election,
     /// With `quorumctl lock` or `quorumd-lock@`.
     Lock,
@@ -203,7 +203,8 @@ pub struct ServiceReport {
     /// The lock or election that the service follows, and whose pause therefore stops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follows: Option<String>,
-    /// When a job is overdue unless it has run again, in milliseconds since 1970.
+    /// When a job is overdue unless it has run again, or when the last step of an application
+    /// ends, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overdue_at_ms: Option<u64>,
 }
@@ -275,6 +276,13 @@ impl ServiceId {
 impl ServiceReport {
     /// Begins the `detail` of a host whose stop has failed. The obstacle follows.
     pub const CANNOT_STOP: &str = "cannot stop: ";
+    /// Begins the `detail` of a host whose candidates use `POST /v1/lead`.
+    pub const APPLICATION: &str = "an application";
+
+    /// Returns true if the daemon has written this for the candidates of `POST /v1/lead`.
+    pub fn is_of_application(&self) -> bool {
+        self.state != CandidateState::Unfit && self.detail.starts_with(Self::APPLICATION)
+    }
 }
 
 impl ServiceView {
@@ -284,6 +292,13 @@ impl ServiceView {
     /// Returns its kind and its name.
     pub fn id(&self) -> ServiceId {
         ServiceId { kind: self.kind, name: self.name.clone() }
+    }
+
+    /// Returns the host that leads, if it does so for an application that uses `POST /v1/lead`.
+    pub fn leading_application(&self) -> Option<&CandidateView> {
+        let leader =
+            self.candidates.iter().find(|candidate| self.hosts.contains(&candidate.host))?;
+        leader.detail.starts_with(ServiceReport::APPLICATION).then_some(leader)
     }
 
     /// Returns the newest failure on any host, and that host.

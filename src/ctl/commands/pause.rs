@@ -7,6 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use tokio::time::timeout;
 
+use super::services::outstanding_step;
 use crate::base::JOB_KEY_PREFIX;
 use crate::client::{Client, Code, Place, ReadOptions, ServiceId, ServiceKind};
 use crate::ctl::session::{ADDRESS_PREFIX, Session, duration};
@@ -61,6 +62,7 @@ impl Pause {
         let reason = self.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
         let note = format!("since {}{reason}", time_text(now));
         let response = client.put(pause_key(&name), note).await?;
+        let election = name.clone();
         let name = escaped(&name);
         if !was_held && !is_job {
             print_note(&format!("nobody held \"{name}\": `quorumctl services` shows the names"));
@@ -77,6 +79,10 @@ impl Pause {
         if stopped.await.is_err()
             && let Some(place) = holder(client, &queues).await?
         {
+            if let Some(step) = step_of(client, &election).await {
+                let message = format!("\"{name}\" is paused, but {step}");
+                return Err(Failure::new(CONDITION_FAILED, message));
+            }
             let message = format!(
                 "\"{name}\" is paused, but {} still holds it: the holder is slow to stop, a job \
                  that runs to completion, an API client, or an older quorumctl; `quorumctl \
@@ -90,12 +96,18 @@ impl Pause {
     }
 }
 
-/// Returns `NAME` for a `job/NAME` or `service/NAME` in the list of services, and any other name as
-/// it is: an election may be called so.
+async fn step_of(client: &Client, election: &[u8]) -> Option<String> {
+    let all = client.services(&ReadOptions::default()).await.ok()?.services;
+    all.iter().filter(|view| view.name.as_bytes() == election).find_map(outstanding_step)
+}
+
+/// Returns `NAME` for a `job/NAME`, `service/NAME` or `election/NAME` in the list of services, and
+/// any other name as it is: an election may be called so.
 async fn plain_name(client: &Client, typed: &OsStr) -> Bytes {
     let id = typed.to_str().and_then(ServiceId::parse);
-    if let Some(id) = id.filter(|id| matches!(id.kind, ServiceKind::Job | ServiceKind::Service))
-        && let Ok(all) = client.services(&ReadOptions::default()).await
+    if let Some(id) = id.filter(|id| {
+        matches!(id.kind, ServiceKind::Job | ServiceKind::Service | ServiceKind::Election)
+    }) && let Ok(all) = client.services(&ReadOptions::default()).await
         && all.services.iter().any(|view| view.id() == id)
         && !matches!(client.get(pause_key(typed.as_encoded_bytes())).await, Ok(Some(_)))
     {

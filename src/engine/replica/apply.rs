@@ -207,6 +207,7 @@ fn new_lease(operation: &Operation, applied: &Applied) -> Option<LeaseId> {
         {
             *lease
         }
+        (Operation::Lead(_), Outcome::Acquired { lease, .. }) => *lease,
         _ => return None,
     };
     applied.leases.contains(&LeaseChange::Began(id)).then_some(id)

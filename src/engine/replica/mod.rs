@@ -77,6 +77,7 @@ pub use event::{Event, Now, Ticket};
 pub use leases::guards::{Creates, Guarded, Guards, RequestEnd};
 pub use leases::promises::{Promise, PromiseState, Promises};
 pub use leases::restart::RestartNotice;
+pub use leases::steps::{Handover, StepAction, StepRequest, Steps, ttl_for_step};
 pub use leases::waiter::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
 pub use members::bootstrap::{Bootstrap, BootstrapStep, Seed};
 pub use members::known_peers::KnownPeers;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::EpochStart;
 use super::digest::name_hash;
+use super::{Candidacy, EpochStart};
 use crate::base::{
     Epoch, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
     is_reserved,
@@ -164,6 +164,9 @@ pub enum Operation {
     },
     /// Create a lease.
     GrantLease(NewLease),
+    /// Enter the queue of an election, unless the candidate is there. If the candidate is first,
+    /// its lease is prepared for steps that need the requested time to live. Format 4.
+    Lead(Candidacy),
     /// End leases of a node's earlier boots after the node has started again: those that are bound
     /// to connections, and those that are bound to processes that cannot be identified again. Works
     /// in parts as `RevokeLeases` does. The request names the node and its new boot. Only released

@@ -89,6 +89,11 @@ impl StateMachine {
         })
     }
 
+    /// Returns the newest boot of a node that has had a request applied. Earlier boots are refused.
+    pub(crate) fn newest_boot(&self, node: NodeId) -> Option<Boot> {
+        self.requests.get(&node).map(|known| known.boot)
+    }
+
     fn record_request(&mut self, request: RequestId, floor: Sequence) -> Result<(), Outcome> {
         let RequestId { node, boot, sequence } = request;
         if self.requests.get(&node).is_none_or(|known| known.boot < boot) {

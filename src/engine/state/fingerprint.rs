@@ -52,6 +52,7 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         | Operation::ExpireLeases { .. }
         | Operation::Forget { .. }
         | Operation::GrantChosenLease { .. }
+        | Operation::Lead(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::RestoreKeys { .. }

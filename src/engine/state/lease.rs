@@ -29,12 +29,14 @@ use crate::base::{Boot, Feature, LeaseId, NodeId, RequestId, Revision, Term, lim
 ///   exists.
 /// - `hosts` has exactly the leases with `Bind::Node`: at most one for each boot of a node.
 /// - `restarts` has exactly the leases with `Bind::Restart`.
+/// - `candidates` has exactly the leases of candidates, each after its node and its identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Leases {
     map: BTreeMap<LeaseId, Lease>,
     children: BTreeSet<(LeaseId, LeaseId)>,
     hosts: BTreeMap<(NodeId, Boot), LeaseId>,
     restarts: BTreeSet<(NodeId, LeaseId)>,
+    candidates: BTreeSet<(NodeId, String, LeaseId)>,
 }
 
 impl Bind {
@@ -47,7 +49,13 @@ impl Bind {
 impl Lease {
     /// Returns true if an announced restart of its node prolongs this lease.
     pub fn waits_for_restart(&self) -> bool {
-        matches!(self.bind, Bind::None | Bind::Process) && self.ttl < limits::RESTART_TTL
+        // However long the lease of a candidate is, little of it is left at the end of a step.
+        let is_short = self.ttl < limits::RESTART_TTL || self.candidate().is_some();
+        matches!(self.bind, Bind::None | Bind::Process) && is_short
+    }
+
+    fn candidate_key(&self) -> Option<(NodeId, String, LeaseId)> {
+        Some((self.node, self.candidate()?.to_owned(), self.id))
     }
 }
 
@@ -81,6 +89,16 @@ impl Leases {
     pub(super) fn children(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
         let pairs = self.children.range((lease, LeaseId(0))..=(lease, LeaseId(u64::MAX)));
         pairs.map(|(_, child)| *child)
+    }
+
+    /// Returns the leases of a node's candidates in order of identity, beginning at `identity`.
+    pub(super) fn candidates_from<'a>(
+        &'a self,
+        node: NodeId,
+        identity: &str,
+    ) -> impl Iterator<Item = &'a Lease> + use<'a> {
+        let later = self.candidates.range((node, identity.to_owned(), LeaseId(0))..);
+        later.take_while(move |(of, ..)| *of == node).map(|(.., lease)| &self.map[lease])
     }
 
     /// Refuses to attach a key to a lease that does not exist, or that has too many keys.
@@ -123,6 +141,7 @@ impl Leases {
         if lease.bind == Bind::Restart {
             self.restarts.insert((lease.node, id));
         }
+        self.candidates.extend(lease.candidate_key());
         let other = self.map.insert(id, lease);
         assert!(other.is_none(), "lease {id} was made twice");
     }
@@ -141,6 +160,7 @@ impl Leases {
         let before = Lease { keys: BTreeSet::new(), info: lease.info.clone(), ..lease.clone() };
         change(lease);
         assert!(lease.id == id, "lease {id} became {}", lease.id);
+        self.candidates.extend(lease.candidate_key());
         let after = lease.parent;
         if before.parent != after {
             self.children.extend(after.map(|parent| (parent, id)));
@@ -161,6 +181,9 @@ impl Leases {
             self.hosts.remove(&(lease.node, lease.boot));
         }
         self.restarts.remove(&(lease.node, id));
+        if let Some(key) = lease.candidate_key() {
+            self.candidates.remove(&key);
+        }
         lease
     }
 }
@@ -343,8 +366,12 @@ impl StateMachine {
                 self.leases.find(*lease).is_some_and(|lease| lease.generation == *generation)
             });
             let due: BTreeMap<LeaseId, u64> = due.copied().collect();
-            let is_over =
-                |lease| self.restarts_before(lease).chain([lease]).all(|it| due.contains_key(&it));
+            let is_over = |lease| {
+                // No step relies on an announced restart, and starting again could cost hours.
+                let is_candidate = self.leases.find(lease).and_then(Lease::candidate).is_some();
+                let is_due = |lease| due.contains_key(&lease);
+                is_due(lease) && (is_candidate || self.restarts_before(lease).all(is_due))
+            };
             let may_end =
                 |&lease: &LeaseId| self.leases.children(lease).chain([lease]).all(is_over);
             let (ends, stay): (BTreeSet<_>, BTreeSet<_>) = due.keys().copied().partition(may_end);
@@ -435,7 +462,7 @@ impl StateMachine {
         self.change_lease(id, |lease| lease.process = None);
     }
 
-    fn change_lease(&mut self, id: LeaseId, change: impl FnOnce(&mut Lease)) {
+    pub(super) fn change_lease(&mut self, id: LeaseId, change: impl FnOnce(&mut Lease)) {
         let before = self.leases.change(id, change);
         let after = self.leases.find(id).expect("the lease was changed above");
         assert!(before.parent.is_none() == after.parent.is_none(), "lease {id} left its host");

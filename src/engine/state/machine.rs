@@ -240,6 +240,7 @@ impl StateMachine {
                 self.grant_chosen(request, *id, lease, effects)
             }
             Operation::GrantLease(lease) => self.grant(request, lease, effects),
+            Operation::Lead(candidacy) => self.lead(request, candidacy, effects),
             Operation::NodeBooted => self.node_booted(request, effects),
             Operation::Proclaim { name, token, value } => {
                 self.proclaim(name, *token, value, effects)

@@ -93,6 +93,7 @@ pub use keys::trail::KeyChange;
 pub use machine::StateMachine;
 pub use outcome::{Limit, Outcome, Refusal, TxnResult};
 pub use queue::QueuePosition;
+pub use queue::candidate::{Candidacy, Candidate};
 pub use queue::entry_key::{kind_prefix, parse_queue_key, queue_key, queue_prefix};
 pub use queue::history::{EndReason, Hold, HoldEnd};
 pub use records::{Lease, QueueEntry, QueueView, Record};

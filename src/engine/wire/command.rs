@@ -9,9 +9,9 @@ use super::WireError;
 use super::codec::{Reader, Value, Writer, codes, message, one_of};
 use crate::base::{Epoch, RequestId, WallMillis, is_reserved, limits};
 use crate::engine::state::{
-    Acquire, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition, EpochStart,
-    Holder, IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection, Stamp, Txn,
-    TxnOperation, WaitPolicy,
+    Acquire, BackupRecord, Bind, Candidacy, Command, Compare, CompareField, CompareOp, Condition,
+    EpochStart, Holder, IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection,
+    Stamp, Txn, TxnOperation, WaitPolicy,
 };
 
 const COMMAND_VERSION: u8 = 1;
@@ -127,6 +127,7 @@ one_of! {
         33 GrantChosenLease { 1 id, 2 lease },
         40 Withdraw { 1 queue, 2 token },
         41 RevokeWithCause { 1 lease, 2 by, 3 cause: 0..=limits::INFO_BYTES_MAX, 4 has_failed },
+        42 Lead(0),
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {
@@ -183,6 +184,15 @@ message! {
         5 value: 0..=limits::VALUE_BYTES_MAX,
         6 wait_policy,
         7 mode,
+    }
+    Candidacy {
+        1 name: 1..=limits::NAME_BYTES_MAX,
+        2 identity: 1..=limits::PROCESS_IDENTITY_BYTES_MAX,
+        3 ttl: limits::TTL_MIN..=limits::TTL_MAX,
+        4 pid,
+        5 uid,
+        6 info: 0..=limits::INFO_BYTES_MAX,
+        7 value: 0..=limits::VALUE_BYTES_MAX,
     }
     QueueName { 1 kind, 2 name: 1..=limits::NAME_BYTES_MAX }
     NewLease, checked by check_new_lease {

@@ -234,7 +234,9 @@ fn check_row(row: Row) -> Result<Row, WireError> {
         {
             return Err(WireError::Malformed("an applied request below the floor"));
         }
-        Row::Lease(lease) => check_process(lease.bind, &lease.process)?,
+        Row::Lease(lease) if lease.candidate().is_none() => {
+            check_process(lease.bind, &lease.process)?
+        }
         _ => {}
     }
     Ok(row)

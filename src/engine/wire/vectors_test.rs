@@ -21,8 +21,8 @@ use crate::base::{
 };
 use crate::engine::raft::{Body, Campaign, LogStart, Message};
 use crate::engine::state::{
-    Author, Bind, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, NewLease, Operation,
-    PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
+    Author, Bind, Candidacy, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, NewLease,
+    Operation, PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
 };
 
 fn hex(bytes: &[u8]) -> String {
@@ -116,6 +116,7 @@ fn generated() -> String {
     line("backup-v1", &backup_blocks().concat());
     format_2(&mut line);
     of_leases(&mut line);
+    format_4(&mut line);
     lines
 }
 
@@ -250,6 +251,21 @@ fn of_leases(line: &mut impl FnMut(&str, &[u8])) {
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Hold(hold)));
     let operation = Operation::RevokeWithCause { lease, by: 6, cause, has_failed: true };
     line("command-v1", &encode_command(&Command { operation, ..command }));
+}
+
+fn format_4(line: &mut impl FnMut(&str, &[u8])) {
+    let candidacy = Candidacy {
+        name: "e".into(),
+        identity: "a".to_owned(),
+        ttl: Span::from_secs(9),
+        pid: Some(4),
+        uid: 5,
+        info: "id=a".to_owned(),
+        value: "v".into(),
+    };
+    let operation = Operation::Lead(candidacy);
+    let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+    line("command-v1", &encode_command(&command));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

@@ -33,6 +33,7 @@ mod hostile_test;
 mod http;
 mod key_log;
 mod kv;
+mod lead;
 mod lease;
 #[cfg(test)]
 mod load_test;
@@ -56,7 +57,7 @@ mod watch;
 
 pub use cluster::status_for_member;
 pub use http::server::{Listeners, serve};
-pub use http::starting::answer_not_ready;
+pub use http::starting::{answer_not_ready, fail_health_checks};
 pub use shared::context::Options;
 pub use shared::services::{ReloadRequest, Services};
 

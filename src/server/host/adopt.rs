@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::fd_store::STORED_PROCESS_PREFIX;
 use super::{Bindings, Found, Process, ProcessIdentity, lost_leases};
 use crate::base::{LeaseId, Span, limits};
+use crate::engine::state::Bind;
 use crate::server::node::{Consistency, Node};
 
 /// Time limit of one attempt to get the complete state.
@@ -135,7 +136,8 @@ fn former_leases(node: &Node) -> Vec<(LeaseId, String)> {
     let (own, boot) = (status.replica.node, status.replica.boot);
     let view = node.view();
     let former = view.machine.leases().filter(|it| it.node == own && it.boot < boot);
-    former.filter_map(|lease| Some((lease.id, lease.process.clone()?))).collect()
+    let bound = former.filter(|lease| lease.bind == Bind::Process);
+    bound.filter_map(|lease| Some((lease.id, lease.process.clone()?))).collect()
 }
 
 fn check_leases(

@@ -75,6 +75,20 @@ impl ProcessIdentity {
         }
     }
 
+    /// Returns a name that no other running process has under this kernel. It stays the same for a
+    /// daemon in another pid namespace if the kernel allows that.
+    pub(crate) fn lasting_name(&self) -> Option<String> {
+        match self.mark {
+            Mark::Inode(inode) => Some(format!("inode {inode}")),
+            _ => (self.pid != 0).then(|| format!("process {self}")),
+        }
+    }
+
+    /// Returns a name for the current boot of the kernel.
+    pub(crate) fn current_kernel() -> &'static str {
+        &HostContext::now().kernel
+    }
+
     /// Returns true if a later daemon can compare another process with this one.
     pub fn is_comparable(&self) -> bool {
         self.mark != Mark::Unreadable && self.kernel != UNKNOWN_KERNEL

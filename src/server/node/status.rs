@@ -54,7 +54,7 @@ pub struct NodeStatus {
 impl NodeStatus {
     /// Returns true if this node is connected neither to a leader nor to a majority of the voters,
     /// so that none of its requests can complete.
-    pub(super) fn is_isolated(&self) -> bool {
+    pub(crate) fn is_isolated(&self) -> bool {
         let replica = &self.replica;
         let has_link = |node| self.links.iter().any(|it| it.node == node && it.connected.is_some());
         !replica.leader.is_some_and(has_link)

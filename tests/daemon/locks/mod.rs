@@ -3,6 +3,7 @@
 pub mod candidates;
 pub mod containers;
 pub mod holder;
+pub mod lead;
 pub mod lock_guarantee;
 pub mod namespaces;
 pub mod never_two;

@@ -129,7 +129,7 @@ impl Begin {
         let had_slot = retry_unavailable(wait.left(), async || slots::held(client, None).await)
             .await?
             .is_some();
-        let departure = Mutex::new(Departure::default());
+        let departure = Mutex::new(Departure::within(wait.left()));
         let ask = async || {
             let decision =
                 departure.lock().await.ask(client, None, &self.group, self.alert_after).await?;

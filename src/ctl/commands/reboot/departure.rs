@@ -32,6 +32,8 @@ const NO_JOBS_MS: u64 = 2 * 60_000;
 #[derive(Default)]
 pub(super) struct Departure {
     failed: BTreeMap<ServiceId, FailedMove>,
+    /// When `--wait` ends, if it has a limit.
+    deadline: Option<Instant>,
 }
 
 enum Step {
@@ -47,6 +49,11 @@ struct FailedMove {
 }
 
 impl Departure {
+    /// Returns a departure that waits at most this long for the step of an application.
+    pub(super) fn within(wait: Duration) -> Self {
+        Self { deadline: Instant::now().checked_add(wait), ..Self::default() }
+    }
+
     /// Requests a slot as [`slots::ask`] does, but grants it only when the host may go down now.
     pub(super) async fn ask(
         &mut self,
@@ -115,6 +122,15 @@ impl Departure {
         })
     }
 
+    /// A cancelled move lets an application begin another step, so a long one would never end.
+    fn move_timeout(&self, view: &ServiceView) -> Duration {
+        match (view.leading_application(), self.deadline) {
+            (None, _) => MOVE_WITHIN,
+            (Some(_), None) => Duration::MAX,
+            (Some(_), Some(deadline)) => deadline.saturating_duration_since(Instant::now()),
+        }
+    }
+
     /// Moves a service away, unless it has no other host, or moves with what it follows.
     async fn hand_over(
         &mut self,
@@ -148,7 +164,7 @@ impl Departure {
             print_note(&escaped(format!("moving {} to {host}", view.id()).as_bytes()));
             // This entry stays if a FleetLock client gives up, which drops this future.
             self.failed.insert(view.id(), failed(format!("did not start on {host} in time")));
-            let moved = move_to(client, view, host, MOVE_WITHIN, pending()).await;
+            let moved = move_to(client, view, host, self.move_timeout(view), pending()).await;
             self.failed.remove(&view.id());
             match moved {
                 Ok(_) => return Ok(Step::Moved),
@@ -157,6 +173,9 @@ impl Departure {
                     return Ok(Step::Done);
                 }
                 Err(failure) if failure.is_transient() => return Err(failure),
+                Err(failure) if self.move_timeout(view).is_zero() => {
+                    return Ok(Step::Wait(format!("stays on this host: {}", failure.message)));
+                }
                 Err(failure) => reasons.push(failure.message),
             }
         }

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::moving::until_standbys_return;
-use super::{LOOK_EVERY, read};
+use super::{LOOK_EVERY, outstanding_step, read};
 use crate::base::{DRAINED_KEY, JOB_KEY_PREFIX};
 use crate::client::messages::Drained;
 use crate::client::{Client, Error, MemberRole, Place, ServiceId, ServiceState, ServiceView};
@@ -130,7 +130,9 @@ async fn obstacle(
     for view in all.services.iter().filter(|view| moved.contains(&view.id())) {
         let name = shown(&view.id());
         if view.hosts.iter().any(|it| it == host) {
-            return Ok(Some(format!("{name} has not stopped on {host} yet")));
+            let state =
+                outstanding_step(view).unwrap_or_else(|| format!("has not stopped on {host} yet"));
+            return Ok(Some(format!("{name} {state}")));
         }
         if !matches!(view.state, ServiceState::Running | ServiceState::Paused) {
             let failure = view.last_failure().filter(|_| view.problem.is_some());

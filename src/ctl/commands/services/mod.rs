@@ -8,8 +8,9 @@ pub(crate) mod run;
 
 use std::time::Duration;
 
-use crate::client::{Client, ReadOptions, ServiceView, ServicesAnswer};
+use crate::client::{CandidateState, Client, ReadOptions, ServiceView, ServicesAnswer};
 use crate::supervisor::exit::{Failure, NOT_FOUND, USAGE};
+use crate::support::terminal::escaped;
 
 /// Pause between two polls of the list while a command waits for a change.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -18,6 +19,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 async fn read(client: &Client) -> Result<ServicesAnswer, Failure> {
     let response = client.services(&ReadOptions::default()).await;
     response.map_err(|error| Failure::from(error).into_read_failure())
+}
+
+/// Says when a service stops, if an application leads it and has a step outstanding.
+pub(crate) fn outstanding_step(view: &ServiceView) -> Option<String> {
+    let leader = view.leading_application()?;
+    let text = format!("is still led on {} by {}", leader.host, leader.detail);
+    (leader.state == CandidateState::Stopping).then(|| escaped(text.as_bytes()))
 }
 
 /// Returns the entry that is named by NAME or KIND/NAME.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::{Instant, interval, sleep, timeout};
 
-use super::{LOOK_EVERY, find, read};
+use super::{LOOK_EVERY, find, outstanding_step, read};
 use crate::client::messages::Move as MoveValue;
 use crate::client::{
     Bind, CandidateState, CandidateView, Client, Code, DurationText, GrantLeaseRequest, HexId,
@@ -143,7 +143,12 @@ async fn order(client: &Client, id: &ServiceId, to: &str, lease: HexId) -> Resul
 
 async fn why_late(client: &Client, before: &ServiceView, to: &str) -> String {
     let all = read(client).await.map(|all| all.services).unwrap_or_default();
-    let mut holders = all.iter().filter(|it| it.id() == before.id()).flat_map(|it| &it.hosts);
+    let view = all.iter().find(|view| view.id() == before.id());
+    if let Some(step) = view.and_then(outstanding_step) {
+        return format!("it {step}; the move is cancelled, so repeat it with a longer --wait");
+    }
+
+    let mut holders = view.iter().flat_map(|view| &view.hosts);
     match holders.find(|host| *host != to) {
         Some(host) => format!("it has not stopped on {host} in time"),
         None => format!("it did not start on {to} in time"),
@@ -208,6 +213,6 @@ pub(super) async fn until_standbys_return(
             sleep(LOOK_EVERY).await;
         }
     };
-    // A host that is down does not return.
-    let _ = timeout(ABSENCE_MAX / 2, returned).await;
+    // An application returns with its next request, and a host that is down does not return.
+    let _ = timeout(ABSENCE_MAX, returned).await;
 }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | the holder's node | `keepalives.rs` | what is renewed, and when a renewal counts |
 //! | the holder's node | `promises.rs` | for how long a holder may rely on its lease |
+//! | the holder's node | `steps.rs` | when a candidate of `/v1/lead` is granted a step |
 //! | each node | `entries.rs` | which entries a renewal must wait for |
 //! | each node | `renewal_times.rs` | when each lease was last renewed |
 //! | the voters | `elections.rs` | how these times reach the next leader |
@@ -21,6 +22,9 @@ mod model_test;
 pub(super) mod promises;
 pub(super) mod renewal_times;
 pub(super) mod restart;
+pub(super) mod steps;
+#[cfg(test)]
+mod steps_test;
 pub(super) mod time_left;
 pub(super) mod waiter;
 

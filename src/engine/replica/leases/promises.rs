@@ -123,6 +123,16 @@ impl Promises {
         Some(Promise { state, valid_for: lost_from.since(now) })
     }
 
+    /// Returns the deadline of an unbound lease, if its last renewal was sent at `since` or later.
+    pub(crate) fn deadline_if_renewed_since(
+        &self,
+        lease: LeaseId,
+        since: Instant,
+    ) -> Option<Instant> {
+        let promised = self.promised.get(&lease)?;
+        (promised.base >= since).then(|| promised.lost_from(promised.base))
+    }
+
     /// Returns the number of lease deadlines.
     pub fn len(&self) -> usize {
         self.promised.len()
@@ -137,9 +147,13 @@ impl Promises {
     /// later. Returns the lease if it is no longer at risk.
     pub(crate) fn keep(&mut self, lease: &Lease, since: Instant) -> Vec<LeaseId> {
         assert!(lease.bind != Bind::Node, "host lease {} must not have a promise", lease.id);
-        if self.promised.contains_key(&lease.id) {
-            return self.confirm(lease.id, since);
+        match self.promised.get(&lease.id) {
+            Some(promised) if promised.ttl == lease.ttl => return self.confirm(lease.id, since),
+            // The lease of a candidate was lengthened, which has also started its time again.
+            Some(_) => _ = self.end(lease.id),
+            None => {}
         }
+
         let mut promised = PromisedLease {
             ttl: lease.ttl,
             bind: lease.bind,

@@ -24,7 +24,12 @@ const LINGER_PART_OF_TTL: u64 = 5;
 impl View {
     /// Returns how `node` announces its restart, or `None` if no lease needs that.
     pub fn restart_notice(&self, node: NodeId, now: Instant) -> Option<RestartNotice> {
-        let longest = self.short_leases(node, now).map(|lease| lease.ttl).max()?;
+        let longest = match self.short_leases(node, now).map(|lease| lease.ttl).max() {
+            Some(longest) => longest,
+            // Candidates need their entries kept, but have no deadline to fetch.
+            None if self.machine.candidates(node).next().is_some() => Span::ZERO,
+            None => return None,
+        };
         Feature::RestartNotices.is_in(self.machine.format()).then(|| RestartNotice {
             operation: Operation::GrantLease(NewLease {
                 ttl: limits::RESTART_TTL,
@@ -64,7 +69,8 @@ impl View {
         self.machine.leases().filter(move |lease| {
             let promise = self.promises.promise(lease.id, now);
             let is_promised = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
-            is_promised && lease.node == node && lease.waits_for_restart()
+            let is_short = lease.waits_for_restart() && lease.candidate().is_none();
+            is_promised && lease.node == node && is_short
         })
     }
 }

@@ -100,6 +100,11 @@ impl Admission {
         if !Feature::EtcdLimits.is_in(machine.format()) && exceeds_format_1(&command.operation) {
             return Err(ForwardRefusal::Malformed);
         }
+        if !Feature::Steps.is_in(machine.format())
+            && matches!(command.operation, Operation::Lead(_))
+        {
+            return Err(ForwardRefusal::Malformed);
+        }
         if pressure.disk_full {
             return Err(ForwardRefusal::DiskFull);
         }
@@ -135,14 +140,7 @@ impl Admission {
         if stored_bytes >= pressure.store_bytes_max && adds_data(&command.operation, |_| true) {
             return Err(ForwardRefusal::Quota);
         }
-        if grants_lease(&command.operation) && machine.lease_count() >= limits::LEASES_MAX {
-            return Err(ForwardRefusal::Leases);
-        }
-        if let Operation::Acquire(acquire) = &command.operation
-            && machine.queue_length(&acquire.queue) >= limits::QUEUE_LENGTH_MAX
-        {
-            return Err(ForwardRefusal::Queue);
-        }
+        check_room(command, machine)?;
         if key.is_some_and(|key| !machine.has_room_for(key, now)) {
             return Err(ForwardRefusal::IdempotencyKeys);
         }
@@ -267,6 +265,7 @@ fn adds_data(operation: &Operation, counts: fn(&[u8]) -> bool) -> bool {
         | Operation::Forget { .. }
         | Operation::GrantChosenLease { .. }
         | Operation::GrantLease(_)
+        | Operation::Lead(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::Release { .. }
@@ -277,10 +276,28 @@ fn adds_data(operation: &Operation, counts: fn(&[u8]) -> bool) -> bool {
     }
 }
 
-fn grants_lease(operation: &Operation) -> bool {
-    match operation {
-        Operation::Acquire(acquire) => matches!(acquire.holder, Holder::New(_)),
-        Operation::GrantChosenLease { .. } | Operation::GrantLease(_) => true,
-        _ => false,
+/// Refuses a new lease or a new queue entry beyond their limits.
+fn check_room(command: &Command, machine: &StateMachine) -> Result<(), ForwardRefusal> {
+    let (grants_lease, queue_length) = match &command.operation {
+        Operation::Acquire(acquire) => {
+            (matches!(acquire.holder, Holder::New(_)), machine.queue_length(&acquire.queue))
+        }
+        Operation::GrantChosenLease { .. } | Operation::GrantLease(_) => (true, 0),
+        Operation::Lead(candidacy) => {
+            let queue = candidacy.queue();
+            if machine.candidate(command.request.node, &queue, &candidacy.identity).is_some() {
+                return Ok(());
+            }
+            (true, machine.queue_length(&queue))
+        }
+        _ => return Ok(()),
+    };
+
+    if grants_lease && machine.lease_count() >= limits::LEASES_MAX {
+        return Err(ForwardRefusal::Leases);
     }
+    if queue_length >= limits::QUEUE_LENGTH_MAX {
+        return Err(ForwardRefusal::Queue);
+    }
+    Ok(())
 }

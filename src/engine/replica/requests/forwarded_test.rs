@@ -99,6 +99,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         | Operation::FinishRestore { .. }
         | Operation::Forget { .. }
         | Operation::GrantLease(_)
+        | Operation::Lead(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::RestoreKeys { .. }

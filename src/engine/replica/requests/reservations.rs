@@ -197,6 +197,7 @@ fn needed_permissions(
         | Operation::GrantChosenLease { .. }
         | Operation::GrantLease(_)
         | Operation::NodeBooted => Vec::new(),
+        Operation::Lead(candidacy) => vec![Permission::Campaign(candidacy.name.clone())],
         Operation::Proclaim { name, .. } => vec![Permission::Campaign(name.clone())],
         Operation::Put { key, .. } => vec![write(&KeyRange::Key(key.clone()))],
         Operation::CancelWait { queue: name, .. }

@@ -13,6 +13,7 @@
 //! keys of queue entries, and `replica/leases/promises.rs` computes the lease deadlines.
 
 pub(super) mod barrier;
+pub(super) mod candidate;
 pub(super) mod entry_key;
 pub(super) mod history;
 pub(super) mod withdraw;

@@ -212,7 +212,7 @@ impl Model {
                 }
             }
             Operation::Release { queue, token, .. } => self.release(queue, *token)?,
-            Operation::RevokeWithCause { .. } | Operation::Withdraw { .. } => {
+            Operation::Lead(_) | Operation::RevokeWithCause { .. } | Operation::Withdraw { .. } => {
                 unreachable!("scripts and the simulator cover it")
             }
             Operation::RevokeLeases { leases, .. } => self.revoke(leases)?,

@@ -81,13 +81,18 @@ impl<'a> Params<'a> {
         self.raw(name).map(|raw| lease_id(raw, name)).transpose()
     }
 
-    /// Returns the longest time that the request may take.
-    pub fn timeout(&self) -> Result<Span, ApiError> {
-        let Some(raw) = self.raw("timeout") else { return Ok(limits::TIMEOUT_DEFAULT) };
+    /// Returns a parameter that is a duration.
+    pub fn duration(&self, name: &str) -> Result<Option<Span>, ApiError> {
+        let Some(raw) = self.raw(name) else { return Ok(None) };
         let text = String::from_utf8_lossy(raw);
         let duration = DurationText::parse(&text)
-            .map_err(|error| ApiError::invalid(format!("\"timeout\": {text:?} {error}")))?;
-        let span = span(duration);
+            .map_err(|error| ApiError::invalid(format!("{name:?}: {text:?} {error}")))?;
+        Ok(Some(span(duration)))
+    }
+
+    /// Returns the longest time that the request may take.
+    pub fn timeout(&self) -> Result<Span, ApiError> {
+        let span = self.duration("timeout")?.unwrap_or(limits::TIMEOUT_DEFAULT);
         if span == Span::ZERO || span > limits::TIMEOUT_MAX {
             let max = limits::TIMEOUT_MAX.as_millis() / 1_000;
             return Err(ApiError::invalid(format!("\"timeout\" must be from 1ms to {max}s")));

@@ -141,6 +141,20 @@ impl ApiError {
         failure
     }
 
+    /// 409: the candidate is granted no step, for the reason in `detail`.
+    pub fn step_refused(detail: impl Into<String>) -> Self {
+        Self::new(Code::LockHeld, detail).with_leader(None)
+    }
+
+    /// Names the leader of an election, as far as this node knows it.
+    #[must_use]
+    pub fn with_leader(mut self, leader: Option<Place>) -> Self {
+        if self.0.problem.code != Code::Forbidden {
+            self.0.problem.holders = Some(Vec::from_iter(leader));
+        }
+        self
+    }
+
     /// 409: too few participants arrived at the barrier in time. `present` does not count the
     /// caller.
     pub fn barrier_incomplete(present: u64, count: u32) -> Self {

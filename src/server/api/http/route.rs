@@ -14,7 +14,7 @@ use super::request::ApiRequest;
 use super::stream::Body;
 use crate::server::api::shared::context::Context;
 use crate::server::api::{
-    access, backup, barrier, ca, cluster, election, health, help, key_log, kv, lease, lock,
+    access, backup, barrier, ca, cluster, election, health, help, key_log, kv, lead, lease, lock,
     members, metrics, services, status, tokens, txn, watch,
 };
 use crate::server::host::RequiredRight;
@@ -83,6 +83,9 @@ pub const ROUTES: &[Route] = routes! {
     POST   "/v1/elections/{*rest}"         Rules         election::campaign;
     PUT    "/v1/elections/{*rest}"         Rules         election::proclaim;
     DELETE "/v1/elections/{*rest}"         Rules         election::resign;
+    GET    "/v1/lead/{*rest}"              Rules         lead::get;
+    POST   "/v1/lead/{*rest}"              Rules         lead::request_step;
+    DELETE "/v1/lead/{*rest}"              Rules         lead::leave;
     GET    "/v1/barriers"                  Rules         barrier::list;
     GET    "/v1/barriers/{*rest}"          Rules         barrier::get;
     POST   "/v1/barriers/{*rest}"          Rules         barrier::enter;

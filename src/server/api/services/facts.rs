@@ -6,12 +6,13 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
+use super::applications;
 use crate::base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX};
 use crate::client::messages::{Drained, Move, PastHolder, ServiceId, ServiceReport, ServiceView};
 use crate::engine::replica::View;
 use crate::engine::state::{QueueEntry, QueueKind, QueueName, Record, Selection, StateMachine};
 use crate::server::api::shared::reboots::RebootReport;
-use crate::server::api::shared::views::{entry_view, past_holders};
+use crate::server::api::shared::views::{entry_view, node_name, past_holders};
 use crate::server::node::{Node, NodeStatus};
 use crate::support::os::millis_since_1970;
 
@@ -67,12 +68,10 @@ impl Entry {
         // A service file is paused by its name, and followed by that of its election.
         let followed = followed.flat_map(|it| [it, it.trim_start_matches("service/")]);
         let names = entry.id.pause_names().into_iter().chain(followed.map(str::to_owned));
-        let pause = names.filter_map(|it| value(machine, &format!("{PAUSE_PREFIX}{it}"))).next();
-        entry.pause = pause.map(|note| String::from_utf8_lossy(&note).into_owned());
+        entry.pause = names.filter_map(|name| pause(machine, &name)).next();
+        entry.moves_to = moves_to(machine, &entry.id);
+
         let Some(name) = queue_of(&entry.id) else { return entry };
-        let key = format!("{MOVE_PREFIX}{}", String::from_utf8_lossy(&name.name));
-        let moving = json::<Move>(machine, &key).filter(|it| it.kind == entry.id.kind);
-        entry.moves_to = moving.map(|it| it.to);
         entry.history = past_holders(view, status, &name);
         entry.history.retain(|past| past.cause.as_deref() != Some(ServiceView::NOT_STARTED));
         let Some(queue) = machine.queue(&name) else { return entry };
@@ -82,6 +81,15 @@ impl Entry {
         };
         entry.holders = queue.holders.iter().filter_map(host).collect();
         entry.waiters = queue.waiters.iter().filter_map(host).map(|(host, _)| host).collect();
+
+        if let Some(lease) = queue.holders.first().and_then(|leader| machine.lease(leader.lease))
+            && let Some(host) = node_name(status, lease.node)
+            && let Some(own) = entry.reports.iter_mut().find(|report| report.host == host)
+            && (own.report.is_of_application() || lease.candidate().is_some())
+        {
+            let obstacle = applications::obstacle(machine, &host, &entry.id);
+            applications::describe_leader(&mut own.report, lease, obstacle.as_deref());
+        }
         entry
     }
 }
@@ -96,7 +104,7 @@ pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
     for (id, report) in records.iter().filter_map(parse) {
         reports.entry(id).or_default().push(report);
     }
-    let drained: Drained = json(&node.view().machine, DRAINED_KEY).unwrap_or_default();
+    let drained = drained(&node.view().machine);
     let hosts = Hosts {
         now_ms: millis_since_1970(SystemTime::now()),
         members: status.replica.members.iter().map(|member| member.name.clone()).collect(),
@@ -124,8 +132,24 @@ pub(super) fn report_of(
     serde_json::from_slice(&machine.get(&report_key(host, id), None).ok()??.value).ok()
 }
 
-pub(super) fn reports_of_host(machine: &StateMachine, host: &str) -> usize {
-    records(machine, format!("{SERVICE_REPORT_PREFIX}{host}/").into()).len()
+pub(super) fn reports_of_host(node: &Node, host: &str) -> impl Iterator<Item = ServiceReport> {
+    let records = records(&node.view().machine, format!("{SERVICE_REPORT_PREFIX}{host}/").into());
+    records.into_iter().filter_map(|record| serde_json::from_slice(&record.value).ok())
+}
+
+/// Returns since when and why a name is paused.
+pub(super) fn pause(machine: &StateMachine, name: &str) -> Option<String> {
+    let note = value(machine, &format!("{PAUSE_PREFIX}{name}"))?;
+    Some(String::from_utf8_lossy(&note).into_owned())
+}
+
+pub(super) fn moves_to(machine: &StateMachine, id: &ServiceId) -> Option<String> {
+    let moving: Move = json(machine, &format!("{MOVE_PREFIX}{}", id.queue_name()?))?;
+    (moving.kind == id.kind).then_some(moving.to)
+}
+
+pub(super) fn drained(machine: &StateMachine) -> Drained {
+    json(machine, DRAINED_KEY).unwrap_or_default()
 }
 
 fn parse(record: &Record) -> Option<(ServiceId, HostReport)> {

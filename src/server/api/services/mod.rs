@@ -4,6 +4,7 @@
 //! while all its hosts are down. They only explain: who runs a service and who waits for it is read
 //! from its queue. `facts.rs` collects both from the store, and `verdict.rs` judges them.
 
+pub(super) mod applications;
 mod facts;
 mod verdict;
 #[cfg(test)]
@@ -72,6 +73,8 @@ pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiRes
     let host = context.node.status().name.clone();
     let before = report_of(&context.node.view().machine, &host, &id);
     let max = limits::SERVICES_OF_HOST_MAX;
+    let is_of_application = report.is_of_application();
+    let shares_limit = |other: &ServiceReport| other.is_of_application() == is_of_application;
     match before {
         Some(before) => {
             report.failure = report.failure.or(before.failure.clone());
@@ -79,16 +82,13 @@ pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiRes
                 return Ok(changed(context, Vec::new()));
             }
         }
-        None if reports_of_host(&context.node.view().machine, &host) >= max => {
+        None if reports_of_host(&context.node, &host).filter(shares_limit).count() >= max => {
             let detail = format!("this host already reports on {max} services, which is the limit");
             return Err(ApiError::too_many(detail));
         }
         None => {}
     }
-    let value = serde_json::to_vec(&report).expect("the types of the API can be serialized").into();
-    let key = report_key(&host, &id);
-    write(context, Operation::Put { key, value, lease: None, condition: Condition::None }, timeout)
-        .await?;
+    write(context, put(&host, &id, &report, Condition::None), timeout).await?;
     Ok(changed(context, vec![host]))
 }
 
@@ -147,6 +147,11 @@ fn permitted_report(
         ));
     }
     Ok((id, timeout))
+}
+
+fn put(host: &str, id: &ServiceId, report: &ServiceReport, condition: Condition) -> Operation {
+    let value = serde_json::to_vec(report).expect("the types of the API can be serialized").into();
+    Operation::Put { key: report_key(host, id), value, lease: None, condition }
 }
 
 fn delete(host: &str, id: &ServiceId) -> Operation {

@@ -180,7 +180,8 @@ fn candidates(entry: &Entry, hosts: &Hosts) -> Vec<CandidateView> {
             Some(Standby) if entry.pause.is_some() || entry.moves_to.is_some() => Standby,
             _ => Absent,
         };
-        let detail = report.filter(|it| it.state == state).map(|it| it.detail.clone());
+        let current = report.filter(|report| report.state == state || report.is_of_application());
+        let detail = current.map(|report| report.detail.clone());
         let failure = report.and_then(|it| it.failure.clone());
         let detail = detail.unwrap_or_default();
         all.push(CandidateView { host: host.clone(), state, detail, failure });
@@ -209,6 +210,9 @@ fn in_states<'a>(view: &'a ServiceView, states: &[CandidateState]) -> Vec<&'a Ca
 fn reasons(hosts: &[&CandidateView]) -> String {
     let reason = |CandidateView { host, state, detail, failure }: &&CandidateView| match state {
         CandidateState::Drained | CandidateState::Rebooting => format!("{host} is {state}"),
+        CandidateState::Absent if detail == ServiceReport::APPLICATION => {
+            format!("{host} is down, or its application has stopped calling")
+        }
         CandidateState::Absent => format!("{host} or its supervisor is down"),
         CandidateState::Following | CandidateState::Unfit => format!("{host}: {detail}"),
         _ => match failure {

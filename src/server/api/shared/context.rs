@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde::Serialize;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::bound::ReleaseGuards;
 use super::counters::RequestMetrics;
 use super::services::Services;
 use super::views::entry_view;
 use crate::base::{Feature, Span, is_reserved, limits};
-use crate::engine::replica::View;
+use crate::engine::replica::{Steps, View};
 use crate::engine::state::{Outcome, QueueKind};
 use crate::server::api::http::answer::{StoreVersion, json};
 use crate::server::api::http::params::Freshness;
@@ -22,13 +22,13 @@ use crate::server::api::http::problem::ApiError;
 use crate::server::api::http::stream::Body;
 use crate::server::node::{Node, NodeStatus};
 
-/// Limits of the local API. A request beyond a limit gets 413 or 429.
+/// Reloadable settings of the local API. A request beyond a limit gets 413 or 429.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Largest number of connections at the same time.
     pub connections_max: usize,
-    /// Largest number of connections at the same time from one user. The loopback port has a limit
-    /// of the same size.
+    /// Largest number of connections at the same time from one user. A loopback port with a token
+    /// has a limit of the same size.
     pub connections_per_uid_max: usize,
     /// Largest size of a key in bytes.
     pub key_bytes_max: usize,
@@ -40,6 +40,8 @@ pub struct Options {
     pub txn_operations_max: usize,
     /// Time that streams and current requests have to end when the daemon stops.
     pub grace: Span,
+    /// The elections for which the metrics port serves `GET /v1/lead/{name}`.
+    pub metrics_elections: Vec<String>,
 }
 
 impl Options {
@@ -60,6 +62,7 @@ impl Default for Options {
             request_bytes_max: limits::REQUEST_BYTES_MAX,
             txn_operations_max: limits::TXN_OPERATIONS_MAX,
             grace: Span::from_secs(5),
+            metrics_elections: Vec::new(),
         }
     }
 }
@@ -75,6 +78,9 @@ pub struct Context {
     pub bound: Arc<ReleaseGuards>,
     /// True when the daemon stops.
     pub stop: watch::Receiver<bool>,
+    /// Wakes the task that hands over for the candidates of `/v1/lead`.
+    pub candidate_joined: Arc<Notify>,
+    steps: Arc<Mutex<Steps>>,
     /// The number of open streams of each user.
     streams: Arc<Mutex<BTreeMap<u32, usize>>>,
 }
@@ -106,7 +112,26 @@ impl Context {
     ) -> Self {
         let node = services.host.node().clone();
         let bound = Arc::new(ReleaseGuards::new(services.host.clone()));
-        Self { services, node, options, metrics, bound, stop, streams: Arc::default() }
+        let status = node.status();
+        let steps = Arc::new(Mutex::new(Steps::new(status.replica.node, status.replica.boot)));
+        Self {
+            services,
+            node,
+            options,
+            metrics,
+            bound,
+            stop,
+            candidate_joined: Arc::default(),
+            steps,
+            streams: Arc::default(),
+        }
+    }
+
+    /// Runs `decide` with the steps that this daemon has granted, and the current state. It must
+    /// not block, because it holds the lock of the view.
+    pub fn with_steps<T>(&self, decide: impl FnOnce(&mut Steps, &View) -> T) -> T {
+        let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
+        decide(&mut steps, &self.node.view())
     }
 
     /// Returns the same context with other limits, for later requests.

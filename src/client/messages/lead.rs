@@ -1,0 +1,33 @@
+//! The JSON of `/v1/lead`.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::text;
+
+/// A granted step, or the response to `GET /v1/lead/{name}` on the leader's host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct LeadAnswer {
+    /// The name of the election.
+    #[serde(flatten, with = "text::name")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
+    pub name: Bytes,
+    /// The fencing token. It stays the same from step to step, and every later leader has a greater
+    /// one.
+    pub token: u64,
+    /// The store's revision that this response reflects.
+    pub revision: u64,
+}
+
+/// The response to `DELETE /v1/lead/{name}`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct LeaveAnswer {
+    /// False if the candidate was not in the queue.
+    pub released: bool,
+    /// The store's revision that this response reflects.
+    pub revision: u64,
+}

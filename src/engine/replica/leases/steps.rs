@@ -1,0 +1,235 @@
+//! Decides when a candidate of `POST /v1/lead` is granted a step, and when its daemon hands over.
+//!
+//! A step is safe because the queue entry outlasts it:
+//!
+//! - The lease cannot expire, because it was renewed after the request arrived, and its deadline
+//!   covers the step. No later request shortens the lease (`state/queue/candidate.rs`).
+//! - This daemon releases the entry only when all its steps have ended, and grants no step once it
+//!   has decided to release.
+//! - A release by an earlier boot may still be on its way. The state machine refuses it as soon as
+//!   this boot has written anything, so nothing is granted before that.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::base::{Boot, Instant, LeaseId, NodeId, Span, Token, limits};
+use crate::engine::replica::View;
+use crate::engine::state::{Candidacy, Candidate, Operation, StateMachine};
+
+/// The time that a leader has between the end of a step and the confirmation of the next one.
+const TIME_BETWEEN_STEPS: Span = Span::from_secs(3);
+
+/// Returns the time to live of a lease that covers a step: the longest that the step can take on
+/// this node's clock, the margin of a lease deadline, and the time between two steps.
+pub fn ttl_for_step(step: Span) -> Span {
+    step.times(6).divided_by(5) + TIME_BETWEEN_STEPS
+}
+
+/// NTP may slow the caller's clock by a tenth, and does not steer the clock of this node.
+fn on_own_clock(step: Span) -> Span {
+    mutant!(StepIgnoresSlowClock, return step);
+    step.times(9).divided_by(8)
+}
+
+/// One request for a step.
+#[derive(Clone, Debug)]
+pub struct StepRequest {
+    /// The candidate. Its time to live comes from [`ttl_for_step`].
+    pub candidacy: Candidacy,
+    /// The length of the step on the caller's clock.
+    pub step: Span,
+    /// When the request arrived.
+    pub arrived: Instant,
+    /// The value that the request has yet to publish.
+    pub value: Option<Bytes>,
+}
+
+/// What to do next for a [`StepRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StepAction {
+    /// Respond that the step is granted.
+    Grant(Token),
+    /// Respond that another candidate leads. The caller waits with this lease and token.
+    Refuse(LeaseId, Token),
+    /// Renew the lease, and decide again.
+    Renew(LeaseId),
+    /// Submit the operation, and decide again.
+    Submit(Operation),
+}
+
+/// What to do about a queue entry between requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Handover {
+    /// Nothing.
+    Stay,
+    /// The entry must leave when its last step ends, at this time.
+    At(Instant),
+    /// Submit the operation, which releases the entry.
+    Now(Operation),
+}
+
+/// The steps that one boot of a daemon has granted.
+#[derive(Debug)]
+pub struct Steps {
+    node: NodeId,
+    boot: Boot,
+    records: BTreeMap<LeaseId, StepRecord>,
+}
+
+#[derive(Debug)]
+struct StepRecord {
+    /// When all steps have ended. `None` if none was granted.
+    end: Option<Instant>,
+    /// When the newest granted request arrived.
+    last_granted: Option<Instant>,
+    last_request: Instant,
+    /// The release that may have been submitted. It can be applied at any later time.
+    release: Option<Operation>,
+}
+
+impl Steps {
+    /// Creates the empty table of one boot.
+    pub fn new(node: NodeId, boot: Boot) -> Self {
+        Self { node, boot, records: BTreeMap::new() }
+    }
+
+    /// Decides the next action for a request that no pause, drain or move forbids.
+    pub fn decide(&mut self, request: &mut StepRequest, view: &View, now: Instant) -> StepAction {
+        let candidacy = &request.candidacy;
+        let machine = &view.machine;
+        let lead =
+            |ttl| StepAction::Submit(Operation::Lead(Candidacy { ttl, ..candidacy.clone() }));
+
+        // Only a node that sees its candidate first requests a long lease. One that applies no
+        // entries would block the election with that lease, and could not grant a step.
+        let short_ttl = candidacy.ttl.min(limits::WAITING_CANDIDATE_TTL);
+        let found = machine.candidate(self.node, &candidacy.queue(), &candidacy.identity);
+        let Some(candidate) = found else { return lead(short_ttl) };
+        if !self.has_written(machine) {
+            return lead(short_ttl);
+        }
+
+        let record = self.record(&candidate, now);
+        record.last_request = now;
+        mutant!(StepGrantedDuringRelease, record.release = None);
+        if let Some(release) = &record.release {
+            return StepAction::Submit(release.clone());
+        }
+
+        let Candidate { queue, token, lease, value: published } = candidate;
+        if let Some(value) = request.value.take().filter(|value| value != published) {
+            return StepAction::Submit(Operation::Proclaim { name: queue.name, token, value });
+        }
+
+        // An earlier renewal might cover the step, but would hide a forced takeover.
+        let deadline = view.promises.deadline_if_renewed_since(lease.id, request.arrived);
+        if machine.is_waiting(&queue, token) {
+            return match deadline {
+                Some(_) => StepAction::Refuse(lease.id, token),
+                None => StepAction::Renew(lease.id),
+            };
+        }
+
+        if !lease.covers_steps(candidacy.ttl) {
+            return lead(candidacy.ttl);
+        }
+
+        let end = request.arrived + on_own_clock(request.step);
+        mutant!(StepWithoutRenewal, let deadline = Some(end.max(now)));
+        if deadline.is_none_or(|deadline| deadline < end.max(now)) {
+            return StepAction::Renew(lease.id);
+        }
+
+        mutant!(ShortStepEndsLongStep, record.end = None);
+        record.end = record.end.max(Some(end));
+        record.last_granted = record.last_granted.max(Some(request.arrived));
+        StepAction::Grant(token)
+    }
+
+    /// Notes that a refused request is still open, so its candidate is not silent.
+    pub fn keep_waiting(&mut self, lease: LeaseId, now: Instant) {
+        if let Some(record) = self.records.get_mut(&lease) {
+            record.last_request = now;
+        }
+    }
+
+    /// Ends the steps of a candidate at its own request. Returns the operation to submit, unless
+    /// the candidate has given up on this request, and has been granted a later one.
+    pub fn leave(&mut self, candidate: &Candidate<'_>, arrived: Instant) -> Option<Operation> {
+        let record = self.record(candidate, arrived);
+        if record.last_granted > Some(arrived) {
+            return None;
+        }
+
+        let release = Operation::Release {
+            queue: candidate.queue.clone(),
+            token: candidate.token,
+            by: Some(candidate.lease.uid),
+        };
+        Some(record.release.insert(release).clone())
+    }
+
+    /// Returns true if the release of this lease may have been submitted.
+    pub fn is_leaving(&self, lease: LeaseId) -> bool {
+        self.records.get(&lease).is_some_and(|record| record.release.is_some())
+    }
+
+    /// Decides whether a candidate of this node stays. `obstacle` says why it may not lead here.
+    pub fn hand_over(
+        &mut self,
+        candidate: &Candidate<'_>,
+        obstacle: Option<&str>,
+        machine: &StateMachine,
+        now: Instant,
+    ) -> Handover {
+        // The state may be too old to show how long the last step was. The lease still expires.
+        if !self.has_written(machine) {
+            return Handover::Stay;
+        }
+
+        let record = self.record(candidate, now);
+        if let Some(release) = &record.release {
+            return Handover::Now(release.clone());
+        }
+
+        let is_silent = now.since(record.last_request) >= limits::WAITING_CANDIDATE_TTL;
+        let cause = match (obstacle, record.end) {
+            (Some(_), Some(end)) if now < end => return Handover::At(end),
+            (Some(obstacle), _) => obstacle,
+            // Its request may have lengthened the lease, and then have timed out.
+            (None, None) if is_silent => "it has stopped requesting steps",
+            (None, _) => return Handover::Stay,
+        };
+
+        let release = Operation::RevokeWithCause {
+            lease: candidate.lease.id,
+            by: candidate.lease.uid,
+            cause: cause[..cause.floor_char_boundary(limits::INFO_BYTES_MAX)].to_owned(),
+            has_failed: false,
+        };
+        Handover::Now(record.release.insert(release).clone())
+    }
+
+    /// Forgets the candidates whose leases have ended.
+    pub fn prune(&mut self, machine: &StateMachine) {
+        self.records.retain(|&lease, _| machine.lease(lease).is_some());
+    }
+
+    /// Returns true if the state has all requests of earlier boots that will ever be applied.
+    fn has_written(&self, machine: &StateMachine) -> bool {
+        mutant!(StepBeforeFirstWrite, return true);
+        machine.newest_boot(self.node) == Some(self.boot)
+    }
+
+    fn record(&mut self, candidate: &Candidate<'_>, now: Instant) -> &mut StepRecord {
+        let lease = candidate.lease;
+        self.records.entry(lease.id).or_insert_with(|| {
+            // An earlier boot may just have granted the longest step that the lease covers.
+            let is_inherited = lease.boot != self.boot && !lease.awaits_first_step();
+            mutant!(RestartForgetsStep, let is_inherited = false);
+            let end = is_inherited.then(|| now + lease.ttl.less(TIME_BETWEEN_STEPS));
+            StepRecord { end, last_granted: None, last_request: now, release: None }
+        })
+    }
+}

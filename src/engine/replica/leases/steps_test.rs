@@ -1,0 +1,225 @@
+//! Tests the steps of candidates on three replicas, with a clock that the test advances.
+
+use bytes::Bytes;
+
+use super::steps::{Handover, StepAction, StepRequest, Steps, ttl_for_step};
+use crate::base::{NodeId, Span, Token};
+use crate::engine::replica::tests::cluster::Cluster;
+use crate::engine::state::{Candidacy, Operation};
+
+const TIMEOUT: Span = Span::from_secs(5);
+const PAUSED: Option<&str> = Some("it is paused");
+
+/// A cluster, and the daemon of one of its followers.
+struct Host {
+    cluster: Cluster,
+    node: NodeId,
+    steps: Steps,
+}
+
+impl Host {
+    fn new() -> Self {
+        let (cluster, leader) = Cluster::upgraded();
+        let node = cluster.node_other_than(leader);
+        let steps = Steps::new(node, cluster.replicas[&node].status().boot);
+        Self { cluster, node, steps }
+    }
+
+    fn restart(&mut self) {
+        self.cluster.restart(self.node);
+        self.steps = Steps::new(self.node, self.cluster.replicas[&self.node].status().boot);
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        self.cluster.advance(Span::from_secs(seconds));
+    }
+
+    fn submit(&mut self, operation: Operation) {
+        self.cluster.submit(self.node, operation, TIMEOUT);
+        self.cluster.settle();
+    }
+
+    fn decide(&mut self, who: &str, seconds: u64) -> StepAction {
+        let now = self.cluster.now;
+        let candidacy = candidacy(who, seconds);
+        let step = Span::from_secs(seconds);
+        let mut request = StepRequest { candidacy, step, arrived: now, value: None };
+        self.steps.decide(&mut request, &self.cluster.replicas[&self.node].view(), now)
+    }
+
+    /// Serves a request, and returns the token if the step is granted.
+    fn request(&mut self, who: &str, seconds: u64) -> Option<Token> {
+        for _ in 0..4 {
+            match self.decide(who, seconds) {
+                StepAction::Grant(token) => return Some(token),
+                StepAction::Refuse(..) => return None,
+                StepAction::Submit(operation) => self.submit(operation),
+                StepAction::Renew(lease) => {
+                    self.cluster.keepalive(self.node, lease, TIMEOUT);
+                    self.cluster.settle();
+                }
+            }
+        }
+        panic!("the request makes no progress");
+    }
+
+    fn hand_over(&mut self, who: &str, obstacle: Option<&str>) -> Handover {
+        let view = self.cluster.replicas[&self.node].view();
+        let candidate = view.machine.candidate(self.node, &candidacy(who, 1).queue(), who).unwrap();
+        self.steps.hand_over(&candidate, obstacle, &view.machine, self.cluster.now)
+    }
+
+    fn queue_length(&self) -> usize {
+        self.cluster.replicas[&self.node].view().machine.candidates(self.node).count()
+    }
+
+    fn applied(&self) -> u64 {
+        self.cluster.replicas[&self.node].view().machine.applied_index().get()
+    }
+}
+
+fn candidacy(who: &str, seconds: u64) -> Candidacy {
+    Candidacy {
+        name: "billing".into(),
+        identity: who.to_owned(),
+        ttl: ttl_for_step(Span::from_secs(seconds)),
+        pid: None,
+        uid: 7,
+        info: String::new(),
+        value: Bytes::new(),
+    }
+}
+
+#[test]
+fn only_a_first_or_longer_step_writes() {
+    let mut host = Host::new();
+    let start = host.applied();
+    let token = host.request("a", 5).unwrap();
+    for _ in 0..10 {
+        host.pass(5);
+        assert_eq!((host.request("a", 5), host.request("b", 5)), (Some(token), None));
+    }
+    assert_eq!(host.applied(), start + 2);
+
+    for seconds in [60, 60, 1] {
+        host.pass(1);
+        assert_eq!(host.request("a", seconds), Some(token));
+    }
+    assert_eq!(host.applied(), start + 3);
+}
+
+caught_by!(StepWithoutRenewal, only_a_first_or_longer_step_writes());
+
+#[test]
+fn a_silent_waiter_leaves_early_and_a_silent_leader_after_its_longest_step() {
+    let mut host = Host::new();
+    host.request("a", 100).unwrap();
+    assert_eq!(host.request("b", 3_600), None);
+    host.submit(Operation::Lead(candidacy("a", 1)));
+    assert_eq!(host.queue_length(), 2, "a repeated write finds the same entry");
+
+    for (seconds, length) in [(11, 1), (111, 1), (2, 0)] {
+        host.pass(seconds);
+        assert_eq!(host.queue_length(), length);
+    }
+}
+
+caught_by!(
+    ShortStepShortensLease,
+    a_silent_waiter_leaves_early_and_a_silent_leader_after_its_longest_step()
+);
+
+#[test]
+fn a_handover_waits_for_the_longest_step_on_a_slow_clock() {
+    let mut host = Host::new();
+    host.request("a", 90).unwrap();
+    host.request("a", 1).unwrap();
+
+    host.pass(99);
+    assert!(matches!(host.hand_over("a", PAUSED), Handover::At(_)));
+    host.pass(3);
+    assert_eq!(host.hand_over("a", None), Handover::Stay);
+    assert!(matches!(host.hand_over("a", PAUSED), Handover::Now(_)));
+}
+
+caught_by!(ShortStepEndsLongStep, a_handover_waits_for_the_longest_step_on_a_slow_clock());
+caught_by!(StepIgnoresSlowClock, a_handover_waits_for_the_longest_step_on_a_slow_clock());
+
+#[test]
+fn a_late_release_does_not_end_a_new_step() {
+    let mut host = Host::new();
+    host.request("a", 1).unwrap();
+    host.pass(2);
+    let Handover::Now(release) = host.hand_over("a", PAUSED) else { panic!("the step is over") };
+
+    host.request("a", 1).unwrap();
+    host.submit(release);
+    assert_eq!(host.request("b", 1), None);
+}
+
+caught_by!(StepGrantedDuringRelease, a_late_release_does_not_end_a_new_step());
+
+#[test]
+fn a_restarted_daemon_keeps_the_leader_and_assumes_a_full_step() {
+    let mut host = Host::new();
+    let token = host.request("a", 60);
+    host.restart();
+    assert!(matches!(host.decide("a", 1), StepAction::Submit(_)), "this voids older releases");
+    host.pass(1);
+    assert_eq!(host.request("a", 1), token);
+
+    host.pass(60);
+    assert!(matches!(host.hand_over("a", PAUSED), Handover::At(_)));
+}
+
+caught_by!(RestartForgetsStep, a_restarted_daemon_keeps_the_leader_and_assumes_a_full_step());
+caught_by!(StepBeforeFirstWrite, a_restarted_daemon_keeps_the_leader_and_assumes_a_full_step());
+
+#[test]
+fn an_announced_restart_at_the_end_of_a_step_keeps_the_entry() {
+    let mut host = Host::new();
+    let token = host.request("a", 10);
+    host.pass(10);
+    let now = host.cluster.now;
+    let notice = host.cluster.replicas[&host.node].view().restart_notice(host.node, now).unwrap();
+    host.submit(notice.operation);
+
+    host.pass(8);
+    host.restart();
+    host.pass(1);
+    assert_eq!(host.request("a", 10), token);
+}
+
+#[test]
+fn a_node_that_never_sees_its_entry_does_not_block_the_election() {
+    let mut host = Host::new();
+    let StepAction::Submit(join) = host.decide("a", 3_600) else { panic!("it must join") };
+    for _ in 0..12 {
+        host.submit(join.clone());
+        host.request("b", 5);
+        host.pass(1);
+    }
+    assert!(host.request("b", 5).is_some());
+}
+
+#[test]
+fn a_delete_does_not_end_a_step_that_was_requested_later() {
+    let mut host = Host::new();
+    let arrived = host.cluster.now;
+    host.pass(1);
+    host.request("a", 5).unwrap();
+
+    let view = host.cluster.replicas[&host.node].view();
+    let candidate = view.machine.candidates(host.node).next().unwrap();
+    assert_eq!(host.steps.leave(&candidate, arrived), None);
+    assert!(host.steps.leave(&candidate, host.cluster.now).is_some());
+}
+
+#[test]
+fn a_long_lease_without_a_granted_step_is_released() {
+    let mut host = Host::new();
+    host.submit(Operation::Lead(candidacy("a", 3_600)));
+    assert_eq!(host.hand_over("a", None), Handover::Stay);
+    host.pass(10);
+    assert!(matches!(host.hand_over("a", None), Handover::Now(_)));
+}

@@ -1,0 +1,159 @@
+//! Keeps the queue entries of the candidates that lead in steps (`POST /v1/lead`). Format 4.
+//!
+//! Such a candidate knows neither a lease nor a token, so its lease stores its identity. A request
+//! whose outcome was lost, and a restarted daemon, find the same queue entry by that identity.
+//! `replica/leases/steps.rs` decides when a step is granted.
+
+use bytes::Bytes;
+
+use crate::base::{NodeId, RequestId, Span, Token, limits};
+use crate::engine::state::machine::Effects;
+use crate::engine::state::{
+    Acquire, Bind, Holder, Lease, LeaseChange, Mode, NewLease, Outcome, QueueKind, QueueName,
+    StateMachine, WaitPolicy, parse_queue_key,
+};
+
+/// A candidate that wants to lead an election.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidacy {
+    /// The name of the election.
+    pub name: Bytes,
+    /// Distinguishes the candidate from all others of its node. Only that node understands it.
+    pub identity: String,
+    /// The time to live that the lease needs while the candidate leads.
+    pub ttl: Span,
+    /// The process that sent the request, if it is the candidate.
+    pub pid: Option<u32>,
+    /// The user that sent the request.
+    pub uid: u32,
+    /// Free text for people.
+    pub info: String,
+    /// The value of a new queue entry.
+    pub value: Bytes,
+}
+
+/// The queue entry of a candidate.
+#[derive(Clone, Debug)]
+pub struct Candidate<'a> {
+    /// The election.
+    pub queue: QueueName,
+    /// The fencing token.
+    pub token: Token,
+    /// The lease, which ends with the queue entry.
+    pub lease: &'a Lease,
+    /// The value that the candidate has published.
+    pub value: &'a Bytes,
+}
+
+impl Candidacy {
+    /// Returns the queue of the election.
+    pub fn queue(&self) -> QueueName {
+        QueueName { kind: QueueKind::Election, name: self.name.clone() }
+    }
+
+    /// A waiter gets a short lease, so that a dead one cannot block the election for a whole step.
+    fn as_waiter(&self) -> Acquire {
+        let lease = NewLease {
+            ttl: self.ttl.min(limits::WAITING_CANDIDATE_TTL),
+            bind: Bind::None,
+            pid: self.pid,
+            uid: self.uid,
+            info: self.info.clone(),
+            process: None,
+        };
+        Acquire {
+            queue: self.queue(),
+            holder: Holder::New(lease),
+            slots: 1,
+            mode: Mode::Exclusive,
+            value: self.value.clone(),
+            wait_policy: WaitPolicy::Wait,
+        }
+    }
+}
+
+impl Lease {
+    /// Returns the identity of the candidate, if this is the lease of one.
+    pub fn candidate(&self) -> Option<&str> {
+        if self.bind == Bind::None { self.process.as_deref() } else { None }
+    }
+
+    /// Returns true if this is the lease of a candidate that cannot have been granted a step yet.
+    pub fn awaits_first_step(&self) -> bool {
+        self.candidate().is_some() && self.generation == 1
+    }
+
+    /// Returns true if steps that need this time to live can be granted without a write.
+    pub fn covers_steps(&self, ttl: Span) -> bool {
+        !self.awaits_first_step() && self.ttl >= ttl
+    }
+}
+
+impl StateMachine {
+    /// Applies `Operation::Lead`.
+    pub(crate) fn lead(
+        &mut self,
+        request: RequestId,
+        candidacy: &Candidacy,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let queue = candidacy.queue();
+        let (lease, token) = match self.candidate(request.node, &queue, &candidacy.identity) {
+            Some(candidate) => (candidate.lease.id, candidate.token),
+            None => match self.acquire(request, &candidacy.as_waiter(), effects) {
+                Outcome::Acquired { lease, token, .. } => {
+                    self.change_lease(lease, |new| new.process = Some(candidacy.identity.clone()));
+                    (lease, token)
+                }
+                refused => return refused,
+            },
+        };
+
+        // A repetition must renew nothing. A node that applies no entries repeats this for ever.
+        let is_prepared = self.lease(lease).is_some_and(|lease| lease.covers_steps(candidacy.ttl));
+        mutant!(ShortStepShortensLease, let is_prepared = false);
+        if !is_prepared && !self.is_waiting(&queue, token) {
+            // The new generation voids an expiry that was decided for the shorter time to live.
+            self.change_lease(lease, |lease| {
+                mutant!(ShortStepShortensLease, lease.ttl = candidacy.ttl);
+                lease.ttl = lease.ttl.max(candidacy.ttl);
+                lease.generation += 1;
+            });
+            if !effects.leases.contains(&LeaseChange::Began(lease)) {
+                effects.leases.push(LeaseChange::Began(lease));
+            }
+        }
+        self.acquired(&queue, lease, token, effects)
+    }
+
+    /// Returns the queue entry of the candidate that has this identity on `node`.
+    pub fn candidate(
+        &self,
+        node: NodeId,
+        queue: &QueueName,
+        identity: &str,
+    ) -> Option<Candidate<'_>> {
+        self.leases
+            .candidates_from(node, identity)
+            .take_while(|lease| lease.candidate() == Some(identity))
+            .filter_map(|lease| self.candidate_of(lease))
+            .find(|candidate| candidate.queue == *queue)
+    }
+
+    /// Returns the queue entries of all candidates on `node`.
+    pub fn candidates(&self, node: NodeId) -> impl Iterator<Item = Candidate<'_>> {
+        self.leases.candidates_from(node, "").filter_map(|lease| self.candidate_of(lease))
+    }
+
+    fn candidate_of<'a>(&'a self, lease: &'a Lease) -> Option<Candidate<'a>> {
+        let entries = lease.keys.iter().filter_map(|key| {
+            let (queue, ..) = parse_queue_key(key)?;
+            let (_, content) = self.keys.content(key)?;
+            let token = Token(content.create_revision.get());
+            Some(Candidate { queue, token, lease, value: &content.value })
+        });
+
+        // Its user may have acquired something else under the same lease since.
+        entries.min_by_key(|candidate| candidate.token)
+    }
+}

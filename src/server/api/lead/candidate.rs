@@ -1,0 +1,101 @@
+//! Identifies the candidate of a request, and lets it leave.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
+use http::StatusCode;
+use ring::digest::{SHA256, digest};
+
+use crate::base::limits;
+use crate::client::messages::{LeaveAnswer, ServiceId, ServiceKind};
+use crate::engine::state::{Outcome, QueueKind, QueueName};
+use crate::server::api::http::answer::{StoreVersion, json};
+use crate::server::api::http::params::Params;
+use crate::server::api::http::problem::{ApiError, ApiResult};
+use crate::server::api::http::request::ApiRequest;
+use crate::server::api::services::applications;
+use crate::server::api::shared::context::Context;
+use crate::server::api::shared::permit::{Requester, use_queue};
+use crate::server::host::{Caller, ProcessIdentity};
+use crate::server::node::{Clock, Consistency};
+
+/// Who campaigns, and for which election.
+pub(super) struct NamedCandidate {
+    pub(super) queue: QueueName,
+    /// The election as the list of services has it.
+    pub(super) service: ServiceId,
+    /// The parameter `id`. Without it, the candidate is the calling process.
+    pub(super) id: Option<String>,
+    /// What the lease stores, to be found again by a restarted daemon.
+    pub(super) identity: String,
+}
+
+impl NamedCandidate {
+    pub(super) fn of(request: &ApiRequest, params: &Params<'_>) -> Result<Self, ApiError> {
+        let queue = request.queue(QueueKind::Election)?;
+        let name = text(&queue.name, "the name")?;
+        let id = params.bytes("id").map(|id| text(&id, "\"id\"")).transpose()?;
+
+        let max = limits::CANDIDATE_ID_BYTES_MAX;
+        if id.as_ref().is_some_and(|id| id.is_empty() || id.len() > max) {
+            return Err(ApiError::invalid(format!("\"id\" must have 1 to {max} bytes")));
+        }
+
+        let identity = identity(&request.caller, &name, id.as_deref())?;
+        Ok(Self { queue, service: ServiceId { kind: ServiceKind::Election, name }, id, identity })
+    }
+}
+
+fn text(bytes: &[u8], what: &str) -> Result<String, ApiError> {
+    String::from_utf8(bytes.to_vec()).map_err(|_| ApiError::invalid(format!("{what} is not UTF-8")))
+}
+
+/// The result is stored, so a new version must compute the same one to keep the leader.
+fn identity(caller: &Caller, name: &str, id: Option<&str>) -> Result<String, ApiError> {
+    let process = || caller.process.as_ref()?.identity().lasting_name();
+    let Some(candidate) = id.map(|id| format!("id {id}")).or_else(process) else {
+        return Err(ApiError::invalid(
+            "the calling process is unknown, as it is on a TCP port: add \"id\" with a name that \
+             no other running copy of the program uses on this host",
+        ));
+    };
+
+    // A clone of this host runs the same scripts with the same ids, but on another kernel.
+    let kernel = ProcessIdentity::current_kernel();
+    let all = format!("{kernel} {} {} {name} {candidate}", caller.uid, name.len());
+    Ok(BASE64_STANDARD_NO_PAD.encode(digest(&SHA256, all.as_bytes())))
+}
+
+/// `DELETE /v1/lead/{name}`
+pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
+    let arrived = Clock.instant();
+    let params = request.params(&["id"])?;
+    let timeout = params.timeout()?;
+    let NamedCandidate { queue, service, identity, .. } = NamedCandidate::of(&request, &params)?;
+    context.permit(&request.subject, vec![use_queue(&queue)])?;
+
+    // A daemon that has just started may not know the entry yet.
+    let node = &context.node;
+    let own = node.status().replica.node;
+    let token = || Some(node.view().machine.candidate(own, &queue, &identity)?.token);
+    if token().is_none() {
+        node.barrier(Consistency::Linearizable, timeout).await?;
+    }
+    if let Some(token) = token() {
+        let requester = Requester { subject: &request.subject, idempotency: None, timeout };
+        context.check_release(&requester, &queue, token).await?;
+    }
+
+    let release = context.with_steps(|steps, view| {
+        let candidate = view.machine.candidate(own, &queue, &identity)?;
+        steps.leave(&candidate, arrived)
+    });
+    let released = release.is_some();
+    if let Some(release) = release {
+        // A refusal means that the entry has left already.
+        let _: Outcome = node.submit(release, None, timeout).await?;
+    }
+    applications::unlist_if_last(node, &service, timeout).await?;
+
+    let version = StoreVersion::of(&node.view());
+    Ok(json(StatusCode::OK, &LeaveAnswer { released, revision: version.revision.get() }, version))
+}

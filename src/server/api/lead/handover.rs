@@ -1,0 +1,71 @@
+//! Takes this host's candidates out of their queues when a pause, a drain or a move requires it.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::base::{Span, limits};
+use crate::client::messages::{ServiceId, ServiceKind};
+use crate::engine::replica::Handover;
+use crate::engine::state::Operation;
+use crate::server::api::services::applications::{self, CHECK_OBSTACLE_EVERY};
+use crate::server::api::shared::context::Context;
+use crate::server::node::Clock;
+
+/// A host without candidates can still get one, from a request that has timed out.
+const IDLE_PAUSE: Span = Span::from_secs(4);
+
+/// Runs as long as the API is served.
+pub(crate) async fn hand_over(context: Arc<Context>) -> Infallible {
+    loop {
+        let (operations, pause) = due_operations(&context);
+
+        // An operation that fails is due again in the next round.
+        let mut submissions = JoinSet::new();
+        for operation in operations {
+            let node = context.node.clone();
+            let timeout = limits::TIMEOUT_DEFAULT;
+            submissions.spawn(async move { node.submit(operation, None, timeout).await });
+        }
+        submissions.join_all().await;
+
+        tokio::select! {
+            () = sleep(pause.as_duration()) => {}
+            () = context.candidate_joined.notified(), if pause == IDLE_PAUSE => {}
+        }
+    }
+}
+
+/// Returns the releases and reports to submit, and the time until the next round.
+fn due_operations(context: &Context) -> (Vec<Operation>, Span) {
+    let status = context.node.status();
+    let host = &status.name;
+    let mut operations = Vec::new();
+    let mut pause = IDLE_PAUSE;
+
+    context.with_steps(|steps, view| {
+        let machine = &view.machine;
+        let now = Clock.instant();
+        steps.prune(machine);
+
+        for candidate in machine.candidates(status.replica.node) {
+            let name = String::from_utf8_lossy(&candidate.queue.name).into_owned();
+            let service = ServiceId { kind: ServiceKind::Election, name };
+            let obstacle = applications::obstacle(machine, host, &service);
+
+            pause = pause.min(CHECK_OBSTACLE_EVERY);
+            match steps.hand_over(&candidate, obstacle.as_deref(), machine, now) {
+                Handover::Stay => {}
+                Handover::At(end) => {
+                    let left = end.since(now);
+                    pause = pause.min(left);
+                    operations.extend(applications::report_step_end(machine, host, &service, left));
+                }
+                Handover::Now(release) => operations.push(release),
+            }
+        }
+    });
+    (operations, pause)
+}

@@ -1,0 +1,81 @@
+//! Tells a load balancer whether this host has the leader of an election.
+
+use bytes::Bytes;
+
+use super::step::{leader, leads};
+use crate::base::{Span, Token};
+use crate::engine::replica::PromiseState;
+use crate::engine::state::{Bind, QueueKind, QueueName};
+use crate::server::api::http::problem::{ApiError, ApiResult};
+use crate::server::api::http::request::ApiRequest;
+use crate::server::api::shared::context::Context;
+use crate::server::api::shared::permit::read_queue;
+use crate::server::node::{Clock, Consistency};
+
+/// Shorter than the usual timeouts of health checks, so that they get a response.
+const CONFIRM_WITHIN: Span = Span::from_millis(900);
+
+/// What this node's own state says about the leader.
+enum Leader {
+    NotHere,
+    /// It is here, and its lease cannot have expired.
+    Valid(Token),
+    /// It is here, but only the cluster knows whether its lease still exists.
+    Unconfirmed(Token),
+}
+
+/// `GET /v1/lead/{name}`
+pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+    request.refuse_params()?;
+    let queue = request.queue(QueueKind::Election)?;
+    context.permit(&request.subject, vec![read_queue(&queue)])?;
+
+    let response = check(context, queue.name.clone()).await;
+    response.map_err(|error| error.with_leader(leader(&context.node, &queue)))
+}
+
+/// Responds with 200 or 503. The metrics port serves this too, so it reveals no value.
+pub(crate) async fn check(context: &Context, name: Bytes) -> ApiResult {
+    let node = &context.node;
+    let queue = QueueName { kind: QueueKind::Election, name };
+
+    // A valid lease needs no quorum, so an election among the voters takes no backend down.
+    let mut found = local_leader(context, &queue);
+    if let Leader::Unconfirmed(_) = found {
+        node.barrier(Consistency::Linearizable, CONFIRM_WITHIN).await.map_err(|error| {
+            ApiError::unavailable(format!("this host cannot know who leads: {error}"))
+        })?;
+        found = local_leader(context, &queue);
+    }
+
+    match found {
+        Leader::Valid(token) | Leader::Unconfirmed(token) => Ok(leads(node, &queue, token)),
+        Leader::NotHere => Err(ApiError::unavailable("no program on this host leads the election")),
+    }
+}
+
+fn local_leader(context: &Context, queue: &QueueName) -> Leader {
+    let status = context.node.status();
+    context.with_steps(|steps, view| {
+        let Some(entry) = view.machine.holders(queue).pop() else { return Leader::NotHere };
+        let lease = view.machine.lease(entry.lease).expect("a queue entry ends with its lease");
+        let is_here = lease.node == status.replica.node;
+        if !is_here || lease.awaits_first_step() || steps.is_leaving(lease.id) {
+            return Leader::NotHere;
+        }
+
+        let promise = view.promises.promise(lease.id, Clock.instant());
+        let is_valid = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
+        if !is_valid && lease.bind != Bind::None {
+            // Only this daemon could renew the lease, so its holder has been told to stop.
+            return Leader::NotHere;
+        }
+
+        // A partitioned host would not learn of a forced takeover before its lease ends.
+        if is_valid && !status.is_isolated() {
+            Leader::Valid(entry.token)
+        } else {
+            Leader::Unconfirmed(entry.token)
+        }
+    })
+}

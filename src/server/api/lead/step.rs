@@ -1,0 +1,262 @@
+//! Serves a request for a step.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::RETRY_AFTER;
+use http::{HeaderValue, Response, StatusCode};
+use tokio::time::sleep;
+
+use super::candidate::NamedCandidate;
+use crate::base::{Feature, LeaseId, Span, Token, limits};
+use crate::client::messages::{LeadAnswer, Place};
+use crate::engine::replica::{RequestError, StepAction, StepRequest, ttl_for_step};
+use crate::engine::state::{Candidacy, Outcome, QueueName, Refusal};
+use crate::server::api::http::answer::{StoreVersion, json};
+use crate::server::api::http::body;
+use crate::server::api::http::params::Params;
+use crate::server::api::http::problem::{ApiError, ApiResult};
+use crate::server::api::http::request::ApiRequest;
+use crate::server::api::http::stream::Body;
+use crate::server::api::services::applications;
+use crate::server::api::shared::context::Context;
+use crate::server::api::shared::permit::{AccessPermit, use_queue};
+use crate::server::api::shared::split::check_not_split;
+use crate::server::api::shared::views::entry_view;
+use crate::server::host::Caller;
+use crate::server::node::{Clock, Consistency, Node, Topic};
+
+/// A third of the shortest lease that a candidate can have.
+const RENEW_WAITER_EVERY: Duration = Duration::from_secs(1);
+
+/// One request, from its arrival to its response.
+struct Campaign<'a> {
+    context: &'a Arc<Context>,
+    candidate: NamedCandidate,
+    uid: u32,
+    permit: AccessPermit,
+    timeout: Span,
+    wait: Span,
+}
+
+enum Decision {
+    Granted(Token),
+    Refused(Reason),
+}
+
+/// Why no step is granted.
+#[derive(Clone, Copy)]
+enum Reason {
+    /// Another candidate leads, and this one waits with this lease and token.
+    Queued(LeaseId, Token),
+    /// A pause, a drain or a move keeps the election from this host.
+    Barred,
+}
+
+/// `POST /v1/lead/{name}?for=DURATION`
+pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+    let params = request.params(&["for", "id", "value", "wait"])?;
+    let candidate = NamedCandidate::of(&request, &params)?;
+    let permit = context.permit(&request.subject, vec![use_queue(&candidate.queue)])?;
+    let step = step_request(&request.caller, &candidate, &params)?;
+    context.check_value(&step.candidacy.value)?;
+    let campaign = Campaign {
+        context,
+        candidate,
+        uid: request.caller.uid,
+        permit,
+        timeout: params.timeout()?,
+        wait: params.duration("wait")?.unwrap_or_default(),
+    };
+
+    // An `id` in a body must not be ignored, because two threads would then be one candidate.
+    let body = body::read(request.body, context.options.request_bytes_max, "the body").await?;
+    if !matches!(body.trim_ascii(), b"" | b"{}") {
+        return Err(ApiError::invalid("this request has no body: put its parameters in the query"));
+    }
+
+    let response = campaign.serve(step).await;
+    response.map_err(|error| error.with_leader(leader(&context.node, &campaign.candidate.queue)))
+}
+
+fn step_request(
+    caller: &Caller,
+    candidate: &NamedCandidate,
+    params: &Params<'_>,
+) -> Result<StepRequest, ApiError> {
+    let Some(step) = params.duration("for")? else {
+        return Err(ApiError::invalid("the query must give the length of a step, as in ?for=5s"));
+    };
+    if step < Span::from_millis(1) || step > limits::STEP_MAX {
+        return Err(ApiError::invalid("\"for\" must be from 1ms to 12h"));
+    }
+
+    let (pid, info) = match &candidate.id {
+        Some(id) => (None, format!("id={id}")),
+        None => (caller.pid, String::new()),
+    };
+    let value = params.bytes("value");
+    let candidacy = Candidacy {
+        name: candidate.queue.name.clone(),
+        identity: candidate.identity.clone(),
+        ttl: ttl_for_step(step),
+        pid,
+        uid: caller.uid,
+        info,
+        value: value.clone().unwrap_or_default(),
+    };
+    Ok(StepRequest { candidacy, step, arrived: Clock.instant(), value })
+}
+
+impl Campaign<'_> {
+    async fn serve(&self, request: StepRequest) -> ApiResult {
+        let node = &self.context.node;
+        check_not_split(self.context).await?;
+        self.check_format().await?;
+
+        // The report comes first, so that a drain never overlooks a leader.
+        applications::list(self.context, &self.candidate.service, self.timeout).await?;
+
+        match self.decide(request).await? {
+            Decision::Granted(token) => Ok(leads(node, &self.candidate.queue, token)),
+            Decision::Refused(_) if self.wait == Span::ZERO => Err(self.refusal()),
+            Decision::Refused(reason) => self.refuse_later(reason).await,
+        }
+    }
+
+    async fn check_format(&self) -> Result<(), ApiError> {
+        let node = &self.context.node;
+        let is_supported = || Feature::Steps.is_in(node.view().machine.format());
+        if !is_supported() {
+            node.barrier(Consistency::Linearizable, self.timeout).await?;
+        }
+        if !is_supported() {
+            return Err(ApiError::unavailable("/v1/lead works once all members are upgraded"));
+        }
+        Ok(())
+    }
+
+    async fn decide(&self, mut request: StepRequest) -> Result<Decision, ApiError> {
+        let node = &self.context.node;
+        let deadline = request.arrived + self.timeout;
+        loop {
+            if self.obstacle().is_some() {
+                return Ok(Decision::Refused(Reason::Barred));
+            }
+
+            let now = Clock.instant();
+            let left = deadline.since(now);
+            match self.context.with_steps(|steps, view| steps.decide(&mut request, view, now)) {
+                StepAction::Grant(token) => return Ok(Decision::Granted(token)),
+                StepAction::Refuse(lease, token) => {
+                    return Ok(Decision::Refused(Reason::Queued(lease, token)));
+                }
+                _ if left == Span::ZERO => return Err(RequestError::Timeout.into()),
+                StepAction::Renew(lease) => {
+                    // The lease has ended. This node must apply that before it joins again.
+                    if node.keepalive(lease, left).await?.is_none() {
+                        node.barrier(Consistency::Linearizable, left).await?;
+                    }
+                }
+                StepAction::Submit(operation) => {
+                    match node.submit(operation, None, left).await? {
+                        // The entry has left meanwhile, so the next action joins again.
+                        Outcome::Refused(Refusal::NotHeld | Refusal::LeaseNotFound { .. }) => {}
+                        outcome => drop(self.context.accepted_outcome(outcome)?),
+                    }
+                    self.context.candidate_joined.notify_one();
+                }
+            }
+        }
+    }
+
+    /// Serves `wait`. This never grants a step, which the wait would already have used up.
+    async fn refuse_later(&self, reason: Reason) -> ApiResult {
+        let _slot = self.context.stream_slot(self.uid)?;
+        tokio::select! {
+            result = self.until_worth_repeating(reason) => result?,
+            () = sleep(self.wait.as_duration()) => return Err(self.refusal()),
+            () = self.context.must_end(&self.permit) => {
+                return Err(self.context.ending(&self.permit).0);
+            }
+        }
+
+        let refusal = ApiError::step_refused("the wait is over: send the request again now");
+        let mut response = refusal.with_applied().into_response();
+        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("0"));
+        Ok(response)
+    }
+
+    async fn until_worth_repeating(&self, reason: Reason) -> Result<(), ApiError> {
+        if let Reason::Queued(lease, token) = reason {
+            tokio::select! {
+                () = self.until_turn(token) => {}
+                result = self.keep_entry(lease) => result?,
+            }
+        }
+
+        while self.obstacle().is_some() {
+            sleep(applications::CHECK_OBSTACLE_EVERY.as_duration()).await;
+        }
+        Ok(())
+    }
+
+    /// Returns when the entry is first, or has left the queue.
+    async fn until_turn(&self, token: Token) {
+        let node = &self.context.node;
+        let queue = &self.candidate.queue;
+        let mut turn = node.follow(Topic::Turn(queue.clone(), token));
+        while node.view().machine.is_waiting(queue, token) {
+            turn.changed().await;
+        }
+    }
+
+    /// Renews the lease of a waiter until it has ended.
+    async fn keep_entry(&self, lease: LeaseId) -> Result<(), ApiError> {
+        loop {
+            sleep(RENEW_WAITER_EVERY).await;
+            self.context.with_steps(|steps, _| steps.keep_waiting(lease, Clock.instant()));
+            if self.context.node.keepalive(lease, self.timeout).await?.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        let node = &self.context.node;
+        let status = node.status();
+        applications::obstacle(&node.view().machine, &status.name, &self.candidate.service)
+    }
+
+    fn refusal(&self) -> ApiError {
+        if let Some(obstacle) = self.obstacle() {
+            return ApiError::step_refused(obstacle);
+        }
+
+        let node = &self.context.node;
+        let Some(Place { node: Some(host), uid, .. }) = leader(node, &self.candidate.queue) else {
+            return ApiError::step_refused("it is not this candidate's turn");
+        };
+        let mut detail = format!("another candidate leads, on {host}");
+        if self.candidate.id.is_none() && host == node.status().name && uid == Some(self.uid) {
+            detail += "; each process is a candidate, so a script that runs curl needs \"id\"";
+        }
+        ApiError::step_refused(detail)
+    }
+}
+
+/// Returns the leader of an election, as far as this node knows.
+pub(super) fn leader(node: &Node, queue: &QueueName) -> Option<Place> {
+    let status = node.status();
+    let view = node.view();
+    let holder = view.machine.holders(queue).pop()?;
+    Some(entry_view(&view, &status, queue.kind, &holder))
+}
+
+/// Returns the response for the leader that has this token.
+pub(super) fn leads(node: &Node, queue: &QueueName, token: Token) -> Response<Body> {
+    let version = StoreVersion::of(&node.view());
+    let revision = version.revision.get();
+    let response = LeadAnswer { name: queue.name.clone(), token: token.get(), revision };
+    json(StatusCode::OK, &response, version)
+}

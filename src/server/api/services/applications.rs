@@ -1,0 +1,137 @@
+//! Makes services of the applications that use `/v1/lead`, which have no supervisor.
+//!
+//! The daemon writes one report when a host's first candidate calls, so that the host is missed if
+//! the application dies. The state is read from the queue, so a change of leader writes no report.
+
+use std::time::{Duration, SystemTime};
+
+use super::facts::{self, report_key, report_of, reports_of_host};
+use crate::base::{Span, limits};
+use crate::client::messages::{CandidateState, DurationText, ServiceId, ServiceReport};
+use crate::engine::replica::RequestError;
+use crate::engine::state::{Condition, Lease, Operation, StateMachine};
+use crate::server::api::http::problem::ApiError;
+use crate::server::api::shared::context::Context;
+use crate::server::node::Node;
+use crate::support::os::{millis_since_1970, time_text};
+
+/// How soon a pause, a drain or a move is noticed between two requests.
+pub(crate) const CHECK_OBSTACLE_EVERY: Span = Span::from_millis(250);
+/// The reported end of a step is corrected if it is wrong by more than this.
+const STEP_END_TOLERANCE_MS: u64 = 1_000;
+
+/// Returns why `host` may not lead this election.
+pub(crate) fn obstacle(machine: &StateMachine, host: &str, id: &ServiceId) -> Option<String> {
+    if let Some(note) = facts::pause(machine, &id.name) {
+        return Some(format!("it is paused {note}"));
+    }
+    if facts::drained(machine).hosts.contains_key(host) {
+        return Some(format!("{host} is drained"));
+    }
+    let target = facts::moves_to(machine, id).filter(|target| target != host)?;
+    Some(format!("it is moved to {target}"))
+}
+
+/// Adds this host to the list of services, unless it is there.
+pub(crate) async fn list(context: &Context, id: &ServiceId, timeout: Span) -> Result<(), ApiError> {
+    let node = &context.node;
+    let status = node.status();
+    let key = report_key(&status.name, id);
+    if matches!(node.view().machine.get(&key, None), Ok(Some(_))) {
+        return Ok(());
+    }
+
+    // Applications have a limit of their own, so that they cannot crowd out the supervisors.
+    context.check_key(&key)?;
+    let max = limits::SERVICES_OF_HOST_MAX;
+    if reports_of_host(node, &status.name).filter(ServiceReport::is_of_application).count() >= max {
+        return Err(ApiError::too_many(format!(
+            "applications on this host campaign in {max} elections, which is the limit: leave \
+             unused ones with DELETE, or run `quorumctl services remove`"
+        )));
+    }
+
+    match node.submit(put(&status.name, id, None, Condition::Absent), None, timeout).await {
+        // Elections must go on when the store is full. The next request tries again.
+        Ok(_) | Err(RequestError::QuotaExceeded) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Removes this host from the list of services if none of its candidates is left in the queue.
+pub(crate) async fn unlist_if_last(
+    node: &Node,
+    id: &ServiceId,
+    timeout: Span,
+) -> Result<(), RequestError> {
+    let status = node.status();
+    let was_last = {
+        let machine = &node.view().machine;
+        let report = report_of(machine, &status.name, id);
+        let mut candidates = machine.candidates(status.replica.node);
+        report.is_some_and(|report| report.is_of_application())
+            && candidates.all(|candidate| candidate.queue.name != id.name)
+    };
+
+    if was_last {
+        node.submit(super::delete(&status.name, id), None, timeout).await?;
+    }
+    Ok(())
+}
+
+/// Returns the write that tells other hosts when the last step ends, unless they know it.
+pub(crate) fn report_step_end(
+    machine: &StateMachine,
+    host: &str,
+    id: &ServiceId,
+    left: Span,
+) -> Option<Operation> {
+    let record = machine.get(&report_key(host, id), None).ok()??;
+    let report: ServiceReport = serde_json::from_slice(&record.value).ok()?;
+    let end_ms = millis_since_1970(SystemTime::now()) + left.as_millis();
+
+    let error_ms = report.overdue_at_ms.unwrap_or_default().abs_diff(end_ms);
+    if !report.is_of_application() || error_ms <= STEP_END_TOLERANCE_MS {
+        return None;
+    }
+
+    // The condition keeps this from restoring a report that a `DELETE` has just removed.
+    Some(put(host, id, Some(end_ms), Condition::ModRevision(record.mod_revision)))
+}
+
+/// Completes the report of the host whose candidate is first in the queue, with this lease.
+pub(super) fn describe_leader(report: &mut ServiceReport, lease: &Lease, obstacle: Option<&str>) {
+    // The lease limits how long either transition can take, so neither counts as stuck.
+    let now_ms = millis_since_1970(SystemTime::now());
+    report.since_ms = now_ms;
+
+    if lease.awaits_first_step() {
+        report.state = CandidateState::Starting;
+        return;
+    }
+    if obstacle.is_none() || lease.candidate().is_none() {
+        report.state = CandidateState::Running;
+        return;
+    }
+
+    let end = match report.overdue_at_ms {
+        Some(at_ms) if at_ms >= now_ms => format!("at {}", time_text(Duration::from_millis(at_ms))),
+        // The host is down, or has not reported the end yet.
+        _ => format!("within {}", DurationText(lease.ttl.as_duration())),
+    };
+    report.state = CandidateState::Stopping;
+    report.detail = format!("{} whose last step ends {end}", ServiceReport::APPLICATION);
+}
+
+fn put(host: &str, id: &ServiceId, step_end_ms: Option<u64>, condition: Condition) -> Operation {
+    let report = ServiceReport {
+        state: CandidateState::Standby,
+        since_ms: millis_since_1970(SystemTime::now()),
+        detail: ServiceReport::APPLICATION.to_owned(),
+        failure: None,
+        conflict: None,
+        follows: None,
+        overdue_at_ms: step_end_ms,
+    };
+    super::put(host, id, &report, condition)
+}

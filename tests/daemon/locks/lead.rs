@@ -1,0 +1,236 @@
+//! Tests `/v1/lead` on three daemons: its requests, and its candidates as services.
+
+use std::io::BufReader;
+use std::path::Path;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::support::harness::{Cluster, Options, quorumctl, wait_until};
+use crate::support::http::{self, Answer, ask, read_answer, try_ask};
+
+const PATH: &str = "/v1/lead/billing";
+
+fn lead(cluster: &Cluster, host: usize, query: &str) -> Answer {
+    ask(cluster.socket(host), &format!("POST {PATH}?{query}"), &[], b"")
+}
+
+#[track_caller]
+fn token(cluster: &Cluster, host: usize, query: &str) -> u64 {
+    lead(cluster, host, query).expect(200).json()["token"].as_u64().unwrap()
+}
+
+fn leave(cluster: &Cluster, host: usize, query: &str) -> Value {
+    ask(cluster.socket(host), &format!("DELETE {PATH}?{query}"), &[], b"").expect(200).json()
+}
+
+fn election(cluster: &Cluster, host: usize) -> Value {
+    cluster.nodes[host].get("/v1/elections/billing").json()
+}
+
+fn service(cluster: &Cluster) -> Value {
+    cluster.nodes[2].get("/v1/services").json()["services"][0].clone()
+}
+
+#[track_caller]
+fn ctl(cluster: &Cluster, status: i32, line: &str) -> String {
+    let output = quorumctl(cluster.socket(0)).args(line.split(' ')).output().unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(status), "{line}: {printed}");
+    printed
+}
+
+#[track_caller]
+fn until_standbys(cluster: &Cluster, count: usize) {
+    wait_until("the standbys are listed", || {
+        (service(cluster)["standbys"].as_array()?.len() == count).then_some(())
+    });
+}
+
+/// A granted step: from its response to its deadline.
+#[derive(Debug)]
+struct Step {
+    token: u64,
+    start: Instant,
+    end: Instant,
+}
+
+/// A thread that requests steps of one second.
+struct Application(Sender<()>, JoinHandle<Vec<Step>>);
+
+impl Application {
+    fn start(socket: &Path) -> Self {
+        let socket = socket.to_owned();
+        let (running, stopped) = channel();
+        let run = move || {
+            let mut steps = Vec::new();
+            let pause = Duration::from_millis(100);
+            while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                let end = Instant::now() + Duration::from_secs(1);
+                let response = try_ask(&socket, &format!("POST {PATH}?for=1s"), &[], b"");
+                if let Some(token) = response.ok().and_then(|it| it.json()["token"].as_u64()) {
+                    steps.push(Step { token, start: Instant::now(), end });
+                }
+            }
+            steps
+        };
+        Self(running, std::thread::spawn(run))
+    }
+
+    fn stop(self) -> Vec<Step> {
+        drop(self.0);
+        self.1.join().unwrap()
+    }
+}
+
+#[test]
+fn one_request_joins_leads_and_publishes() {
+    let cluster = Cluster::start();
+    let first = token(&cluster, 0, "for=1h&value=a");
+    let applied = cluster.until_states_agree()["applied_index"].clone();
+    for query in ["for=1h&value=a", "for=1ms", "for=5s&wait=1h"] {
+        assert_eq!(token(&cluster, 0, query), first);
+    }
+    assert!(applied.is_u64());
+    assert_eq!(cluster.until_states_agree()["applied_index"], applied);
+
+    // An `id` is another candidate than its process, and so is the process on another host.
+    assert_eq!(token(&cluster, 0, "for=5s&value=b"), first);
+    for (host, query) in [(0, "for=1m&id=other"), (1, "for=1m&wait=10ms")] {
+        let refusal = lead(&cluster, host, query).expect(409).json();
+        assert_eq!(refusal["holders"][0]["value"], "b", "{refusal}");
+    }
+    assert_eq!([0, 1, 2].map(|host| cluster.nodes[host].get(PATH).status), [200, 503, 503]);
+
+    leave(&cluster, 0, "id=other");
+    assert_eq!(leave(&cluster, 0, "")["released"], true);
+    assert_eq!(leave(&cluster, 0, "")["released"], false);
+    assert_eq!(election(&cluster, 1)["history"][0]["end"], "released");
+    cluster.nodes[1].get(PATH).expect(503);
+    assert!(token(&cluster, 1, "for=1m") > first);
+    cluster.nodes[1].get(PATH).expect(200);
+
+    leave(&cluster, 1, "");
+    assert_eq!(service(&cluster), Value::Null);
+}
+
+#[test]
+fn an_invalid_request_names_its_error_and_joins_nothing() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let long_id = format!("?for=1s&id={}", "x".repeat(257));
+    for (rest, body, named) in [
+        ("", "", "?for=5s"),
+        ("?for=0s", "", "\"for\""),
+        ("?for=13h", "", "12h"),
+        ("?for=soon", "", "\"for\""),
+        ("?for=1s&wait=x", "", "\"wait\""),
+        ("?for=1s&ttl=5s", "", "\"ttl\""),
+        ("?for=1s&id=", "", "\"id\""),
+        (&long_id, "", "256"),
+        ("%ff?for=1s", "", "UTF-8"),
+        ("?for=1s", r#"{"id":"a"}"#, "query"),
+    ] {
+        let problem = http::post(cluster.socket(0), &format!("{PATH}{rest}"), body);
+        let problem = problem.expect(400).json();
+        assert!(problem["detail"].as_str().unwrap().contains(named), "{rest}: {problem}");
+    }
+    assert_eq!(election(&cluster, 0)["leader"], Value::Null);
+}
+
+#[test]
+fn a_wait_keeps_its_entry_and_ends_when_a_silent_leader_is_replaced() {
+    let cluster = Cluster::start();
+    token(&cluster, 0, "for=8s");
+    let request = http::request(&format!("POST {PATH}?for=1s&wait=1h"), &[], b"");
+    let waiting = http::send(cluster.socket(1), &request).unwrap();
+    let entry = wait_until("it waits", || election(&cluster, 2)["candidates"][0]["token"].as_u64());
+
+    wait_until("it is first", || (election(&cluster, 2)["leader"]["token"] == entry).then_some(()));
+    let refusal = read_answer(&mut BufReader::new(waiting), false).unwrap().expect(409);
+    assert_eq!(refusal.header("retry-after"), Some("0"));
+    assert_eq!(token(&cluster, 1, "for=1s"), entry);
+    assert_eq!(election(&cluster, 2)["history"][0]["end"], "expired");
+}
+
+#[test]
+fn a_leader_outlasts_restarts_but_not_a_takeover_or_the_majority() {
+    let mut cluster = Cluster::start();
+    let first = token(&cluster, 0, "for=1h");
+    cluster.nodes[0].stop();
+    cluster.restart_node(0);
+    assert_eq!(token(&cluster, 0, "for=1ms"), first);
+    cluster.nodes[0].kill();
+    cluster.restart_node(0);
+    assert_eq!(token(&cluster, 0, "for=1ms"), first);
+
+    let takeover = format!("DELETE /v1/elections/billing?token={first}");
+    ask(cluster.socket(1), &takeover, &[], b"").expect(200);
+    let second = token(&cluster, 1, "for=1h");
+    lead(&cluster, 0, "for=1ms").expect(409);
+
+    cluster.nodes[0].kill();
+    cluster.nodes[2].kill();
+    let refusal = lead(&cluster, 1, "for=1ms&timeout=200ms");
+    assert!(matches!(refusal.status, 503 | 504), "{refusal:?}");
+    assert_eq!(refusal.json()["holders"][0]["token"], second);
+    wait_until("it cannot know", || (cluster.nodes[1].get(PATH).status == 503).then_some(()));
+}
+
+#[test]
+fn operators_move_drain_and_pause_an_application() {
+    let cluster = Cluster::start();
+    let [first, _, last] = [0, 1, 2].map(|host| &cluster.nodes[host].name);
+    let applications = [0, 1, 2].map(|host| Application::start(cluster.socket(host)));
+
+    for (host, away) in [(last, format!("drain {last}")), (first, "reboot begin".to_owned())] {
+        until_standbys(&cluster, if host == last { 2 } else { 1 });
+        ctl(&cluster, 0, &format!("move billing --to {host}"));
+        assert_eq!(service(&cluster)["hosts"], json!([host]));
+        until_standbys(&cluster, if host == last { 2 } else { 1 });
+        ctl(&cluster, 0, &away);
+        assert_ne!(service(&cluster)["hosts"], json!([host]));
+        assert_eq!(service(&cluster)["state"], "running");
+    }
+
+    ctl(&cluster, 0, "pause election/billing --reason audit");
+    let paused = Instant::now();
+    assert_eq!(service(&cluster)["state"], "paused");
+    assert!(lead(&cluster, 0, "for=1s").expect(409).text().contains("audit"));
+
+    let mut steps: Vec<Step> = applications.into_iter().flat_map(Application::stop).collect();
+    steps.sort_by_key(|step| (step.token, step.end));
+    for pair in steps.windows(2).filter(|pair| pair[0].token != pair[1].token) {
+        assert!(pair[0].end <= pair[1].start, "{pair:?}");
+    }
+    assert!(steps.last().unwrap().end <= paused);
+
+    // No copy of the application is left, and none has sent DELETE.
+    ctl(&cluster, 0, "resume billing");
+    assert_eq!(service(&cluster)["problem"]["code"], "down");
+    assert!(cluster.nodes[2].get("/metrics").text().contains(r#""billing",problem="down""#));
+    ctl(&cluster, 0, "services remove billing");
+    assert_eq!(service(&cluster), Value::Null);
+}
+
+#[test]
+fn a_step_that_outlasts_the_wait_is_named_and_never_taken_back() {
+    let cluster = Cluster::start();
+    let first = token(&cluster, 0, "for=1h");
+    let standby = Application::start(cluster.socket(1));
+    until_standbys(&cluster, 1);
+
+    let drain = format!("drain {}", cluster.nodes[0].name);
+    for command in ["move billing", "reboot begin", &drain, "pause billing"] {
+        let printed = ctl(&cluster, 4, &format!("{command} --wait 1s"));
+        assert!(printed.contains("whose last step ends"), "{printed}");
+    }
+    wait_until("the host reports the exact time", || {
+        service(&cluster)["candidates"][0]["detail"].as_str()?.contains("ends at 2").then_some(())
+    });
+
+    lead(&cluster, 0, "for=1ms").expect(409);
+    assert!(standby.stop().is_empty());
+    assert_eq!(election(&cluster, 2)["leader"]["token"], first);
+}
