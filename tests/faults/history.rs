@@ -63,7 +63,14 @@ pub enum Event {
         until: Time,
         is_bound: bool,
     },
-    /// A holder no longer relies on its lock, and is about to release it.
+    /// A candidate was granted a step: nobody else leads from now until this time.
+    Step {
+        election: String,
+        candidate: String,
+        token: u64,
+        until: Time,
+    },
+    /// A holder no longer relies on its lock or its steps, and is about to release them.
     Releasing {
         lock: String,
         token: u64,

@@ -174,10 +174,11 @@ fn recover(cluster: &Cluster, healthy: &[&Host]) -> Result<(), String> {
     cluster.recorder.record(Event::Healed);
     let (deadline, path) = (now() + RECOVERY_TIME, cluster.results.join("history"));
     let names: Vec<&str> = healthy.iter().map(|host| host.name.as_str()).collect();
+    let version = healthy[0].state().version.clone();
     let mut missing = BTreeSet::new();
     let recovered = repeat_until(deadline, || {
         sleep(Duration::from_secs(2));
-        missing = progress::missing(&history::read(&path), &names);
+        missing = progress::missing(&history::read(&path), &names, &version);
         missing.is_empty().then_some(())
     });
     recovered.ok_or_else(|| format!("{missing:?}"))?;

@@ -12,7 +12,9 @@ pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
     let (mut holders, mut address_host, mut last_write) = (BTreeSet::new(), "", None);
     for Record { at, host, pid, event } in history {
         let text = match event {
-            Event::Valid { lock, token, .. } | Event::Working { lock, token }
+            Event::Valid { lock, token, .. }
+            | Event::Working { lock, token }
+            | Event::Step { election: lock, token, .. }
                 if holders.insert((lock, token)) =>
             {
                 format!("process {pid} holds {lock} with token {token}")
@@ -48,9 +50,14 @@ pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
 pub fn summary(history: &[Record]) -> String {
     let mut faults: BTreeMap<&str, usize> = BTreeMap::new();
     let (mut operations, mut changes, mut holds) = (0, 0, BTreeSet::new());
+    let (mut steps, mut leaders) = (0, BTreeSet::new());
     for record in history {
         match &record.event {
             Event::Fault { kind, .. } => *faults.entry(kind).or_default() += 1,
+            Event::Step { token, .. } => {
+                steps += 1;
+                leaders.insert(token);
+            }
             Event::Call { .. } => operations += 1,
             Event::Watched { changes: seen, .. } => changes += seen.len(),
             Event::Valid { lock, token, .. } | Event::Working { lock, token } => {
@@ -60,11 +67,13 @@ pub fn summary(history: &[Record]) -> String {
         }
     }
     let (holds, count) = (holds.len(), faults.values().sum::<usize>());
+    let leaders = leaders.len();
     let (refused, lives) =
         (exclusion::refused_writes(history), resources::long_lives(history).len());
     format!(
-        "{operations} operations, {changes} watched changes, {holds} holds, {refused} late writes \
-         fenced off, {lives} processes old enough to show leaks, {count} faults {faults:?}"
+        "{operations} operations, {changes} watched changes, {holds} holds, {steps} steps of \
+         {leaders} leaders, {refused} late writes fenced off, {lives} processes old enough to show \
+         leaks, {count} faults {faults:?}"
     )
 }
 

@@ -52,7 +52,10 @@ impl Cluster {
             let status = process.replica.status();
             let view = read(&process.view);
             let former = view.machine.leases().filter(|lease| {
-                lease.node == status.node && lease.boot < status.boot && lease.process.is_some()
+                lease.node == status.node
+                    && lease.boot < status.boot
+                    && lease.process.is_some()
+                    && lease.candidate().is_none()
             });
             former.map(|lease| lease.id).partition(|&lease| self.process_lives(node, lease))
         };

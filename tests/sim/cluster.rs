@@ -12,6 +12,7 @@ use quorumd::engine::replica::{Action, Event, Options, Ticket};
 use quorumd::engine::storage::LogBatch;
 use quorumd::engine::wire::{FrameDecoder, Hello, HelloAnswer, PeerMessage, encode_frame};
 
+use crate::candidates::Candidates;
 use crate::clocks::Clock;
 use crate::disks::StateWork;
 use crate::event_queue::EventQueue;
@@ -34,6 +35,8 @@ pub enum SimEvent {
     Adopt { node: usize, boot: u64 },
     /// The response to a hello arrives at the node that dialled.
     AnswerArrives { from: usize, to: usize, link: u64, answer: HelloAnswer },
+    /// A candidate of `/v1/lead` sends its next request.
+    Candidate(usize),
     /// A client takes its next step.
     Client(usize),
     /// A node dials another one.
@@ -42,6 +45,8 @@ pub enum SimEvent {
     Fault,
     /// A fault of a node's disk ends.
     DiskHeals(usize),
+    /// A daemon decides whether its candidates must hand over.
+    HandOver(usize),
     /// A hello arrives at the dialled node.
     HelloArrives { from: usize, to: usize, link: u64, hello: Hello },
     /// A node notices that its connection with a peer has ended.
@@ -106,6 +111,7 @@ pub struct Cluster {
     pub workload: Workload,
     /// The operator, who changes the members.
     pub operator: Operator,
+    pub(crate) candidates: Candidates,
     pub(crate) supervisors: Supervisors,
     pub(crate) upgrade: Upgrade,
     pub trace: Trace,
@@ -153,7 +159,7 @@ impl Cluster {
             | Lean::Snapshots
             | Lean::Supervisors => voters.max(3),
             Lean::Damage | Lean::Failover => voters.max(3) | 1,
-            Lean::Nothing | Lean::Sizes => voters,
+            Lean::Nothing | Lean::Sizes | Lean::Steps => voters,
             // An even number of voters: half of them is no majority.
             Lean::Restarts => 2 * (1 + voters % 2),
         };
@@ -187,6 +193,7 @@ impl Cluster {
             upgrade: if is_plain { Upgrade::DONE } else { Upgrade::draw(&rng) },
             operator: Operator::draw(plan.lean, &mut rng, all),
             workload,
+            candidates: Candidates::default(),
             supervisors: Supervisors::default(),
             trace,
             steps: 0,
@@ -216,6 +223,11 @@ impl Cluster {
             return self.make_idle();
         }
         self.begin_clients();
+        if self.plan.has_candidates {
+            // These runs are longer, so the other clients do less.
+            self.workload.think_max *= 4;
+            self.begin_candidates();
+        }
         self.plan(500_000, SimEvent::Fault);
         self.plan(300_000, SimEvent::Operator);
         self.plan_upgrade();
@@ -283,6 +295,7 @@ impl Cluster {
             SimEvent::AnswerArrives { from, to, link, answer } => {
                 self.answer_arrives(from, to, link, &answer);
             }
+            SimEvent::Candidate(program) => self.candidate_step(program),
             SimEvent::Client(client) => {
                 let rng = self.workload.rng.fork();
                 self.with_rng(rng, |cluster| cluster.client_step(client));
@@ -297,6 +310,7 @@ impl Cluster {
                 let rng = self.faults.rng.fork();
                 self.with_rng(rng, Self::next_fault);
             }
+            SimEvent::HandOver(host) => self.hand_over(host),
             SimEvent::HelloArrives { from, to, link, hello } => {
                 self.hello_arrives(from, to, link, hello);
             }
@@ -306,12 +320,7 @@ impl Cluster {
                     self.link_lost(node, peer, link, redial_failed);
                 }
             }
-            SimEvent::RestoreLinks(links) => {
-                for (from, to) in links {
-                    self.network.restore_link(from, to);
-                }
-                self.log(|| "links are repaired".to_owned());
-            }
+            SimEvent::RestoreLinks(links) => self.restore_links(links),
             SimEvent::Message(delivery) => self.message_arrives(delivery),
             SimEvent::Operator => {
                 let rng = self.operator.rng.fork();
@@ -347,6 +356,13 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    fn restore_links(&mut self, links: Vec<(usize, usize)>) {
+        for (from, to) in links {
+            self.network.restore_link(from, to);
+        }
+        self.log(|| "links are repaired".to_owned());
     }
 
     fn message_arrives(&mut self, delivery: Box<Delivery>) {
@@ -622,9 +638,12 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
         Lean::Leases | Lean::Supervisors => rng.between(600, 1_000),
         Lean::Damage => rng.between(300, 625),
         Lean::Lives | Lean::Members => rng.between(100, 250),
-        Lean::Failover | Lean::Nothing | Lean::Restarts | Lean::Sizes | Lean::Snapshots => {
-            rng.between(150, longest)
-        }
+        Lean::Failover
+        | Lean::Nothing
+        | Lean::Restarts
+        | Lean::Sizes
+        | Lean::Snapshots
+        | Lean::Steps => rng.between(150, longest),
     };
     options.raft.election_timeout = Span::from_millis(timeout);
     options.raft.heartbeat_interval = options.raft.election_timeout.divided_by(6);

@@ -143,7 +143,7 @@ impl Faults {
                     .chain([Kind::Isolate, Kind::Night, Kind::Shutdown])
                     .collect()
             }
-            Lean::Failover | Lean::Nothing | Lean::Sizes => drawn,
+            Lean::Failover | Lean::Nothing | Lean::Sizes | Lean::Steps => drawn,
             Lean::Restarts => vec![
                 Kind::Crash,
                 Kind::CrashAll,

@@ -15,6 +15,7 @@ mod invariants;
 
 mod adoption;
 mod bulk;
+mod candidates;
 mod clocks;
 mod cluster;
 mod damage;
@@ -26,6 +27,7 @@ mod expected_log;
 mod failover;
 mod faults;
 mod flood;
+mod lead_requests;
 mod links;
 mod lives;
 mod lock_requests;
@@ -135,6 +137,36 @@ fn fixed_seeds() {
 fn fixed_seeds_reach_divergence() {
     let diverged = FIXED_RUNS.get("diverged");
     assert!(diverged > 1, "diverged: only {diverged} in all runs");
+}
+
+#[test]
+fn candidates_reach_their_cases() {
+    let least = [
+        ("steps granted", 40),
+        ("steps refused", 100),
+        ("step leaders", 12),
+        ("lead requests failed", 10),
+        ("candidates left", 10),
+        ("handovers", 10),
+        ("handovers delayed", 10),
+        ("leaders exited", 1),
+        ("leaders silent", 1),
+        ("leaders kept through a restart", 1),
+        ("silences timed", 1),
+    ];
+
+    // Any change to the protocol changes what a seed does, so the number of seeds is not fixed.
+    let mut total = Report::default();
+    for seed in 1..=SEEDS {
+        let result = many::run_plan(&run::Plan::leaning(Lean::Steps, seed));
+        total.add(&result.unwrap_or_else(|failure| many::fail(failure)));
+
+        let has_run_each_lean = seed >= Lean::WITH_STEPS.len() as u64;
+        if has_run_each_lean && least.iter().all(|&(name, least)| total.get(name) >= least) {
+            return eprintln!("{seed} seeds: {total}");
+        }
+    }
+    panic!("expected at least {least:?}, but the runs had {total}");
 }
 
 #[test]

@@ -55,10 +55,13 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::RestartRenewsUnknownLease, Lean::Damage),
     (Mutation::SaveTrustsReplacedEntry, Lean::Members),
     (Mutation::SharedOvertakes, Lean::Leases),
+    (Mutation::ShortStepShortensLease, Lean::Steps),
     (Mutation::SilentMemberBlocksSnapshots, Lean::Snapshots),
     (Mutation::SnapshotRestartsLeases, Lean::Damage),
     (Mutation::SnapshotTakesNewestConfig, Lean::Members),
     (Mutation::StartTrustsPageCache, Lean::Restarts),
+    (Mutation::StepBeforeFirstWrite, Lean::Steps),
+    (Mutation::StepGrantedDuringRelease, Lean::Steps),
     (Mutation::TieLoserWaits, Lean::Failover),
     (Mutation::TransferRestartsLease, Lean::Damage),
     (Mutation::TxnReadsUnbounded, Lean::Sizes),
@@ -94,6 +97,10 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::SupervisorNeverKills, Lean::Supervisors),
     (Mutation::SupervisorNeverFences, Lean::Supervisors),
     (Mutation::PlacementIgnored, Lean::Supervisors),
+    (Mutation::RestartForgetsStep, Lean::Steps),
+    (Mutation::ShortStepEndsLongStep, Lean::Steps),
+    (Mutation::StepIgnoresSlowClock, Lean::Steps),
+    (Mutation::StepWithoutRenewal, Lean::Steps),
 ];
 
 /// Largest number of seeds that are tried for one error by default.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use quorumd::base::{ClusterId, Index, Instant, NodeId, Rng};
 use quorumd::engine::raft::{Membership, PersistToken};
 use quorumd::engine::replica::{
-    Event, KnownPeers, LastMember, OpenSnapshots, Options, Recovery, Replica, Ticket, View,
+    Event, KnownPeers, LastMember, OpenSnapshots, Options, Recovery, Replica, Steps, Ticket, View,
 };
 use quorumd::engine::state::{EpochStart, RestoreError, Row, StateMachine};
 use quorumd::engine::storage::{
@@ -73,6 +73,8 @@ pub struct Node {
 pub struct Process {
     /// The code under test.
     pub replica: Replica,
+    /// The steps that this boot has granted.
+    pub steps: Steps,
     /// The view that readers see.
     pub view: Arc<RwLock<View>>,
     /// The peers from which it accepts links.
@@ -201,6 +203,7 @@ impl Node {
             open_snapshots: OpenSnapshots::beside(replica.shared_view()),
             view: replica.shared_view(),
             known_peers: replica.shared_known_peers(),
+            steps: Steps::new(self.id, replica.status().boot),
             replica,
             raft_store: Some(raft_store),
             state_store: Some(state_store),

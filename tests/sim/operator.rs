@@ -65,7 +65,7 @@ impl Operator {
         Self {
             active: match lean {
                 Lean::Lives | Lean::Members => true,
-                Lean::Nothing => drawn,
+                Lean::Nothing | Lean::Steps => drawn,
                 Lean::Damage
                 | Lean::Elections
                 | Lean::Failover

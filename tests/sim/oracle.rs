@@ -31,6 +31,7 @@ use crate::invariants::order::Order;
 use crate::invariants::progress_true;
 use crate::invariants::read_confirmed::ReadConfirmed;
 use crate::invariants::state_agrees::StateAgrees;
+use crate::invariants::steps_exclusive::StepsExclusive;
 use crate::invariants::store_model::StoreModel;
 use crate::invariants::vote_legal::VoteLegal;
 use crate::invariants::vote_unique::VoteUnique;
@@ -62,6 +63,8 @@ pub struct Oracle {
     pub histories: Histories,
     /// The promises to lock holders.
     pub holders: HolderExclusive,
+    /// The steps that candidates were granted.
+    pub steps: StepsExclusive,
     /// The times by which leases must end.
     pub lease_ends: LeaseEnds,
     /// The numbers that this cluster and those before it have given out.
@@ -98,7 +101,7 @@ impl Oracle {
     fn apply(&mut self, entry: &Entry) -> Option<Applied> {
         let (command, applied) = self.truth.committed(entry)?;
         entry_bounded::check(entry, &applied);
-        self.lease_ends.applied(&applied);
+        self.lease_ends.applied(&command.operation, &applied, self.truth.machine());
         self.store.applied(entry, &command, &applied, self.truth.machine());
         self.locks.applied(entry, &command, &applied, self.truth.machine());
         Some(applied)

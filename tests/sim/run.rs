@@ -41,12 +41,15 @@ pub enum Lean {
     /// Logs are so short that a member that was away needs a snapshot, and links break during its
     /// transfer.
     Snapshots,
+    /// Candidates of `/v1/lead` join a run of another lean, which the seed selects.
+    Steps,
     /// Each host runs work under a lock, while supervisors, guards and daemons fail.
     Supervisors,
 }
 
 impl Lean {
-    pub const ALL: [Self; 11] = [
+    /// A new lean goes last, so that few seeds change their default lean.
+    pub const ALL: [Self; 12] = [
         Self::Damage,
         Self::Elections,
         Self::Failover,
@@ -58,10 +61,23 @@ impl Lean {
         Self::Sizes,
         Self::Snapshots,
         Self::Supervisors,
+        Self::Steps,
     ];
 
-    /// Returns the default lean of a seed. Half of the seeds lean towards nothing, one in ten
-    /// towards lives, and one in some hundreds towards sizes.
+    /// The runs that candidates join. `Failover` stands for a cluster without faults.
+    pub const WITH_STEPS: [Self; 8] = [
+        Self::Nothing,
+        Self::Failover,
+        Self::Leases,
+        Self::Damage,
+        Self::Members,
+        Self::Restarts,
+        Self::Snapshots,
+        Self::Lives,
+    ];
+
+    /// Returns the default lean of a seed. Nearly half of the seeds lean towards nothing, one in
+    /// ten towards lives, and one in some hundreds towards sizes.
     pub fn of(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
         let drawn = rng.below(20) as usize;
@@ -84,6 +100,7 @@ impl Lean {
             Self::Restarts => "restarts",
             Self::Sizes => "sizes",
             Self::Snapshots => "snapshots",
+            Self::Steps => "steps",
             Self::Supervisors => "supervisors",
         }
     }
@@ -96,6 +113,8 @@ pub struct Plan {
     pub seed: u64,
     /// The situation that the run makes more frequent.
     pub lean: Lean,
+    /// True if programs lead an election in steps.
+    pub has_candidates: bool,
     /// If set, the run measures three voters and this number of learners, without clients and
     /// faults.
     pub learners: Option<u64>,
@@ -109,6 +128,15 @@ impl Plan {
     /// Returns true if the run has the default settings, and no random clients and faults.
     pub fn is_quiet(&self) -> bool {
         self.learners.is_some() || self.lean == Lean::Failover
+    }
+
+    /// Replaces the lean `Steps` by another lean with candidates.
+    fn resolved(&self) -> Self {
+        if self.lean != Lean::Steps {
+            return self.clone();
+        }
+        let lean = Lean::WITH_STEPS[self.seed as usize % Lean::WITH_STEPS.len()];
+        Self { lean, has_candidates: true, ..self.clone() }
     }
 
     /// Returns the full run of a seed with its default lean.
@@ -159,6 +187,7 @@ const SECOND: u64 = 1_000_000;
 
 /// Runs one plan and returns its counts. Panics if a check fails.
 pub fn run(plan: &Plan, trace: Trace) -> Report {
+    let plan = plan.resolved();
     let mut cluster = Cluster::new(plan.clone(), trace);
     let mut report = Report::default();
     for _ in 0..if plan.lean == Lean::Lives { cluster.rng.between(1, 3) } else { 0 } {
@@ -168,7 +197,10 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
         report.count("lives ended", 1);
         cluster = cluster.next_life();
     }
-    if plan.lean == Lean::Failover && plan.seed % 5 == 2 {
+    if plan.lean == Lean::Failover && plan.has_candidates {
+        cluster.time_silent_candidates();
+        report.count("silences timed", 1);
+    } else if plan.lean == Lean::Failover && plan.seed % 5 == 2 {
         cluster.flood();
         report.count("floods", 1);
     } else if plan.lean == Lean::Failover {
@@ -188,6 +220,8 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
 fn live_to_the_end(cluster: &mut Cluster) {
     let is_slow = cluster.operator.active || cluster.plan.lean == Lean::Supervisors;
     let longer = if is_slow { 3 * SECOND } else { 0 };
+    // The lease of a candidate lasts at least three seconds, and several should expire.
+    let longer = if cluster.plan.has_candidates { 8 * SECOND } else { longer };
     let faulty = longer + cluster.rng.between(3 * SECOND, 7 * SECOND);
     cluster.run_until(faulty.max(cluster.now + 3 * SECOND));
     cluster.end_faults();
@@ -236,7 +270,8 @@ impl Cluster {
         let watchers = &self.workload.watchers;
         report.count("watched", watchers.iter().map(|(w, _)| w.delivered).sum());
         report.count("watches refused", watchers.iter().map(|(w, _)| w.refused).sum());
-        for (name, count) in &self.supervisors.counts {
+        report.count("step leaders", self.oracle.steps.leaders);
+        for (name, count) in self.supervisors.counts.iter().chain(&self.candidates.counts) {
             report.count(name, *count);
         }
         for (kind, count) in &self.faults.counts {

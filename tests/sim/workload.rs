@@ -386,6 +386,9 @@ impl Cluster {
             self.adopt(node, result.is_ok());
             return;
         }
+        if self.candidates.submitted.contains_key(&ticket) {
+            return self.continue_lead(ticket, result);
+        }
         let result = match result {
             Ok(outcome) if self.nodes[node].state.may_differ => {
                 self.ignore_answer(node, &outcome);
@@ -488,7 +491,9 @@ impl Cluster {
         }
         self.operator.waiting.retain(|_, asked| *asked != node);
         self.end_sessions(node, with_host);
+        self.fail_lead_requests(node);
         if with_host {
+            self.candidates.host_rebooted(node);
             self.end_supervised_work(node);
         }
         for (watcher, place) in &mut self.workload.watchers {

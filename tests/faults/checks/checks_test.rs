@@ -119,6 +119,33 @@ fn tokens_must_increase() {
     assert_eq!([6, 5, 4].map(judge), [vec![], vec!["token_unique"], vec!["validity_exclusive"]]);
 }
 
+fn step(candidate: &str, token: u64, until: i64) -> Value {
+    let until = until * SECOND;
+    json!({"step": {"election": "e", "candidate": candidate, "token": token, "until": until}})
+}
+
+#[test]
+fn only_its_own_delete_ends_a_step_early() {
+    let judge =
+        |between| failing(&[(1, 1, step("a", 1, 5)), (2, 1, between), (4, 2, step("b", 2, 9))]);
+    let delete = |token: u64| json!({"releasing": {"lock": "e", "token": token}});
+    assert_eq!(judge(delete(1)), NONE);
+    for event in [delete(7), step("a", 1, 3), json!({"ending": {"process": 1}}), json!("freezing")]
+    {
+        assert_eq!(judge(event), ["steps_exclusive"]);
+    }
+}
+
+#[test]
+fn each_leader_has_a_greater_token() {
+    let judge = |second| failing(&[(1, 1, step("a", 5, 2)), (3, 1, second)]);
+    assert_eq!(judge(step("a", 5, 4)), NONE);
+    assert_eq!(judge(step("b", 6, 4)), NONE);
+    assert_eq!(judge(step("b", 5, 4)), ["token_increases"]);
+    assert_eq!(judge(step("b", 4, 4)), ["token_increases"]);
+    assert_eq!(judge(step("b", 4, 1)), NONE, "this step was over when its response arrived");
+}
+
 #[test]
 fn work_may_be_late_only_on_a_host_that_was_frozen_just_before() {
     let work = json!({"working": {"lock": "l", "token": 1}});

@@ -6,6 +6,7 @@ pub mod exclusion;
 mod linearizable;
 pub mod progress;
 pub mod resources;
+mod steps;
 mod watches;
 
 use std::collections::BTreeMap;
@@ -64,6 +65,7 @@ pub fn check(history: &[Record]) -> Vec<Violation> {
     violations.extend(linearizable::check(&operations));
     violations.extend(watches::check(history, &operations));
     violations.extend(exclusion::check(history));
+    violations.extend(steps::check(history));
     violations.extend(resources::check(history));
     violations.sort_by_key(|violation| violation.at);
     violations

@@ -27,12 +27,12 @@ impl Client {
         (locks[self.rng.below(locks.len() as u64) as usize], self.rng.between(2, 8))
     }
 
-    fn send(&self, line: &str, body: &Value) -> Option<Answer> {
+    pub(super) fn send(&self, line: &str, body: &Value) -> Option<Answer> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         try_ask(&self.socket, line, &[], body.as_bytes()).ok()
     }
 
-    fn send_for_document(&self, line: &str, body: &Value) -> Option<Value> {
+    pub(super) fn send_for_document(&self, line: &str, body: &Value) -> Option<Value> {
         self.send(line, body).filter(|response| response.status < 300).map(|it| it.json())
     }
 

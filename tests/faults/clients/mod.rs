@@ -1,6 +1,7 @@
 //! The programs that use the cluster and record what they are told. Each is a process of this test
 //! program, so that faults can kill and stop it.
 
+mod candidates;
 mod holders;
 pub mod registers;
 mod watcher;
@@ -90,7 +91,14 @@ fn run_client() {
     let name = variable("FAULTS_CLIENT");
     let threads: &[fn(Client)] = match name.as_str() {
         "keys" => &[registers::by_http, registers::by_etcd, registers::by_rust, watcher::watch],
-        "holders" => &[holders::by_http, holders::by_http, holders::by_rust, holders::for_long],
+        "holders" => &[
+            holders::by_http,
+            holders::by_http,
+            holders::by_rust,
+            holders::for_long,
+            candidates::as_process,
+            candidates::with_id,
+        ],
         _ => &[Client::work],
     };
     std::panic::set_hook(Box::new(|panic| {

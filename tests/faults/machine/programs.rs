@@ -18,6 +18,8 @@ pub const LOCKS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 /// The locks whose holders keep them through several faults. `client.py` has the same names.
 pub const LONG_LOCKS: [&str; 3] = ["long-a", "long-b", "long-c"];
 pub const ELECTION: &str = "election";
+/// The elections of `POST /v1/lead`.
+pub const STEP_ELECTIONS: [&str; 2] = ["steps-by-process", "steps-by-id"];
 
 /// Elections use the default times. The log and the history are short, so that a host that was away
 /// needs a snapshot, and that memory stays the same.
@@ -33,9 +35,9 @@ pub enum Program {
     Daemon,
     /// Reads, writes and watches keys: `clients/registers.rs` and `clients/watcher.rs`.
     Keys,
-    /// Holds locks: `clients/holders.rs`.
+    /// Holds locks and leads in steps: `clients/holders.rs` and `clients/candidates.rs`.
     Holders,
-    /// Does both with the Python package: `clients/client.py`.
+    /// Uses keys and locks with the Python package: `clients/client.py`.
     Python,
     Lock,
     Job,

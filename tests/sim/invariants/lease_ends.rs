@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{LeaseId, limits};
-use quorumd::engine::state::{Applied, Bind, LeaseChange, StateMachine};
+use quorumd::base::{LeaseId, Span, limits};
+use quorumd::engine::state::{Applied, Bind, LeaseChange, Operation, StateMachine};
 
 use crate::clocks::DRIFT_PPM_MAX;
 
@@ -16,15 +16,28 @@ pub struct LeaseEnds {
     renewed: BTreeMap<LeaseId, u64>,
     /// The latest validity that a node has known for each lease.
     valid_until: BTreeMap<LeaseId, u64>,
+    /// The longest time to live that each leading candidate has requested.
+    requested: BTreeMap<LeaseId, Span>,
 }
 
 impl LeaseEnds {
     /// Records the leases that a committed entry begins.
-    pub fn applied(&mut self, applied: &Applied) {
+    pub fn applied(&mut self, operation: &Operation, applied: &Applied, machine: &StateMachine) {
         for change in &applied.leases {
-            if let LeaseChange::Began(lease) = change {
-                self.renewed(*lease);
+            let LeaseChange::Began(lease) = *change else { continue };
+
+            // Only a first or longer step counts. A host that cannot apply entries repeats its
+            // write for ever, and must not block the election with it.
+            if let Operation::Lead(candidacy) = operation
+                && machine.holders(&candidacy.queue()).iter().any(|it| it.lease == lease)
+            {
+                let longest = self.requested.entry(lease).or_default();
+                if candidacy.ttl <= *longest {
+                    continue;
+                }
+                *longest = candidacy.ttl;
             }
+            self.renewed(lease);
         }
     }
 

@@ -97,12 +97,15 @@ impl LockOrder {
         machine: &StateMachine,
     ) {
         self.check_expiry(entry, command, applied);
-        if let (Operation::Acquire(acquire), Outcome::Acquired { .. }) =
-            (&command.operation, &applied.outcome)
-        {
-            let queue = self.queues.entry(queue_prefix(&acquire.queue)).or_default();
+        let joined = match &command.operation {
+            Operation::Acquire(acquire) => Some((queue_prefix(&acquire.queue), acquire.slots)),
+            Operation::Lead(candidacy) => Some((queue_prefix(&candidacy.queue()), 1)),
+            _ => None,
+        };
+        if let (Some((prefix, slots)), Outcome::Acquired { .. }) = (joined, &applied.outcome) {
+            let queue = self.queues.entry(prefix).or_default();
             if queue.places.is_empty() {
-                queue.slots = acquire.slots.max(1);
+                queue.slots = slots.max(1);
             }
         }
         for change in &applied.leases {

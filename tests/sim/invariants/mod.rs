@@ -38,6 +38,7 @@
 //! | L8 | queue entries are granted in the order of the queue | `lock_order` |
 //! | L9 | a node extends no lease without the entries that affect it | `holder_exclusive` |
 //! | L10 | no supervised work outlives its lease | `supervisors.rs` |
+//! | L11 | steps never overlap, and a silent leader is replaced in time | `steps_exclusive` |
 //! | W1 | a watch delivers revisions in order | `watch_complete` |
 //! | W2 | a watch delivers each event once | `watch_complete` |
 //! | W3 | a watch leaves no event out | `watch_complete` |
@@ -79,6 +80,7 @@ pub mod order;
 pub mod progress_true;
 pub mod read_confirmed;
 pub mod state_agrees;
+pub mod steps_exclusive;
 pub mod store_model;
 pub mod vote_legal;
 pub mod vote_unique;

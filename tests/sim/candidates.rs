@@ -1,0 +1,179 @@
+//! Simulates programs that lead an election with `POST /v1/lead`. They vary their steps, fall
+//! silent, exit and leave. `lead_requests.rs` has the daemon's side.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorumd::base::{LeaseId, Span, Token};
+use quorumd::engine::replica::{StepRequest, Ticket, ttl_for_step};
+use quorumd::engine::state::Candidacy;
+
+use crate::cluster::{Cluster, SimEvent};
+use crate::lead_requests::{LeadRequest, Method, Submitted};
+
+const SECOND: u64 = 1_000_000;
+
+/// All candidates of a run.
+#[derive(Debug, Default)]
+pub struct Candidates {
+    programs: Vec<Program>,
+    /// What the daemons have submitted for their candidates.
+    pub submitted: BTreeMap<Ticket, Submitted>,
+    /// The hosts that a pause, a drain or a move keeps from leading.
+    pub barred: BTreeSet<usize>,
+    /// Makes obstacles, exits, silence and `DELETE` rarer by this factor. Only a leader that stays
+    /// for longer than its time to live depends on renewals.
+    pub steadiness: u64,
+    /// How often each case was reached.
+    pub counts: BTreeMap<&'static str, u64>,
+}
+
+/// A program that sends one request at a time.
+#[derive(Debug)]
+struct Program {
+    host: usize,
+    /// Each start of the program is another candidate.
+    starts: u64,
+    step_millis_max: u64,
+    /// The lease of its last step, and the boot of the daemon that granted the step.
+    last_grant: Option<(LeaseId, u64)>,
+}
+
+impl Program {
+    fn restart(&mut self) {
+        self.starts += 1;
+        self.last_grant = None;
+    }
+}
+
+impl Candidates {
+    /// Notes that a case was reached.
+    pub fn count(&mut self, case: &'static str) {
+        *self.counts.entry(case).or_default() += 1;
+    }
+
+    /// Replaces the candidates of a host that reboots. Their steps stay valid.
+    pub fn host_rebooted(&mut self, host: usize) {
+        self.programs.iter_mut().filter(|it| it.host == host).for_each(Program::restart);
+    }
+}
+
+impl Cluster {
+    /// Starts the programs, and the task of each daemon that hands over.
+    pub(crate) fn begin_candidates(&mut self) {
+        self.candidates.steadiness = if self.rng.chance(1, 2) { 1 } else { 8 };
+        for program in 0..self.rng.between(3, 5) as usize {
+            let host = self.rng.below(self.listed.1 as u64) as usize;
+            let step_millis_max = [300, 1_500, 1_500, 3_000, 8_000][self.rng.below(5) as usize];
+            let new = Program { host, starts: 0, step_millis_max, last_grant: None };
+            self.candidates.programs.push(new);
+            self.repeat_soon(program);
+        }
+        for host in 0..self.listed.1 {
+            self.plan(0, SimEvent::HandOver(host));
+        }
+    }
+
+    /// Runs candidates on a cluster without faults, until all have fallen silent and are gone.
+    pub(crate) fn time_silent_candidates(&mut self) {
+        self.run_until(3 * SECOND);
+        self.begin_candidates();
+
+        while self.now < 35 * SECOND {
+            self.workload.is_stopped = self.now >= 20 * SECOND;
+            self.run_until(self.now + SECOND / 50);
+            self.oracle.steps.check_silent(self.now, self.oracle.truth.machine());
+        }
+        crate::ensure!(self.oracle.steps.leaders > 0, "converges", "no step was granted");
+    }
+
+    /// Sends the next request of a program.
+    pub(crate) fn candidate_step(&mut self, program: usize) {
+        if self.workload.is_stopped {
+            return;
+        }
+        self.workload.begun += 1;
+        let Program { host, last_grant, .. } = self.candidates.programs[program];
+        if self.plan.without_steps.contains(&self.workload.begun) || !self.serves_steps(host) {
+            return self.repeat_soon(program);
+        }
+
+        let step = self.draw_step(program);
+        let identity = &step.candidacy.identity;
+        let leaves = self.rng.chance(1, 12 * self.candidates.steadiness);
+        let method = if leaves { Method::Delete } else { Method::Post };
+        self.log(|| format!("{identity} asks n{}: {method:?} {step:?}", self.nodes[host].id));
+        match method {
+            Method::Post => self.oracle.steps.requested(self.now, identity, step.step),
+            Method::Delete => {
+                self.oracle.steps.leaves(identity);
+                if let Some((lease, _)) = last_grant {
+                    self.oracle.holders.forget_promise(lease);
+                }
+            }
+        }
+
+        let deadline = self.deadline(host);
+        self.begin_lead(host, LeadRequest { program, method, step, sent: self.now, deadline });
+    }
+
+    fn draw_step(&mut self, program: usize) -> StepRequest {
+        let Program { host, starts, step_millis_max, .. } = self.candidates.programs[program];
+        let step = Span::from_millis(self.rng.between(1, step_millis_max));
+        let value = self.rng.chance(1, 8).then(|| Bytes::from(format!("v{}", self.now)));
+        let candidacy = Candidacy {
+            name: Bytes::from("steps"),
+            identity: format!("p{program}.{starts}"),
+            ttl: ttl_for_step(step),
+            pid: None,
+            uid: 7,
+            info: String::new(),
+            value: value.clone().unwrap_or_default(),
+        };
+        StepRequest { candidacy, step, arrived: self.nodes[host].clock.instant(self.now), value }
+    }
+
+    /// Plans the next request of a program that was granted nothing.
+    pub(crate) fn repeat_soon(&mut self, program: usize) {
+        let pause = self.rng.between(1_000, SECOND / 2);
+        self.plan(pause, SimEvent::Candidate(program));
+    }
+
+    /// Has a granted step checked, and decides what the program does next.
+    pub(crate) fn step_granted(&mut self, request: &LeadRequest, lease: LeaseId, token: Token) {
+        let program = &mut self.candidates.programs[request.program];
+        let host = &self.nodes[program.host];
+        let former = program.last_grant.replace((lease, host.boot));
+        if former.is_some_and(|(former, boot)| former == lease && boot != host.boot) {
+            self.candidates.count("leaders kept through a restart");
+        }
+        self.candidates.count("steps granted");
+
+        // The program counts on the clock that NTP slews.
+        let end = host.clock.boottime(request.sent) + request.step.step.as_duration();
+        let until = host.clock.truth_of_boottime(end);
+        let identity = &request.step.candidacy.identity;
+        self.log(|| format!("{identity} leads with {token} until {until} us"));
+        if !self.oracle.holders.is_disabled {
+            self.oracle.steps.granted(self.now, identity, token, until);
+        }
+        self.oracle.holders.promised(self.now, lease, until);
+
+        let rest_of_step = until.saturating_sub(self.now);
+        let pause = match self.rng.below(24 * self.candidates.steadiness) {
+            0 => {
+                self.candidates.count("leaders exited");
+                self.candidates.programs[request.program].restart();
+                0
+            }
+            // The next request races with the expiry of the lease.
+            1 => {
+                self.candidates.count("leaders silent");
+                rest_of_step + self.rng.between(2 * SECOND, 4 * SECOND)
+            }
+            _ if self.rng.chance(1, 5) => rest_of_step,
+            _ => self.rng.below(SECOND / 3),
+        };
+        self.plan(pause, SimEvent::Candidate(request.program));
+    }
+}

@@ -1,0 +1,82 @@
+//! Checks what the callers of `POST /v1/lead` are told, on true time:
+//!
+//! - Steps of different candidates never overlap, and a later leader has a greater token.
+//! - On a calm cluster, a silent candidate is gone after 1.2 times its longest step plus 3 s.
+//!
+//! A step ends when the caller's own clock says so, or when the caller sends `DELETE`.
+
+use std::collections::BTreeMap;
+
+use quorumd::base::{Span, Token};
+use quorumd::engine::state::{Lease, StateMachine};
+
+use crate::clocks::DRIFT_PPM_MAX;
+
+/// The time for the messages and writes of the last request and of the expiry, in microseconds.
+const LATENCY_MAX: u64 = 250_000;
+
+/// The steps of one election.
+#[derive(Debug, Default)]
+pub struct StepsExclusive {
+    /// The candidate that was last granted a step, with its token.
+    leader: (String, Token),
+    /// The true time at which all its steps have ended.
+    until: u64,
+    /// For each candidate, the true time of its last request and its longest step.
+    requests: BTreeMap<String, (u64, Span)>,
+    /// Number of tokens for which a step was granted.
+    pub leaders: u64,
+}
+
+impl StepsExclusive {
+    /// Records that a candidate sends a request.
+    pub fn requested(&mut self, now: u64, candidate: &str, step: Span) {
+        let (sent, longest) = self.requests.entry(candidate.to_owned()).or_default();
+        *sent = now;
+        *longest = step.max(*longest);
+    }
+
+    /// Checks a step that lasts from now until a true time.
+    pub fn granted(&mut self, now: u64, candidate: &str, token: Token, until: u64) {
+        // The response came so late that it allows no work.
+        if until <= now {
+            return;
+        }
+
+        let leader = (candidate.to_owned(), token);
+        if leader != self.leader {
+            let former = &self.leader;
+            crate::ensure!(
+                self.until <= now,
+                "steps_exclusive",
+                "{leader:?} is granted a step, but the step of {former:?} lasts {} us more",
+                self.until - now
+            );
+            crate::ensure!(token > former.1, "token_increases", "{leader:?} follows {former:?}");
+            self.leader = leader;
+            self.leaders += 1;
+        }
+        self.until = self.until.max(until);
+    }
+
+    /// Records that a candidate stops its work and sends `DELETE`.
+    pub fn leaves(&mut self, candidate: &str) {
+        if self.leader.0 == candidate {
+            self.until = 0;
+        }
+    }
+
+    /// Checks that no silent candidate is still in the queue of a cluster without faults.
+    pub fn check_silent(&self, now: u64, machine: &StateMachine) {
+        for candidate in machine.leases().filter_map(Lease::candidate) {
+            let (sent, longest) = self.requests[candidate];
+            let stated = longest.as_micros() * 12 / 10 + 3_000_000;
+            let on_slowest_clock = stated * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX);
+            crate::ensure!(
+                now <= sent + on_slowest_clock + LATENCY_MAX,
+                "silent_leader_replaced",
+                "{candidate} is silent since {sent} us, and its longest step was {longest:?}"
+            );
+        }
+    }
+}

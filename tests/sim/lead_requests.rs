@@ -1,0 +1,212 @@
+//! Serves `/v1/lead` as `server/api/lead/` does. The daemon's own `Steps` makes all decisions.
+
+use quorumd::base::{Feature, Instant, LeaseId};
+use quorumd::engine::replica::{Event, Handover, RequestError, StepAction, StepRequest, Ticket};
+use quorumd::engine::state::{Operation, Outcome};
+
+use crate::cluster::{Cluster, SimEvent};
+use crate::invariants::histories::Requested;
+use crate::workload::read;
+
+/// Microseconds between two rounds of the task that hands over.
+const HAND_OVER_EVERY: u64 = 250_000;
+
+/// An open request of a candidate.
+#[derive(Debug)]
+pub struct LeadRequest {
+    pub program: usize,
+    pub method: Method,
+    /// A `DELETE` uses only the identity and the election.
+    pub step: StepRequest,
+    /// The true time at which the program sent the request.
+    pub sent: u64,
+    pub deadline: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Method {
+    Delete,
+    Post,
+}
+
+/// Work for which a replica owes a response.
+#[derive(Debug)]
+pub struct Submitted {
+    host: usize,
+    work: Work,
+    /// The request that waits for the response. A handover has none.
+    request: Option<LeadRequest>,
+}
+
+#[derive(Clone, Debug)]
+enum Work {
+    Read,
+    Renew(LeaseId),
+    Write(Operation),
+}
+
+impl Cluster {
+    /// Returns true if the daemon of a host runs, and all members have been upgraded.
+    pub(crate) fn serves_steps(&self, host: usize) -> bool {
+        let node = &self.nodes[host];
+        let process = node.process.as_ref().filter(|_| node.runs() && !node.state.may_differ);
+        process.is_some_and(|process| Feature::Steps.is_in(read(&process.view).machine.format()))
+    }
+
+    /// Begins to serve a request.
+    pub(crate) fn begin_lead(&mut self, host: usize, request: LeadRequest) {
+        match request.method {
+            Method::Post => self.decide_step(host, request),
+            Method::Delete => {
+                // A daemon that has just started may not know the entry yet.
+                let work = self.leave(host, &request).map_or(Work::Read, Work::Write);
+                self.submit_work(host, work, Some(request));
+            }
+        }
+    }
+
+    /// Returns the release of a candidate, if this host knows its entry.
+    fn leave(&mut self, host: usize, request: &LeadRequest) -> Option<Operation> {
+        let node = &mut self.nodes[host];
+        let process = node.process.as_mut().expect("it serves a request");
+        let view = read(&process.view);
+        let candidacy = &request.step.candidacy;
+        let candidate = view.machine.candidate(node.id, &candidacy.queue(), &candidacy.identity)?;
+
+        self.candidates.count("candidates left");
+        process.steps.leave(&candidate, request.step.arrived)
+    }
+
+    fn decide_step(&mut self, host: usize, mut request: LeadRequest) {
+        if self.candidates.barred.contains(&host) {
+            return self.repeat_soon(request.program);
+        }
+
+        let now = self.nodes[host].clock.instant(self.now);
+        let process = self.nodes[host].process.as_mut().expect("it serves a request");
+        let action = process.steps.decide(&mut request.step, &read(&process.view), now);
+        match action {
+            StepAction::Grant(token) => {
+                let queue = request.step.candidacy.queue();
+                let entry = read(&process.view).machine.place(&queue, token);
+                self.step_granted(&request, entry.expect("a leader has an entry").lease, token);
+            }
+            StepAction::Refuse(..) => {
+                self.candidates.count("steps refused");
+                self.repeat_soon(request.program);
+            }
+            _ if now >= request.deadline => self.repeat_soon(request.program),
+            StepAction::Renew(lease) => self.submit_work(host, Work::Renew(lease), Some(request)),
+            StepAction::Submit(write) => self.submit_work(host, Work::Write(write), Some(request)),
+        }
+    }
+
+    /// Runs one round of the task that hands over. An obstacle may come or go first.
+    pub(crate) fn hand_over(&mut self, host: usize) {
+        if self.rng.chance(1, 20 * self.candidates.steadiness) {
+            self.log(|| format!("n{} may not lead", self.nodes[host].id));
+            self.candidates.barred.insert(host);
+        } else if self.rng.chance(1, 8) && self.candidates.barred.remove(&host) {
+            self.log(|| format!("n{} may lead again", self.nodes[host].id));
+        }
+
+        let is_own = |it: &Submitted| it.host == host && it.request.is_none();
+        if !self.serves_steps(host) || self.candidates.submitted.values().any(is_own) {
+            return self.plan(HAND_OVER_EVERY, SimEvent::HandOver(host));
+        }
+
+        let mut pause = HAND_OVER_EVERY;
+        for handover in self.decide_handovers(host) {
+            match handover {
+                Handover::Stay => {}
+                Handover::At(end) => {
+                    self.candidates.count("handovers delayed");
+                    pause = pause.min(self.nodes[host].clock.truth(end) - self.now);
+                }
+                Handover::Now(release) => {
+                    self.candidates.count("handovers");
+                    self.submit_work(host, Work::Write(release), None);
+                }
+            }
+        }
+        self.plan(pause, SimEvent::HandOver(host));
+    }
+
+    fn decide_handovers(&mut self, host: usize) -> Vec<Handover> {
+        let obstacle = self.candidates.barred.contains(&host).then_some("it is drained");
+        let node = &mut self.nodes[host];
+        let now = node.clock.instant(self.now);
+        let process = node.process.as_mut().expect("it is running");
+        let machine = &read(&process.view).machine;
+
+        process.steps.prune(machine);
+        let candidates = machine.candidates(node.id);
+        candidates.map(|it| process.steps.hand_over(&it, obstacle, machine, now)).collect()
+    }
+
+    fn submit_work(&mut self, host: usize, work: Work, request: Option<LeadRequest>) {
+        self.workload.last_number += 1;
+        let ticket = Ticket(self.workload.last_number);
+        self.log(|| format!("n{} submits {ticket:?}: {work:?}", self.nodes[host].id));
+
+        let deadline = request.as_ref().map_or_else(|| self.deadline(host), |it| it.deadline);
+        let event = match work.clone() {
+            Work::Read => Event::Read { ticket, deadline },
+            Work::Renew(lease) => {
+                self.oracle.lease_ends.renewed(lease);
+                Event::Keepalive { ticket, lease, deadline }
+            }
+            Work::Write(operation) => {
+                self.oracle.histories.begin(ticket.0, Requested::Other);
+                Event::Submit { ticket, operation, idempotency: None, uid: None, deadline }
+            }
+        };
+
+        self.nodes[host].process.as_mut().expect("it is running").waiting.insert(ticket);
+        self.candidates.submitted.insert(ticket, Submitted { host, work, request });
+        self.handle(host, event);
+    }
+
+    /// Continues the request that has waited for this response of the replica.
+    pub(crate) fn continue_lead(&mut self, ticket: Ticket, result: Result<Outcome, RequestError>) {
+        let submitted = self.candidates.submitted.remove(&ticket);
+        let Submitted { host, work, request } = submitted.expect("it was submitted");
+        let is_trusted = !self.nodes[host].state.may_differ;
+        let result = if is_trusted { result } else { Err(RequestError::OutcomeUnknown) };
+
+        let histories = &mut self.oracle.histories;
+        match (&work, &result) {
+            (Work::Read, _) => {}
+            (Work::Renew(lease), _) => self.oracle.lease_ends.renewed(*lease),
+            (Work::Write(_), Ok(outcome)) => histories.wrote(ticket.0, outcome, &self.oracle.truth),
+            (Work::Write(_), Err(error)) => histories.failed(ticket.0, *error),
+        }
+
+        let Some(request) = request else { return };
+        match (request.method, work, result) {
+            (_, _, Err(_)) => {
+                self.candidates.count("lead requests failed");
+                self.repeat_soon(request.program);
+            }
+            // The lease has ended. This node must apply that before it joins again.
+            (Method::Post, Work::Renew(_), Ok(Outcome::Refused(_))) => {
+                self.submit_work(host, Work::Read, Some(request));
+            }
+            (Method::Post, ..) => self.decide_step(host, request),
+            (Method::Delete, Work::Read, _) => match self.leave(host, &request) {
+                Some(release) => self.submit_work(host, Work::Write(release), Some(request)),
+                None => self.repeat_soon(request.program),
+            },
+            (Method::Delete, ..) => self.repeat_soon(request.program),
+        }
+    }
+
+    /// Fails the requests of a daemon that is about to end.
+    pub(crate) fn fail_lead_requests(&mut self, host: usize) {
+        let lost = self.candidates.submitted.iter().filter(|(_, it)| it.host == host);
+        let tickets: Vec<Ticket> = lost.map(|(&ticket, _)| ticket).collect();
+        for ticket in tickets {
+            self.continue_lead(ticket, Err(RequestError::OutcomeUnknown));
+        }
+    }
+}
