@@ -146,6 +146,12 @@ impl Session for Client {
         Ok(())
     }
 
+    async fn request_step(&mut self, name: &str) -> Result<()> {
+        let target = format!("/v1/lead/{name}?for=1s");
+        let (status, body) = self.http.call("POST", &target, b"").await?;
+        expect(status, &[200], body)
+    }
+
     async fn grant(&mut self, ttl: Duration) -> Result<String> {
         let body = format!(r#"{{"ttl":"{}s","bind":"none"}}"#, ttl.as_secs());
         let (status, body) = self.http.call("POST", "/v1/leases", body.as_bytes()).await?;

@@ -10,7 +10,7 @@ use crate::quantity::{Quantity, StoreQuantity};
 use crate::report::number;
 use crate::scenario::Place::{Follower, Leader, Voters};
 use crate::scenario::Scenario::{self, Idle, Keepalives, LeaderKilled, Load, OneLock, Watch};
-use crate::scenario::Work::{Get, Lock, Put};
+use crate::scenario::Work::{Get, Lead, Lock, Put};
 
 /// A row of the table. Rows with the same scenario or store share one measurement.
 pub struct Row {
@@ -51,6 +51,7 @@ pub fn comparison() -> Vec<Row> {
         row("put, 256 clients: rate", Load(Put, 256, Voters), Rate).drawn(),
         row("put, 256 clients: p99", Load(Put, 256, Voters), P99),
         row("get, 1 client at a follower: p50", Load(Get, 1, Follower), P50).drawn(),
+        row("lead repeated, 1 client at a follower: p50", Load(Lead, 1, Follower), P50),
         row("get, 64 clients: rate", Load(Get, 64, Voters), Rate).drawn(),
         row("lock acquired, 1 client: p50", Load(Lock, 1, Follower), WriteP50).drawn(),
         row("lock and unlock, 32 locks: rate", Load(Lock, 32, Voters), Rate).drawn(),

@@ -69,6 +69,8 @@ pub enum Work {
     Put,
     /// Reads a key.
     Get,
+    /// Requests the next step as the leader of an election. The warm-up has the first request.
+    Lead,
     /// Acquires and releases a lock that no other client uses. Only the acquisition is timed.
     Lock,
 }
@@ -318,6 +320,10 @@ async fn repeat<S: Session>(
         let took = match work {
             Work::Get => {
                 session.get(&own).await?;
+                sent.elapsed()
+            }
+            Work::Lead => {
+                session.request_step(&own).await?;
                 sent.elapsed()
             }
             Work::Lock => {

@@ -34,6 +34,10 @@ pub trait Session {
     async fn purge(&mut self, _prefix: &str) -> Result<()> {
         bail!("only the client of quorumd can purge keys")
     }
+    /// Requests a step in an election. Fails unless it is granted.
+    async fn request_step(&mut self, _name: &str) -> Result<()> {
+        bail!("only quorumd grants steps")
+    }
     /// Creates a lease.
     async fn grant(&mut self, ttl: Duration) -> Result<String>;
     /// Renews a lease.

@@ -12,7 +12,7 @@ use crate::footprint::{Footprint, Store};
 use crate::machine::Sample;
 use crate::quorumd::Quorumd;
 use crate::rows::{Figure, Row};
-use crate::scenario::{Measured, Scenario, Window, wait_until_ready, warm_up};
+use crate::scenario::{Measured, Scenario, Window, Work, wait_until_ready, warm_up};
 use crate::service::Cluster;
 use crate::zookeeper::ZooKeeper;
 
@@ -70,6 +70,8 @@ impl System {
             Figure::EtcdClients(..) | Figure::Native(Scenario::Keepalives, _) => {
                 self != Self::ZooKeeper
             }
+            // The baseline may be a release without this request.
+            Figure::Native(Scenario::Load(Work::Lead, ..), _) => self == Self::Quorumd,
             Figure::Footprint(Store::Purged(..) | Store::LargeValues(_), _) => {
                 matches!(self, Self::Baseline | Self::Quorumd)
             }
