@@ -35,7 +35,8 @@ servers:
       /run/quorumd/quorumd.sock http://localhost/v1/status`.
   - url: http://127.0.0.1:{port}
     description: >-
-      The loopback port, if the setting `http.listen` is present. Every request needs the token.
+      The loopback port, if the setting `http.listen` is present. Every request needs the token,
+      unless `http.auth` is `user`.
     variables:
       port:
         default: "7401"
@@ -1780,8 +1781,8 @@ components:
       scheme: bearer
       description: >-
         The content of the file in the setting `http.token_file`. Only the loopback port requires
-        the token. The header `Host` must be `localhost` or a loopback address with the port.
-        Requests from web pages are refused.
+        the token, unless `http.auth` is `user`. The header `Host` must be `localhost` or a loopback
+        address with the port. Requests from web pages are refused.
 
   parameters:
     key:

@@ -88,13 +88,18 @@ impl Application {
 #[test]
 fn one_request_joins_leads_and_publishes() {
     let cluster = Cluster::start();
+    // A daemon's own first entry precedes those of its callers.
+    cluster.nodes.iter().for_each(|node| drop(node.put("started", "")));
     let first = token(&cluster, 0, "for=1h&value=a");
-    let applied = cluster.until_states_agree()["applied_index"].clone();
-    for query in ["for=1h&value=a", "for=1ms", "for=5s&wait=1h"] {
+    let before = cluster.until_states_agree();
+    for query in ["for=1h&value=a", "for=1ms", "for=5s&wait=1h"].repeat(10) {
         assert_eq!(token(&cluster, 0, query), first);
     }
-    assert!(applied.is_u64());
-    assert_eq!(cluster.until_states_agree()["applied_index"], applied);
+
+    // Each new Raft leader writes an entry.
+    let after = cluster.until_states_agree();
+    let growth = |field: &str| after[field].as_u64().unwrap() - before[field].as_u64().unwrap();
+    assert!(growth("applied_index") <= growth("term"), "{before} became {after}");
 
     // An `id` is another candidate than its process, and so is the process on another host.
     assert_eq!(token(&cluster, 0, "for=5s&value=b"), first);
@@ -103,6 +108,7 @@ fn one_request_joins_leads_and_publishes() {
         assert_eq!(refusal["holders"][0]["value"], "b", "{refusal}");
     }
     assert_eq!([0, 1, 2].map(|host| cluster.nodes[host].get(PATH).status), [200, 503, 503]);
+    assert!(!cluster.nodes[1].get("/metrics").text().contains(r#"/v1/lead/*",code="503""#));
 
     leave(&cluster, 0, "id=other");
     assert_eq!(leave(&cluster, 0, "")["released"], true);
@@ -143,7 +149,7 @@ fn an_invalid_request_names_its_error_and_joins_nothing() {
 fn a_wait_keeps_its_entry_and_ends_when_a_silent_leader_is_replaced() {
     let cluster = Cluster::start();
     token(&cluster, 0, "for=8s");
-    let request = http::request(&format!("POST {PATH}?for=1s&wait=1h"), &[], b"");
+    let request = http::request(&format!("POST {PATH}?for=6s&wait=1h"), &[], b"");
     let waiting = http::send(cluster.socket(1), &request).unwrap();
     let entry = wait_until("it waits", || election(&cluster, 2)["candidates"][0]["token"].as_u64());
 
@@ -233,4 +239,15 @@ fn a_step_that_outlasts_the_wait_is_named_and_never_taken_back() {
     lead(&cluster, 0, "for=1ms").expect(409);
     assert!(standby.stop().is_empty());
     assert_eq!(election(&cluster, 2)["leader"]["token"], first);
+}
+
+#[test]
+fn an_application_that_is_a_new_candidate_in_each_request_is_a_problem() {
+    let cluster = Cluster::start();
+    let mut id = 0;
+    wait_until("the problem names the cause", || {
+        id += 1;
+        lead(&cluster, 0, &format!("for=1ms&id={id}&wait=300ms"));
+        service(&cluster)["problem"]["detail"].as_str()?.contains("its `id`").then_some(())
+    });
 }

@@ -163,8 +163,8 @@ class Candidate:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        block(self._twin.__aexit__())
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        block(self._twin.__aexit__(kind, error, traceback))
 
 
 class Registration(Guarded):

@@ -32,6 +32,7 @@ class _Candidacy:
 
     id: str
     pid: int
+    token: int | None = None
     has_left: bool = False
 
     def is_inherited(self) -> bool:
@@ -95,6 +96,7 @@ class AsyncCandidate:
                 await self._leave_quietly(candidacy)
                 break
             if granted:
+                candidacy.token = granted.token
                 return Step(granted.token, sent + length, candidacy)
             if now() >= give_up:
                 break
@@ -112,8 +114,23 @@ class AsyncCandidate:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self._leave_quietly(self._candidacy)
+    async def __aexit__(self, _kind: object, error: object, _traceback: object) -> None:
+        if isinstance(error, Exception):
+            await self._resign_after_failure()
+        else:
+            await self._leave_quietly(self._candidacy)
+
+    async def _resign_after_failure(self) -> None:
+        """Hands over, but keeps this host in the list of services, so that operators miss it."""
+        candidacy = self._candidacy
+        if candidacy is None or not candidacy.is_active():
+            return
+
+        candidacy.has_left = True
+        if candidacy.token is not None:
+            call = self._daemon.call("DELETE", "/v1/elections/", self._name, token=candidacy.token)
+            with contextlib.suppress(Error):  # The queue entry expires by itself.
+                await call.fetch(now() + LEAVE_WITHIN)
 
     async def _request(
         self, candidacy: _Candidacy, length: float, wait: float

@@ -28,7 +28,7 @@ impl Scene {
         let mut cluster = Cluster::with(4, options);
         cluster.checks_senders = true;
         let leader = cluster.elect();
-        assert_eq!(cluster.replicas[&leader].status().format, 3);
+        assert_eq!(cluster.replicas[&leader].status().format, crate::engine::wire::FORMAT);
         let node = cluster.node_other_than(leader);
         let applied = cluster.replicas[&node].status().applied;
         cluster.cut.insert((leader, node));

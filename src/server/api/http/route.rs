@@ -170,6 +170,11 @@ pub async fn answer(context: &Arc<Context>, mut request: ApiRequest) -> Response
         }
     };
     let response = serve_route(context, request, route).await;
+
+    // On every standby this check returns 503, which the alerts would take for a failure.
+    if route.method == Method::GET && route.pattern == "/v1/lead/{*rest}" {
+        return response;
+    }
     context.metrics.answered(
         route.method.as_str(),
         route.pattern,

@@ -89,11 +89,12 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
         let candidate = view.machine.candidate(own, &queue, &identity)?;
         steps.leave(&candidate, arrived)
     });
-    let released = release.is_some();
-    if let Some(release) = release {
-        // A refusal means that the entry has left already.
-        let _: Outcome = node.submit(release, None, timeout).await?;
-    }
+    let released = match release {
+        Some(release) => {
+            matches!(node.submit(release, None, timeout).await?, Outcome::Released { .. })
+        }
+        None => false,
+    };
     applications::unlist_if_last(node, &service, timeout).await?;
 
     let version = StoreVersion::of(&node.view());

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::step::{leader, leads};
-use crate::base::{Span, Token};
+use crate::base::{Span, Token, limits};
 use crate::engine::replica::PromiseState;
 use crate::engine::state::{Bind, QueueKind, QueueName};
 use crate::server::api::http::problem::{ApiError, ApiResult};
@@ -14,6 +14,8 @@ use crate::server::node::{Clock, Consistency};
 
 /// Shorter than the usual timeouts of health checks, so that they get a response.
 const CONFIRM_WITHIN: Span = Span::from_millis(900);
+/// How long after a renewal this node relies on its own state. A lease can last for hours.
+const TRUST_RENEWAL_FOR: Span = Span::from_secs(10);
 
 /// What this node's own state says about the leader.
 enum Leader {
@@ -71,8 +73,10 @@ fn local_leader(context: &Context, queue: &QueueName) -> Leader {
             return Leader::NotHere;
         }
 
-        // A partitioned host would not learn of a forced takeover before its lease ends.
-        if is_valid && !status.is_isolated() {
+        // A host that is partitioned or applies no entries would not learn of a forced takeover.
+        let full_validity = lease.ttl.less(limits::promise_margin(lease.ttl));
+        let age = full_validity.less(promise.map_or(Span::ZERO, |promise| promise.valid_for));
+        if is_valid && age < TRUST_RENEWAL_FOR && !status.is_isolated() {
             Leader::Valid(entry.token)
         } else {
             Leader::Unconfirmed(entry.token)

@@ -113,11 +113,11 @@ impl Campaign<'_> {
         let node = &self.context.node;
         check_not_split(self.context).await?;
         self.check_format().await?;
+        applications::check_room(self.context, &self.candidate.service)?;
 
-        // The report comes first, so that a drain never overlooks a leader.
-        applications::list(self.context, &self.candidate.service, self.timeout).await?;
-
-        match self.decide(request).await? {
+        let decision = self.decide(request).await?;
+        applications::list(node, &self.candidate.service, self.timeout).await?;
+        match decision {
             Decision::Granted(token) => Ok(leads(node, &self.candidate.queue, token)),
             Decision::Refused(_) if self.wait == Span::ZERO => Err(self.refusal()),
             Decision::Refused(reason) => self.refuse_later(reason).await,
@@ -165,6 +165,9 @@ impl Campaign<'_> {
                         outcome => drop(self.context.accepted_outcome(outcome)?),
                     }
                     self.context.candidate_joined.notify_one();
+
+                    // The report precedes the first step, so that no drain overlooks a leader.
+                    applications::list(node, &self.candidate.service, left).await?;
                 }
             }
         }

@@ -32,29 +32,42 @@ pub(crate) fn obstacle(machine: &StateMachine, host: &str, id: &ServiceId) -> Op
     Some(format!("it is moved to {target}"))
 }
 
-/// Adds this host to the list of services, unless it is there.
-pub(crate) async fn list(context: &Context, id: &ServiceId, timeout: Span) -> Result<(), ApiError> {
+fn is_listed(node: &Node, id: &ServiceId) -> bool {
+    let key = report_key(&node.status().name, id);
+    matches!(node.view().machine.get(&key, None), Ok(Some(_)))
+}
+
+/// Refuses an election in which this host could not be listed.
+pub(crate) fn check_room(context: &Context, id: &ServiceId) -> Result<(), ApiError> {
     let node = &context.node;
-    let status = node.status();
-    let key = report_key(&status.name, id);
-    if matches!(node.view().machine.get(&key, None), Ok(Some(_))) {
+    if is_listed(node, id) {
         return Ok(());
     }
 
     // Applications have a limit of their own, so that they cannot crowd out the supervisors.
-    context.check_key(&key)?;
+    let status = node.status();
+    context.check_key(&report_key(&status.name, id))?;
     let max = limits::SERVICES_OF_HOST_MAX;
     if reports_of_host(node, &status.name).filter(ServiceReport::is_of_application).count() >= max {
-        return Err(ApiError::too_many(format!(
+        return Err(ApiError::precondition_unmet(format!(
             "applications on this host campaign in {max} elections, which is the limit: leave \
              unused ones with DELETE, or run `quorumctl services remove`"
         )));
     }
+    Ok(())
+}
 
-    match node.submit(put(&status.name, id, None, Condition::Absent), None, timeout).await {
+/// Adds this host to the list of services, unless it is there.
+pub(crate) async fn list(node: &Node, id: &ServiceId, timeout: Span) -> Result<(), RequestError> {
+    if is_listed(node, id) {
+        return Ok(());
+    }
+
+    let report = put(&node.status().name, id, None, Condition::Absent);
+    match node.submit(report, None, timeout).await {
         // Elections must go on when the store is full. The next request tries again.
         Ok(_) | Err(RequestError::QuotaExceeded) => Ok(()),
-        Err(error) => Err(error.into()),
+        Err(error) => Err(error),
     }
 }
 
@@ -65,16 +78,21 @@ pub(crate) async fn unlist_if_last(
     timeout: Span,
 ) -> Result<(), RequestError> {
     let status = node.status();
-    let was_last = {
-        let machine = &node.view().machine;
-        let report = report_of(machine, &status.name, id);
-        let mut candidates = machine.candidates(status.replica.node);
-        report.is_some_and(|report| report.is_of_application())
-            && candidates.all(|candidate| candidate.queue.name != id.name)
+    let has_candidates = || {
+        let view = node.view();
+        let mut candidates = view.machine.candidates(status.replica.node);
+        candidates.any(|candidate| candidate.queue.name == id.name)
     };
 
-    if was_last {
-        node.submit(super::delete(&status.name, id), None, timeout).await?;
+    let report = report_of(&node.view().machine, &status.name, id);
+    if has_candidates() || report.is_none_or(|report| !report.is_of_application()) {
+        return Ok(());
+    }
+    node.submit(super::delete(&status.name, id), None, timeout).await?;
+
+    // A candidate that has joined meanwhile has still seen the report.
+    if has_candidates() {
+        list(node, id, timeout).await?;
     }
     Ok(())
 }

@@ -75,7 +75,7 @@ pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiRes
     let max = limits::SERVICES_OF_HOST_MAX;
     let is_of_application = report.is_of_application();
     let shares_limit = |other: &ServiceReport| other.is_of_application() == is_of_application;
-    match before {
+    match before.filter(shares_limit) {
         Some(before) => {
             report.failure = report.failure.or(before.failure.clone());
             if report == before {

@@ -14,6 +14,8 @@ const RECENT_FAILURE_MS: u64 = 5 * 60_000;
 const STABLE_MS: u64 = 10_000;
 /// A start or stop that takes longer than this is an outage. systemd gives a service 90 s.
 const STUCK_MS: u64 = 2 * 60_000;
+/// An application is down if this many candidates in a row have expired within a minute.
+const MISSED_TURNS_MAX: usize = 3;
 /// Maximum number of hosts whose reasons one sentence lists.
 const REASONS_MAX: usize = 5;
 
@@ -113,6 +115,7 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     };
     let holders = || entry.reports.iter().filter(|it| entry.is_held_by(&it.host));
     let stuck = holders().find_map(|holder| stuck(holder, hosts.now_ms));
+    let stuck = stuck.or_else(|| turns_are_missed(view, entry, hosts.now_ms));
     let all: Vec<&CandidateView> = view.candidates.iter().collect();
     let away = in_states(view, &[CandidateState::Drained, CandidateState::Rebooting]);
     let lost = in_states(view, &[CandidateState::Absent, CandidateState::Unfit]);
@@ -152,6 +155,18 @@ fn stuck(HostReport { host, report, .. }: &HostReport, now_ms: u64) -> Option<St
         }
         _ => None,
     }
+}
+
+/// Describes an application whose candidates are gone by the time they are first in the queue.
+fn turns_are_missed(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<String> {
+    let is_starting = view.leading_application()?.state == CandidateState::Starting;
+    let have_expired = entry.history.get(..MISSED_TURNS_MAX)?.iter().all(|past| {
+        past.end == EndReason::Expired && now_ms.saturating_sub(past.until_ms) < 60_000
+    });
+
+    let text = "its candidates stop calling before their turn: each copy of the application must \
+                keep its process or its `id`";
+    (is_starting && have_expired).then(|| text.to_owned())
 }
 
 /// Returns the holders, then the waiters in their order, then the other members that report.
