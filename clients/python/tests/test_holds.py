@@ -164,7 +164,7 @@ class Candidates(Case):
         with self.client.candidate(self.name) as candidate:
             step = some(candidate.step(3600, wait=PATIENCE))
             self.assertRaises(quorumd.Problem, candidate.step, 0, wait=PATIENCE)
-            with self.node.down():
+            with self.node.down(), self.assertLogs("quorumd", "WARNING"):
                 self.assertIsNone(candidate.step(1))
             self.assertTrue(step.remaining())
             self.assertEqual(some(candidate.step(1, wait=PATIENCE)).token, step.token)

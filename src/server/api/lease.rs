@@ -201,6 +201,8 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 fn lease_view(lease: &Lease, promise: Option<Promise>, status: &NodeStatus) -> LeaseView {
+    // A candidate relies on its steps. Its lease is not at risk when it runs low during one.
+    let promise = if lease.candidate().is_some() { None } else { promise };
     let (remaining_ms, valid_for_ms) = times(promise, lease.ttl.as_millis());
     LeaseView {
         lease: HexId(lease.id.get()),

@@ -110,7 +110,7 @@ fn one_request_joins_leads_and_publishes() {
     assert_eq!([0, 1, 2].map(|host| cluster.nodes[host].get(PATH).status), [200, 503, 503]);
     assert!(!cluster.nodes[1].get("/metrics").text().contains(r#"/v1/lead/*",code="503""#));
 
-    leave(&cluster, 0, "id=other");
+    leave(&cluster, 0, "for=1m&id=other");
     assert_eq!(leave(&cluster, 0, "")["released"], true);
     assert_eq!(leave(&cluster, 0, "")["released"], false);
     assert_eq!(election(&cluster, 1)["history"][0]["end"], "released");
@@ -132,7 +132,7 @@ fn an_invalid_request_names_its_error_and_joins_nothing() {
         ("?for=13h", "", "12h"),
         ("?for=soon", "", "\"for\""),
         ("?for=1s&wait=x", "", "\"wait\""),
-        ("?for=1s&ttl=5s", "", "\"ttl\""),
+        ("?ttl=5s", "", "?for=5s"),
         ("?for=1s&id=", "", "\"id\""),
         (&long_id, "", "256"),
         ("%ff?for=1s", "", "UTF-8"),
@@ -142,6 +142,7 @@ fn an_invalid_request_names_its_error_and_joins_nothing() {
         let problem = problem.expect(400).json();
         assert!(problem["detail"].as_str().unwrap().contains(named), "{rest}: {problem}");
     }
+    assert!(cluster.nodes[0].get(&format!("{PATH}?for=5s")).expect(400).text().contains("POST"));
     assert_eq!(election(&cluster, 0)["leader"], Value::Null);
 }
 
@@ -233,12 +234,19 @@ fn a_step_that_outlasts_the_wait_is_named_and_never_taken_back() {
         assert!(printed.contains("whose last step ends"), "{printed}");
     }
     wait_until("the host reports the exact time", || {
-        service(&cluster)["candidates"][0]["detail"].as_str()?.contains("ends at 2").then_some(())
+        service(&cluster)["candidates"][0]["detail"].as_str()?.contains("ends by 2").then_some(())
     });
 
     lead(&cluster, 0, "for=1ms").expect(409);
     assert!(standby.stop().is_empty());
     assert_eq!(election(&cluster, 2)["leader"]["token"], first);
+
+    let mut remove = quorumctl(cluster.socket(2));
+    remove.args(["members", "remove", "--yes", &cluster.nodes[0].name]);
+    assert!(remove.status().unwrap().success());
+    wait_until("the step outlasts its member", || {
+        (service(&cluster)["hosts"] == json!(["a removed member"])).then_some(())
+    });
 }
 
 #[test]

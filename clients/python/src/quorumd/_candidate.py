@@ -6,19 +6,22 @@ Nothing runs in the background, so a program that hangs stops leading.
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ._call import Call, Daemon, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, seconds, to_bytes
-from ._errors import Error, LockHeld
+from ._errors import Connect, Error, LockHeld
 from ._own_lease import LEAVE_WITHIN
 from ._wait import now, sleep_until
 from .messages import LeadAnswer
 
 if TYPE_CHECKING:
     from typing_extensions import Self
+
+_log = logging.getLogger("quorumd")
 
 # The longest wait in one request, which is also how long a hung daemon goes unnoticed.
 _REQUEST_WAIT_MAX = 30.0
@@ -73,6 +76,7 @@ class AsyncCandidate:
         self._name = to_bytes(name)
         self._value = None if value is None else to_bytes(value)
         self._candidacy: _Candidacy | None = None
+        self._has_warned = False
 
     async def step(self, length: Duration, *, wait: Duration | None = 0) -> Step | None:
         """Requests to lead for `length`, and repeats the request for up to `wait` (None: no limit).
@@ -143,6 +147,10 @@ class AsyncCandidate:
         try:
             return await call.answer(LeadAnswer)
         except Error as error:
+            # A wrong socket path must not look like a healthy standby.
+            if isinstance(error, Connect) and not self._has_warned:
+                self._has_warned = True
+                _log.warning("no step is granted until the daemon can be reached: %s", error)
             if error.is_transient or isinstance(error, LockHeld):
                 return None
             raise

@@ -138,7 +138,11 @@ async fn obstacle(
             let failure = view.last_failure().filter(|_| view.problem.is_some());
             let failure = failure.map(|(on, it)| format!(" (last on {on}: {})", it.detail));
             let failure = escaped(failure.unwrap_or_default().as_bytes());
-            return Ok(Some(format!("{name} does not run elsewhere yet{failure}")));
+            let mut reason = format!("{name} does not run elsewhere yet{failure}");
+            if view.state == ServiceState::Down && view.standbys.is_empty() {
+                reason += &format!("; no standby is left, so consider `quorumctl undrain {host}`");
+            }
+            return Ok(Some(reason));
         }
     }
     if let Some(job) = running_job(client, host).await? {

@@ -13,7 +13,7 @@ use super::{LOOK_EVERY, find, outstanding_step, read};
 use crate::client::messages::Move as MoveValue;
 use crate::client::{
     Bind, CandidateState, CandidateView, Client, Code, DurationText, GrantLeaseRequest, HexId,
-    PutCondition, PutOptions, ServiceId, ServiceState, ServiceView, WriteOptions,
+    PutCondition, PutOptions, ServiceId, ServiceReport, ServiceState, ServiceView, WriteOptions,
 };
 use crate::ctl::session::{Session, duration};
 use crate::supervisor::candidate::requirement::move_key;
@@ -119,12 +119,15 @@ fn target(view: &ServiceView, wanted: Option<&str>) -> Result<String, String> {
         )),
         (Some(it), _) => Err(state_line(it)),
         (None, Some(host)) => Err(format!("it is not set up on a member named {host}")),
-        (None, None) => Err("it has no standby: see `quorumctl services NAME`".to_owned()),
+        (None, None) => Err(format!("it has no standby: see `quorumctl services {}`", view.name)),
     }
 }
 
 fn state_line(CandidateView { host, state, detail, .. }: &CandidateView) -> String {
-    format!("{host} is {state}{}{detail}", if detail.is_empty() { "" } else { ": " })
+    if detail.is_empty() || detail == ServiceReport::APPLICATION {
+        return format!("{host} is {state}");
+    }
+    format!("{host} is {state}: {detail}")
 }
 
 async fn order(client: &Client, id: &ServiceId, to: &str, lease: HexId) -> Result<(), Failure> {
@@ -192,6 +195,9 @@ async fn until_arrived(
             }
             _ if seen_at.elapsed() < ABSENCE_MAX => {}
             _ if view.state == ServiceState::Paused => return Err("it is paused".to_owned()),
+            CandidateState::Standby if target.detail == ServiceReport::APPLICATION => {
+                return Err(format!("the application on {to} has stopped calling"));
+            }
             CandidateState::Standby => return Err(format!("{to} or its supervisor is down")),
             _ => return Err(state_line(&target)),
         }

@@ -30,10 +30,9 @@ impl<'a> Params<'a> {
         for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             if name != "timeout" && !allowed.contains(&name) {
-                let known = allowed.join(", ");
-                let detail = format!(
-                    "unknown query parameter {name:?}; this request accepts: timeout, {known}"
-                );
+                let known = [&["timeout"], allowed].concat().join(", ");
+                let detail =
+                    format!("unknown query parameter {name:?}; this request accepts: {known}");
                 return Err(ApiError::invalid(detail).with_advice(foreign::for_parameter(name)));
             }
             if pairs.iter().any(|(known, _)| *known == name) {

@@ -106,7 +106,7 @@ impl ApiError {
     /// Adds what to send instead, if that is known.
     pub fn with_advice(mut self, advice: Option<&str>) -> Self {
         if let Some(advice) = advice {
-            let detail = self.0.problem.detail.trim_end_matches([',', ' ']);
+            let detail = &self.0.problem.detail;
             self.0.problem.detail = format!("{detail}. In quorumd, {advice}");
         }
         self

@@ -50,6 +50,12 @@ impl ApiRequest {
         Params::parse(self.parts.uri.query(), allowed)
     }
 
+    /// Returns true if the query has this parameter, whether or not the handler accepts it.
+    pub fn has_param(&self, name: &str) -> bool {
+        let mut parts = self.parts.uri.query().unwrap_or_default().split('&');
+        parts.any(|part| part.split('=').next() == Some(name))
+    }
+
     /// Returns the idempotency key, which allows the caller to repeat a write.
     pub fn idempotency(&self) -> Result<Option<IdempotencyKey>, ApiError> {
         params::idempotency(&self.parts.headers, self.caller.uid)

@@ -18,6 +18,9 @@ use crate::server::api::shared::permit::{Requester, use_queue};
 use crate::server::host::{Caller, ProcessIdentity};
 use crate::server::node::{Clock, Consistency};
 
+/// The parameters of a request for a step. `DELETE` accepts them too, so that one URL serves both.
+pub(super) const PARAMETERS: &[&str] = &["for", "id", "value", "wait"];
+
 /// Who campaigns, and for which election.
 pub(super) struct NamedCandidate {
     pub(super) queue: QueueName,
@@ -68,7 +71,7 @@ fn identity(caller: &Caller, name: &str, id: Option<&str>) -> Result<String, Api
 /// `DELETE /v1/lead/{name}`
 pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
     let arrived = Clock.instant();
-    let params = request.params(&["id"])?;
+    let params = request.params(PARAMETERS)?;
     let timeout = params.timeout()?;
     let NamedCandidate { queue, service, identity, .. } = NamedCandidate::of(&request, &params)?;
     context.permit(&request.subject, vec![use_queue(&queue)])?;

@@ -28,6 +28,9 @@ enum Leader {
 
 /// `GET /v1/lead/{name}`
 pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+    if request.has_param("for") {
+        return Err(ApiError::invalid("GET only checks this host: use POST to request a step"));
+    }
     request.refuse_params()?;
     let queue = request.queue(QueueKind::Election)?;
     context.permit(&request.subject, vec![read_queue(&queue)])?;
@@ -44,8 +47,10 @@ pub(crate) async fn check(context: &Context, name: Bytes) -> ApiResult {
     // A valid lease needs no quorum, so an election among the voters takes no backend down.
     let mut found = local_leader(context, &queue);
     if let Leader::Unconfirmed(_) = found {
-        node.barrier(Consistency::Linearizable, CONFIRM_WITHIN).await.map_err(|error| {
-            ApiError::unavailable(format!("this host cannot know who leads: {error}"))
+        node.barrier(Consistency::Linearizable, CONFIRM_WITHIN).await.map_err(|_| {
+            ApiError::unavailable(
+                "this host cannot know who leads: the cluster does not confirm it",
+            )
         })?;
         found = local_leader(context, &queue);
     }

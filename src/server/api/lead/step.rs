@@ -7,7 +7,7 @@ use http::header::RETRY_AFTER;
 use http::{HeaderValue, Response, StatusCode};
 use tokio::time::sleep;
 
-use super::candidate::NamedCandidate;
+use super::candidate::{NamedCandidate, PARAMETERS};
 use crate::base::{Feature, LeaseId, Span, Token, limits};
 use crate::client::messages::{LeadAnswer, Place};
 use crate::engine::replica::{RequestError, StepAction, StepRequest, ttl_for_step};
@@ -55,7 +55,10 @@ enum Reason {
 
 /// `POST /v1/lead/{name}?for=DURATION`
 pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
-    let params = request.params(&["for", "id", "value", "wait"])?;
+    if request.has_param("ttl") {
+        return Err(ApiError::invalid("a step needs no \"ttl\": give its length, as in ?for=5s"));
+    }
+    let params = request.params(PARAMETERS)?;
     let candidate = NamedCandidate::of(&request, &params)?;
     let permit = context.permit(&request.subject, vec![use_queue(&candidate.queue)])?;
     let step = step_request(&request.caller, &candidate, &params)?;
@@ -237,11 +240,13 @@ impl Campaign<'_> {
         }
 
         let node = &self.context.node;
-        let Some(Place { node: Some(host), uid, .. }) = leader(node, &self.candidate.queue) else {
+        let Some(Place { node: Some(host), uid, pid, .. }) = leader(node, &self.candidate.queue)
+        else {
             return ApiError::step_refused("it is not this candidate's turn");
         };
-        let mut detail = format!("another candidate leads, on {host}");
-        if self.candidate.id.is_none() && host == node.status().name && uid == Some(self.uid) {
+        let mut detail = format!("another candidate is first in the queue, on {host}");
+        let are_processes = self.candidate.id.is_none() && pid.is_some();
+        if are_processes && host == node.status().name && uid == Some(self.uid) {
             detail += "; each process is a candidate, so a script that runs curl needs \"id\"";
         }
         ApiError::step_refused(detail)

@@ -23,13 +23,13 @@ const STEP_END_TOLERANCE_MS: u64 = 1_000;
 /// Returns why `host` may not lead this election.
 pub(crate) fn obstacle(machine: &StateMachine, host: &str, id: &ServiceId) -> Option<String> {
     if let Some(note) = facts::pause(machine, &id.name) {
-        return Some(format!("it is paused {note}"));
+        return Some(format!("the election is paused {note}"));
     }
     if facts::drained(machine).hosts.contains_key(host) {
         return Some(format!("{host} is drained"));
     }
     let target = facts::moves_to(machine, id).filter(|target| target != host)?;
-    Some(format!("it is moved to {target}"))
+    Some(format!("an operator moves the election to {target}"))
 }
 
 fn is_listed(node: &Node, id: &ServiceId) -> bool {
@@ -63,7 +63,7 @@ pub(crate) async fn list(node: &Node, id: &ServiceId, timeout: Span) -> Result<(
         return Ok(());
     }
 
-    let report = put(&node.status().name, id, None, Condition::Absent);
+    let report = super::put(&node.status().name, id, &standby_report(), Condition::Absent);
     match node.submit(report, None, timeout).await {
         // Elections must go on when the store is full. The next request tries again.
         Ok(_) | Err(RequestError::QuotaExceeded) => Ok(()),
@@ -114,7 +114,8 @@ pub(crate) fn report_step_end(
     }
 
     // The condition keeps this from restoring a report that a `DELETE` has just removed.
-    Some(put(host, id, Some(end_ms), Condition::ModRevision(record.mod_revision)))
+    let report = ServiceReport { overdue_at_ms: Some(end_ms), ..report };
+    Some(super::put(host, id, &report, Condition::ModRevision(record.mod_revision)))
 }
 
 /// Completes the report of the host whose candidate is first in the queue, with this lease.
@@ -133,7 +134,7 @@ pub(super) fn describe_leader(report: &mut ServiceReport, lease: &Lease, obstacl
     }
 
     let end = match report.overdue_at_ms {
-        Some(at_ms) if at_ms >= now_ms => format!("at {}", time_text(Duration::from_millis(at_ms))),
+        Some(at_ms) if at_ms >= now_ms => format!("by {}", time_text(Duration::from_millis(at_ms))),
         // The host is down, or has not reported the end yet.
         _ => format!("within {}", DurationText(lease.ttl.as_duration())),
     };
@@ -141,15 +142,15 @@ pub(super) fn describe_leader(report: &mut ServiceReport, lease: &Lease, obstacl
     report.detail = format!("{} whose last step ends {end}", ServiceReport::APPLICATION);
 }
 
-fn put(host: &str, id: &ServiceId, step_end_ms: Option<u64>, condition: Condition) -> Operation {
-    let report = ServiceReport {
+/// Returns the report of a host whose candidates wait.
+pub(super) fn standby_report() -> ServiceReport {
+    ServiceReport {
         state: CandidateState::Standby,
         since_ms: millis_since_1970(SystemTime::now()),
         detail: ServiceReport::APPLICATION.to_owned(),
         failure: None,
         conflict: None,
         follows: None,
-        overdue_at_ms: step_end_ms,
-    };
-    super::put(host, id, &report, condition)
+        overdue_at_ms: None,
+    }
 }

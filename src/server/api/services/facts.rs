@@ -10,7 +10,9 @@ use super::applications;
 use crate::base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX};
 use crate::client::messages::{Drained, Move, PastHolder, ServiceId, ServiceReport, ServiceView};
 use crate::engine::replica::View;
-use crate::engine::state::{QueueEntry, QueueKind, QueueName, Record, Selection, StateMachine};
+use crate::engine::state::{
+    Lease, QueueEntry, QueueKind, QueueName, Record, Selection, StateMachine,
+};
 use crate::server::api::shared::reboots::RebootReport;
 use crate::server::api::shared::views::{entry_view, node_name, past_holders};
 use crate::server::node::{Node, NodeStatus};
@@ -82,15 +84,29 @@ impl Entry {
         entry.holders = queue.holders.iter().filter_map(host).collect();
         entry.waiters = queue.waiters.iter().filter_map(host).map(|(host, _)| host).collect();
 
-        if let Some(lease) = queue.holders.first().and_then(|leader| machine.lease(leader.lease))
-            && let Some(host) = node_name(status, lease.node)
-            && let Some(own) = entry.reports.iter_mut().find(|report| report.host == host)
-            && (own.report.is_of_application() || lease.candidate().is_some())
-        {
-            let obstacle = applications::obstacle(machine, &host, &entry.id);
-            applications::describe_leader(&mut own.report, lease, obstacle.as_deref());
+        if let Some(lease) = queue.holders.first().and_then(|leader| machine.lease(leader.lease)) {
+            entry.describe_application(lease, machine, status);
         }
         entry
+    }
+
+    /// Completes the report of the leader's host, if an application leads with this lease.
+    fn describe_application(&mut self, lease: &Lease, machine: &StateMachine, status: &NodeStatus) {
+        let is_candidate = lease.candidate().is_some();
+        if let Some(host) = node_name(status, lease.node) {
+            let Some(own) = self.reports.iter_mut().find(|own| own.host == host) else { return };
+            if is_candidate || own.report.is_of_application() {
+                let obstacle = applications::obstacle(machine, &host, &self.id);
+                applications::describe_leader(&mut own.report, lease, obstacle.as_deref());
+            }
+        } else if is_candidate {
+            // The step outlasts the membership, and the standbys must wait for it.
+            let host = "a removed member".to_owned();
+            let mut report = applications::standby_report();
+            applications::describe_leader(&mut report, lease, Some(&host));
+            self.holders.push((host.clone(), None));
+            self.reports.push(HostReport { host, revision: 0, report });
+        }
     }
 }
 

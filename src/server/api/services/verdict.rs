@@ -136,7 +136,10 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     let moving = entry.moves_to.as_ref().map(|host| format!("moving to {host}"));
     let missing = [away, lost].concat();
     let missing = (found.is_none() && !missing.is_empty()).then(|| reasons(&missing));
-    (view.problem, view.note) = (found, view.note.take().or(moving).or(missing));
+    let stopping = view.leading_application().filter(|it| it.state == CandidateState::Stopping);
+    let last_step = stopping.map(|leader| format!("waiting for {}", leader.detail));
+    view.note = last_step.or(view.note.take()).or(moving).or(missing);
+    view.problem = found;
 }
 
 /// Describes the start or stop of a holder, if it has failed or takes too long.
@@ -226,7 +229,7 @@ fn reasons(hosts: &[&CandidateView]) -> String {
     let reason = |CandidateView { host, state, detail, failure }: &&CandidateView| match state {
         CandidateState::Drained | CandidateState::Rebooting => format!("{host} is {state}"),
         CandidateState::Absent if detail == ServiceReport::APPLICATION => {
-            format!("{host} is down, or its application has stopped calling")
+            format!("the application on {host} has stopped calling")
         }
         CandidateState::Absent => format!("{host} or its supervisor is down"),
         CandidateState::Following | CandidateState::Unfit => format!("{host}: {detail}"),
