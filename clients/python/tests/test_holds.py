@@ -154,11 +154,12 @@ class Candidates(Case):
                 self.assertEqual(step.remaining(), 0)
 
     def test_an_exception_hands_over_and_stays_visible(self) -> None:
-        with self.assertRaises(KeyError), self.client.candidate(self.name) as candidate:
-            some(candidate.step(3600, wait=PATIENCE))
-            raise KeyError
-        until(lambda: self.client.election(self.name).leader is None)
-        self.assertIn(f'{self.name}",problem="down"', self.client.metrics())
+        for error in KeyError, SystemExit:
+            with self.assertRaises(error), self.client.candidate(self.name) as candidate:
+                some(candidate.step(3600, wait=PATIENCE))
+                raise error(1)
+            until(lambda: self.client.election(self.name).leader is None)
+            self.assertIn(f'{self.name}",problem="down"', self.client.metrics())
 
     def test_a_step_outlasts_errors_and_a_restart(self) -> None:
         with self.client.candidate(self.name) as candidate:

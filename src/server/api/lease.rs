@@ -28,7 +28,7 @@ use crate::client::messages::{
 use crate::engine::replica::{Promise, PromiseState, RequestEnd};
 use crate::engine::state::{Bind, Lease, Operation, Outcome};
 use crate::server::host::RequiredRight;
-use crate::server::node::{Node, NodeStatus};
+use crate::server::node::{Clock, Node, NodeStatus};
 
 /// `POST /v1/leases`
 pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
@@ -187,15 +187,14 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
         let view = context.node.view();
         let shown = |lease: &&Lease| all || lease.uid == request.caller.uid;
         let later = view.machine.leases().filter(|lease| Some(lease.id) > after).filter(shown);
-        let leases = later.take(limit + 1).map(|lease| lease_view(lease, None, &status));
+        let now = Clock.instant();
+        let render =
+            |lease: &Lease| lease_view(lease, view.promises.promise(lease.id, now), &status);
+        let leases = later.take(limit + 1).map(render);
         (leases.collect::<Vec<_>>(), StoreVersion::of(&view))
     };
     let more = leases.len() > limit;
     leases.truncate(limit);
-    for lease in &mut leases {
-        let promise = context.node.promise(LeaseId(lease.lease.0));
-        (lease.remaining_ms, lease.valid_for_ms) = times(promise, lease.ttl_ms);
-    }
     let response = LeasesAnswer { leases, more, revision: store_version.revision.get() };
     Ok(json(StatusCode::OK, &response, store_version))
 }

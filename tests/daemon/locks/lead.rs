@@ -101,6 +101,11 @@ fn one_request_joins_leads_and_publishes() {
     let growth = |field: &str| after[field].as_u64().unwrap() - before[field].as_u64().unwrap();
     assert!(growth("applied_index") <= growth("term"), "{before} became {after}");
 
+    // `top` would take a lease that runs low during a step for one at risk.
+    let leases = cluster.nodes[0].get("/v1/leases").json();
+    assert_eq!(leases["leases"][0]["ttl_ms"], 4_323_000);
+    assert_eq!(leases["leases"][0]["valid_for_ms"], Value::Null);
+
     // An `id` is another candidate than its process, and so is the process on another host.
     assert_eq!(token(&cluster, 0, "for=5s&value=b"), first);
     for (host, query) in [(0, "for=1m&id=other"), (1, "for=1m&wait=10ms")] {

@@ -119,7 +119,7 @@ class AsyncCandidate:
         return self
 
     async def __aexit__(self, _kind: object, error: object, _traceback: object) -> None:
-        if isinstance(error, Exception):
+        if isinstance(error, Exception) or (isinstance(error, SystemExit) and error.code):
             await self._resign_after_failure()
         else:
             await self._leave_quietly(self._candidacy)

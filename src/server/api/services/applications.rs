@@ -134,7 +134,9 @@ pub(super) fn describe_leader(report: &mut ServiceReport, lease: &Lease, obstacl
     }
 
     let end = match report.overdue_at_ms {
-        Some(at_ms) if at_ms >= now_ms => format!("by {}", time_text(Duration::from_millis(at_ms))),
+        Some(at_ms) if at_ms.saturating_add(STEP_END_TOLERANCE_MS) >= now_ms => {
+            format!("by {}", time_text(Duration::from_millis(at_ms)))
+        }
         // The host is down, or has not reported the end yet.
         _ => format!("within {}", DurationText(lease.ttl.as_duration())),
     };

@@ -138,7 +138,8 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     let missing = (found.is_none() && !missing.is_empty()).then(|| reasons(&missing));
     let stopping = view.leading_application().filter(|it| it.state == CandidateState::Stopping);
     let last_step = stopping.map(|leader| format!("waiting for {}", leader.detail));
-    view.note = last_step.or(view.note.take()).or(moving).or(missing);
+    let cause = view.note.take().or(moving).or(missing);
+    view.note = last_step.into_iter().chain(cause).reduce(|step, cause| format!("{step}; {cause}"));
     view.problem = found;
 }
 
