@@ -120,7 +120,6 @@ fn fixed_seeds() {
         ("transactions", SEEDS),
         ("watched", 20 * SEEDS),
         ("adopted", 1),
-        ("work started", 1),
         ("lives ended", 1),
         ("formats raised", 1),
         ("backups restored", SEEDS / 4),
@@ -137,6 +136,17 @@ fn fixed_seeds() {
 fn fixed_seeds_reach_divergence() {
     let diverged = FIXED_RUNS.get("diverged");
     assert!(diverged > 1, "diverged: only {diverged} in all runs");
+}
+
+/// Too few of the fixed seeds have this lean to exercise the supervisor.
+#[test]
+fn supervisors_start_work() {
+    let mut total = Report::default();
+    for seed in 1..=12 {
+        let result = many::run_plan(&run::Plan::leaning(Lean::Supervisors, seed));
+        total.add(&result.unwrap_or_else(|failure| many::fail(failure)));
+    }
+    assert!(total.get("work started") >= 12, "{total}");
 }
 
 #[test]
