@@ -27,7 +27,7 @@ use super::exit::{ExitCode, Failure};
 use crate::base::{Rng, limits};
 use crate::server::config::Config;
 use crate::server::pki::{Authority, Validity};
-use crate::support::os::{random_u64, replace_file};
+use crate::support::os::{FileLock, random_u64, replace_file};
 
 /// The name of every developer's cluster.
 const CLUSTER: &str = "dev";
@@ -52,7 +52,7 @@ pub(super) struct DevCluster {
     pub nodes: Vec<DevNode>,
     pub learners: usize,
     /// Excludes every other `quorumd dev` from the directory.
-    _lock: File,
+    _lock: FileLock,
 }
 
 /// One node of the cluster. Paths are absolute.
@@ -197,7 +197,7 @@ fn check_socket_length(directory: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn lock(directory: &Path) -> anyhow::Result<File> {
+fn lock(directory: &Path) -> anyhow::Result<FileLock> {
     let path = directory.join("lock");
     let file = File::options()
         .create(true)
@@ -205,8 +205,8 @@ fn lock(directory: &Path) -> anyhow::Result<File> {
         .write(true)
         .open(&path)
         .with_context(|| format!("cannot open {}", path.display()))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
+    match FileLock::try_new(file) {
+        Ok(lock) => Ok(lock),
         Err(fs::TryLockError::WouldBlock) => bail!(
             "another `quorumd dev` runs in {}: stop it, or use another --dir",
             directory.display()

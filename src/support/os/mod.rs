@@ -2,6 +2,8 @@
 
 mod backoff;
 mod directory;
+#[cfg(feature = "daemon")]
+mod file_lock;
 mod random;
 mod replace_file;
 mod script;
@@ -10,6 +12,8 @@ mod time;
 
 pub use backoff::Backoff;
 pub use directory::{create_directories, sync_name};
+#[cfg(feature = "daemon")]
+pub(crate) use file_lock::FileLock;
 pub use random::{random_bytes, random_u64};
 pub use replace_file::{ReplacedFile, replace_file};
 pub use script::script_fault;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::supervisor::exit::{FAILED, Failure, USAGE};
-use crate::support::os::replace_file;
+use crate::support::os::{FileLock, replace_file};
 use crate::support::terminal::for_terminal;
 
 /// The content of the state file.
@@ -29,7 +29,7 @@ pub struct Cursor {
 pub struct CursorFile {
     path: PathBuf,
     watch: String,
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl CursorFile {
@@ -41,7 +41,7 @@ impl CursorFile {
         };
         let lock = File::create(sibling_path(path, ".lock"))
             .map_err(|error| fails("cannot lock the state file", &error))?;
-        lock.try_lock().map_err(|error| match error {
+        let lock = FileLock::try_new(lock).map_err(|error| match error {
             fs::TryLockError::WouldBlock => fails("another watch uses", &"stop it first"),
             fs::TryLockError::Error(error) => fails("cannot lock the state file", &error),
         })?;
