@@ -69,7 +69,11 @@ pub fn repeat_until<T>(deadline: Time, mut attempt: impl FnMut() -> Option<T>) -
 
 /// Returns a document from a daemon that responds within two seconds.
 pub fn query(host: &Host, target: &str) -> Option<Value> {
-    let stream = send(&host.socket(), &request(&format!("GET {target}"), &[], b"")).ok()?;
+    query_socket(&host.socket(), target)
+}
+
+pub fn query_socket(socket: &Path, target: &str) -> Option<Value> {
+    let stream = send(socket, &request(&format!("GET {target}"), &[], b"")).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
     let response = read_answer(&mut std::io::BufReader::new(stream), false).ok()?;
     (response.status == 200).then(|| response.json())

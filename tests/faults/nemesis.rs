@@ -205,9 +205,8 @@ impl<'a> Nemesis<'a> {
         host.recorder.record(Event::Fault { kind: format!("{Clone:?}"), detail: String::new() });
         let clone = ClonedHost::new(host, &cluster.network);
         let boot = move || {
-            let message = clone.boot(&cluster.results.join("clone.log"));
-            if !message.as_ref().is_some_and(|message| message.contains("a copy")) {
-                let detail = format!("the clone did not exit as a copy: {message:?}");
+            if let Err(message) = clone.boot(&cluster.results.join("clone.log")) {
+                let detail = format!("the clone was not refused: {message}");
                 host.recorder.record(Event::Crashed { detail });
             }
         };

@@ -5,13 +5,14 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::host::Host;
 use super::network::{Network, address};
 use super::programs::Program;
 use super::run_tool;
-use crate::cluster::{HOSTS, repeat_until};
+use crate::cluster::{HOSTS, query_socket, repeat_until};
 use crate::history::{SECOND, now};
 use crate::support::harness::Process;
 
@@ -41,8 +42,8 @@ impl<'a> ClonedHost<'a> {
         Self { original, network, home }
     }
 
-    /// Runs the daemon, and returns its last message. Returns `None` if it does not exit.
-    pub fn boot(&self, log: &Path) -> Option<String> {
+    /// Runs the daemon until the cluster has refused it. The error says what it did instead.
+    pub fn boot(&self, log: &Path) -> Result<(), String> {
         let mut command = Command::new("nsenter");
         command.args(["--net=/run/netns/clone", "unshare", "--mount", "sh", "-c", BOOT]);
         command.arg(&self.original.home);
@@ -51,8 +52,37 @@ impl<'a> ClonedHost<'a> {
         command.stderr(File::options().create(true).append(true).open(log).unwrap());
 
         let mut daemon = Process::spawn(&mut command);
-        repeat_until(now() + 30 * SECOND, || daemon.0.try_wait().unwrap())?;
-        fs::read_to_string(log).unwrap().lines().last().map(str::to_owned)
+        let result = repeat_until(now() + 30 * SECOND, || {
+            if daemon.0.try_wait().unwrap().is_none() {
+                return self.is_locked_out().then_some(Ok(()));
+            }
+
+            let log = fs::read_to_string(log).unwrap();
+            let message = log.lines().last().unwrap_or_default();
+            Some(if message.contains("a copy") { Ok(()) } else { Err(message.to_owned()) })
+        });
+        result.unwrap_or_else(|| Err("it still runs".to_owned()))
+    }
+
+    /// Returns true if the CA was rotated after the copy was made, and all peers have failed the
+    /// TLS handshake with the copy. It cannot authenticate the original then, so it must not exit.
+    fn is_locked_out(&self) -> bool {
+        let is_outdated = ["etc/tls/ca.pem", "etc/tls/node.pem"].iter().any(|path| {
+            let own = fs::read_to_string(self.home.path().join("disk").join(path)).unwrap();
+            self.original.disk.read(path).is_some_and(|current| current != own)
+        });
+        if !is_outdated {
+            return false;
+        }
+
+        let status = query_socket(&self.home.path().join("socket"), "/v1/status");
+        let status = status.unwrap_or_default();
+        let is_refused = |link: &Value| {
+            let error = link["last_error"].as_str().unwrap_or_default();
+            link["connected"] == false && error.contains("certificate")
+        };
+        let links = status["links"].as_array();
+        links.is_some_and(|links| !links.is_empty() && links.iter().all(is_refused))
     }
 }
 
