@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::support::harness::Cluster;
+use crate::support::harness::{Cluster, wait_until};
 use crate::support::http::{get, post, put};
 
 fn names(value: &Value) -> BTreeSet<&str> {
@@ -18,7 +18,12 @@ fn status_contains_all_documented_fields() {
     put(cluster.socket(leader), "/v1/kv/a", "1").expect(201);
     cluster.until_states_agree();
     for (number, node) in cluster.nodes.iter().enumerate() {
-        let status = node.status().unwrap();
+        // Two followers can be ready before they are connected to each other.
+        let status = wait_until("all peers are connected", || {
+            let status = node.status()?;
+            let is_connected = status["links"].as_array()?.iter().all(|it| it["connected"] == true);
+            is_connected.then_some(status)
+        });
         let promised = [
             "node",
             "cluster",
