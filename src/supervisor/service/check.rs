@@ -1,8 +1,10 @@
 //! Runs the command of a health check again and again, without the privileges of its supervisor.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -15,17 +17,19 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::file::CheckOptions;
-use super::health::{Health, Verdict};
+use super::health::{FIRST_INTERVAL_MAX, Health, Verdict};
 use crate::client::{BootInstant, DurationText};
+use crate::supervisor::unit::lifecycle::CheckPolicy;
+use crate::supervisor::unit::systemctl;
 use crate::support::terminal::escaped;
 
 /// How much of the end of a command's output is kept.
 const OUTPUT_BYTES_MAX: usize = 300;
-/// Longest pause between two runs until the first success, for which a failover waits.
-const FIRST_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// Output that differs each time is reported only this often, because each report is a write.
 const NEW_OUTPUT_EVERY: Duration = Duration::from_secs(10);
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Programs that signal a server or change the user, which a check has no privileges for.
+const PRIVILEGED: [&str; 6] = ["kill", "killall", "pkill", "runuser", "su", "sudo"];
 
 /// A check whose user exists.
 #[derive(Clone, Debug)]
@@ -67,29 +71,75 @@ impl Check {
         self.options.grace
     }
 
-    /// Checks units that were just started. Calls `healthy` after each success, and returns the
-    /// reason when they have failed.
-    pub(crate) async fn until_failed(&self, healthy: impl Fn()) -> String {
-        let grace_until = BootInstant::now() + self.options.grace;
-        let (mut health, mut due) =
-            (Health::new(self.options.failures, grace_until), Instant::now());
-        loop {
-            match self.next(&mut health, &mut due).await {
-                (Verdict::Failed, Err(reason)) => return reason,
-                (_, Ok(())) => healthy(),
-                _ => {}
-            }
-        }
+    pub(crate) fn policy(&self) -> CheckPolicy {
+        let CheckOptions { interval, failures, grace, .. } = self.options;
+        CheckPolicy { interval, failures, grace }
     }
 
-    /// Checks this host from now on. The value says why it is not healthy.
+    /// Says why the user of the check cannot run it, as far as that is known without running it.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        let name = &self.options.command[0];
+        let Some(program) = find_program(name) else {
+            return Some(format!("there is no program {name:?}: write [PROGRAM, ARGUMENT, ...]"));
+        };
+        let user = self.user.as_ref().map_or("this user", |user| &user.name);
+        let denied = |action: &str, path: &Path| {
+            Some(format!(
+                "the check runs as {user}, who cannot {action} {}: change its permissions, or set \
+                 `user`",
+                path.display()
+            ))
+        };
+        if self.is_denied("-x", &program) {
+            return denied("run", &program);
+        }
+
+        // An interpreter must read its script, as in `[sh, /etc/check.sh]`.
+        let argument = self.options.command.get(1).map(|word| Path::new("/").join(word));
+        let script = if is_script(&program) { Some(program.clone()) } else { argument };
+        if let Some(script) = script.filter(|path| path.is_file() && self.is_denied("-r", path)) {
+            return denied("read", &script);
+        }
+
+        // A server's own user may send it signals.
+        if self.options.user.is_none() && PRIVILEGED.iter().any(|it| program.ends_with(it)) {
+            return Some(format!(
+                "{name} needs privileges that a check does not have: use a command like \
+                 [systemctl, is-active, UNIT]"
+            ));
+        }
+        None
+    }
+
+    /// Runs test(1) as the user, so that directories, ACLs and mount options count too.
+    fn is_denied(&self, access: &str, path: &Path) -> bool {
+        let status = self.command("test").arg(access).arg(path).as_std_mut().status();
+        status.is_ok_and(|status| !status.success())
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        command.current_dir("/").env_clear().env("PATH", PATH).stdin(Stdio::null());
+        if let Some(user) = &self.user {
+            command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
+            command.env("HOME", &user.dir).env("USER", &user.name);
+        }
+        command
+    }
+
+    /// Checks this host until the receivers are dropped. The value says why it is not healthy.
     pub(crate) fn watch_host(self) -> watch::Receiver<Option<String>> {
         let (sender, receiver) = watch::channel(Some("the check has not run yet".to_owned()));
         tokio::spawn(async move {
             let mut health = Health::new(self.options.failures, BootInstant::now());
             let (mut due, mut sent_at) = (Instant::now(), None::<Instant>);
             loop {
-                let unmet = match self.next(&mut health, &mut due).await {
+                let next = tokio::select! {
+                    biased;
+                    () = sender.closed() => return,
+                    next = self.next(&mut health, &mut due) => next,
+                };
+                let unmet = match next {
                     (Verdict::Healthy, _) => None,
                     (_, Err(reason)) => Some(reason),
                     // It recovers, and the last failure stays the reason meanwhile.
@@ -115,7 +165,8 @@ impl Check {
         (verdict, result)
     }
 
-    async fn run(&self) -> Result<(), String> {
+    /// Runs the command once, and says why it has failed.
+    pub(crate) async fn run(&self) -> Result<(), String> {
         let mut output = Vec::new();
         let end = match timeout(self.options.timeout, self.run_to_end(&mut output)).await {
             Ok(Ok(status)) if status.success() => return Ok(()),
@@ -134,14 +185,10 @@ impl Check {
     async fn run_to_end(&self, output: &mut Vec<u8>) -> io::Result<ExitStatus> {
         let (reader, writer) = io::pipe()?;
         let pipe = Receiver::from_owned_fd(OwnedFd::from(reader))?;
-        let mut command = Command::new(&self.options.command[0]);
-        command.args(&self.options.command[1..]).current_dir("/").process_group(0);
-        command.env_clear().env("PATH", PATH);
-        command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
-        if let Some(user) = &self.user {
-            command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
-            command.env("HOME", &user.dir).env("USER", &user.name);
-        }
+        let mut command = self.command(&self.options.command[0]);
+        command.args(&self.options.command[1..]).process_group(0);
+        command.stdout(writer.try_clone()?).stderr(writer);
+
         // A program on a disk that hangs must not block the thread that renews the lease.
         let started = spawn_blocking(move || {
             rustix::thread::clear_ambient_capability_set()?;
@@ -156,8 +203,8 @@ impl Check {
             tokio::select! {
                 biased;
                 status = run.child.wait() => {
-                    let mut rest = std::fs::File::from(pipe.into_nonblocking_fd()?);
-                    keep_end(output, |buffer| io::Read::read(&mut rest, buffer));
+                    let mut rest = File::from(pipe.into_nonblocking_fd()?);
+                    keep_end(output, |buffer| rest.read(buffer));
                     return status;
                 }
                 _ = pipe.readable(), if is_open => {
@@ -167,6 +214,22 @@ impl Check {
             }
         }
     }
+}
+
+/// Describes the units that are unknown, masked or invalid. Finds none without systemd.
+pub(crate) fn unusable_units(units: &[String]) -> Vec<String> {
+    units.iter().filter_map(|unit| systemctl::show_blocking(unit)?.load_failure()).collect()
+}
+
+/// Searches for a program with the directory and the `PATH` of a check.
+fn find_program(name: &str) -> Option<PathBuf> {
+    let folders = if name.contains('/') { "/" } else { PATH };
+    folders.split(':').map(|folder| Path::new(folder).join(name)).find(|path| path.is_file())
+}
+
+fn is_script(path: &Path) -> bool {
+    let mut start = [0; 2];
+    File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == *b"#!"
 }
 
 /// Reads once, as much as a pipe holds, and keeps the end. Returns false at the end of the output.
@@ -180,13 +243,35 @@ fn keep_end(output: &mut Vec<u8>, read: impl FnOnce(&mut [u8]) -> io::Result<usi
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
-    async fn run(script: &str, timeout: Duration) -> Result<(), String> {
-        let command = ["sh", "-c", script].map(str::to_owned).to_vec();
+    fn check(command: &[&str], timeout: Duration) -> Check {
+        let command = command.iter().map(ToString::to_string).collect();
         let (interval, grace) = (Duration::ZERO, Duration::ZERO);
         let options = CheckOptions { command, user: None, interval, timeout, failures: 1, grace };
-        Check::new(&options).unwrap().run().await
+        Check::new(&options).unwrap()
+    }
+
+    async fn run(script: &str, timeout: Duration) -> Result<(), String> {
+        check(&["sh", "-c", script], timeout).run().await
+    }
+
+    #[test]
+    fn a_check_that_its_user_cannot_run_has_an_obstacle() {
+        let obstacle = |command: &[&str]| check(command, Duration::ZERO).obstacle();
+        assert_eq!(obstacle(&["sh", "-c", "false"]), None);
+        assert!(obstacle(&["sh -c true"]).unwrap().starts_with("there is no program"));
+
+        // Only root has a check with another user than the owner of the script.
+        let script = tempfile::NamedTempFile::new().unwrap();
+        let mode = if geteuid().is_root() { 0o700 } else { 0o000 };
+        script.as_file().set_permissions(Permissions::from_mode(mode)).unwrap();
+        let path = script.path().to_str().unwrap();
+        assert!(obstacle(&[path]).unwrap().contains(&format!("cannot run {path}")));
+        assert!(obstacle(&["sh", path]).unwrap().contains(&format!("cannot read {path}")));
     }
 
     #[tokio::test]

@@ -1,6 +1,11 @@
 //! Decides from the results of a health check whether a service is healthy, without any I/O.
 
+use std::time::Duration;
+
 use crate::client::BootInstant;
+
+/// Longest pause between two runs until the first success, for which a failover waits.
+pub(crate) const FIRST_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// What the results so far say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,8 +59,6 @@ impl Health {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

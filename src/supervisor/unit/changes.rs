@@ -8,13 +8,11 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::lifecycle::{LOOK_AGAIN_AFTER, LOOK_OFTEN};
+
 /// systemd keeps a link `invocation:NAME` in this directory for each unit that runs. That is not
 /// documented, so it only saves time.
 const RUNNING: &str = "/run/systemd/units";
-/// After this time a unit may have changed without an event.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// The same if there are no events, as for the end of a start.
-pub(crate) const LOOK_OFTEN: Duration = Duration::from_millis(500);
 /// Shortest time between two changes, because each poll costs a process, and many units start at
 /// once while a host boots.
 const PAUSE_MIN: Duration = Duration::from_millis(100);

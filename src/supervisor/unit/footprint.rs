@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::notes::RuntimeDir;
 use super::state::UnitState;
+use super::stop_order::Leftovers;
 use super::systemctl;
 use crate::supervisor::fence::requests::release_disk;
 use crate::supervisor::kernel::cgroup::{BlockedThread, Cgroup};
@@ -86,9 +87,8 @@ impl Footprint {
         }
     }
 
-    /// Clears what is left of the units that systemd counts as stopped. Returns true if the kernel
-    /// confirms that nothing is.
-    pub(super) async fn sweep(&self, units: &[UnitState], sweeps: &mut Sweeps) -> bool {
+    /// Clears what is left of the units that systemd counts as stopped.
+    pub(super) async fn sweep(&self, units: &[UnitState], sweeps: &mut Sweeps) -> Leftovers {
         let has_stopped = |name: &str| units.iter().all(|it| it.id != name || it.is_at_rest());
         let Resources { cgroups, disks } = self.resources.borrow().clone();
         let mut leftover = None;
@@ -110,9 +110,9 @@ impl Footprint {
         }
 
         self.is_probing.set(!sweeps.probes.is_empty());
-        let is_clean = leftover.is_none();
+        let found = if leftover.is_some() { Leftovers::Remain } else { Leftovers::Gone };
         self.leftover.replace(leftover);
-        is_clean
+        found
     }
 
     pub(super) fn leftover(&self) -> Option<String> {

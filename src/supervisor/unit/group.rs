@@ -1,20 +1,24 @@
-//! The units that may run only while this host is the holder: which they are, when they count as
-//! failed, and in which order they stop.
+//! The units that may run only while this host is the holder: which they are, and what systemd says
+//! about them. `lifecycle.rs` decides about their start, and `stop_order.rs` about their stop.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::sleep;
 
-use super::changes::{LOOK_OFTEN, UnitChanges};
+use super::changes::UnitChanges;
 use super::footprint::{Footprint, Sweeps};
 use super::killer::kill_users;
+use super::lifecycle::{CleanEnd, SILENCE, essential};
 use super::notes::RuntimeDir;
 use super::state::UnitState;
+use super::stop_order::{BusyMounts, Leftovers, StopOrder, StopStep, next_to_stop};
 use super::systemctl::{self, Order};
-use crate::client::{ServiceId, StopCause};
+use crate::client::{BootInstant, ServiceId, StopCause};
+use crate::supervisor::candidate::requirement::Requirement;
 use crate::supervisor::fence::Fence;
 use crate::supervisor::kernel::cgroup::BlockedThread;
 use crate::supervisor::kernel::disk::Disk;
@@ -22,17 +26,31 @@ use crate::supervisor::timing::WorkKind;
 
 /// Pause before a unit that does not stop is stopped again.
 const STOP_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// How long a mount of a service file may stay busy after all other units have stopped. Then its
-/// users are killed even if the lease is valid, because a forgotten shell must not block a move.
-const BUSY_MOUNT_GRACE: Duration = Duration::from_secs(2);
-/// How long the leftovers of one unit delay the stop of the next, which may take their disk away.
-/// After that, the other units must not keep running.
-const LEFTOVER_PATIENCE: Duration = Duration::from_secs(3);
-/// How often systemd may restart a unit (`Restart=`) under one lease before another host takes
-/// over, since the unit may be failing only on this host.
-const RESTARTS_MAX: u32 = 3;
+/// systemd counts as unresponsive after this many failed queries in a row.
+const FAILED_QUERIES_MAX: u32 = 2;
 
-/// The units that the command line or the service file names.
+/// A unit that requires one of these targets waits for a stage of the boot, and not for a service,
+/// although a line in `/etc/fstab` or a `RequiredBy=` may make the target require the service.
+pub(crate) const BOOT_TARGETS: [&str; 15] = [
+    "basic.target",
+    "cryptsetup.target",
+    "default.target",
+    "graphical.target",
+    "local-fs.target",
+    "multi-user.target",
+    "network-online.target",
+    "network.target",
+    "paths.target",
+    "remote-cryptsetup.target",
+    "remote-fs.target",
+    "sockets.target",
+    "swap.target",
+    "sysinit.target",
+    "timers.target",
+];
+
+/// The units that the command line or the service file names, as `held.json` stores them. Decisions
+/// use the [`JobPolicy`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Job {
@@ -44,9 +62,47 @@ pub(crate) enum Job {
     Service { units: Vec<String>, fence: Fence },
 }
 
+/// All that differs between the kinds of [`Job`].
+pub(crate) struct JobPolicy {
+    /// In the order of their start.
+    pub(super) named: Vec<String>,
+    /// The named unit, if this process runs in it. systemd then starts and watches the others.
+    pub(crate) own_unit: Option<String>,
+    pub(super) clean_end: CleanEnd,
+    busy_mounts: BusyMounts,
+    fence: Fence,
+    ttl_setting: &'static str,
+}
+
+impl JobPolicy {
+    fn of(job: &Job) -> Self {
+        let single = |unit: &String| Self {
+            named: vec![unit.clone()],
+            own_unit: None,
+            clean_end: CleanEnd::Allowed,
+            busy_mounts: BusyMounts::Awaited,
+            fence: Fence::None,
+            ttl_setting: "TTL=",
+        };
+        match job {
+            Job::Is(unit) => Self { own_unit: Some(unit.clone()), ..single(unit) },
+            Job::Runs(unit) => single(unit),
+            Job::Service { units, fence } => Self {
+                named: units.clone(),
+                own_unit: None,
+                clean_end: CleanEnd::Fails,
+                busy_mounts: BusyMounts::Freed,
+                fence: *fence,
+                ttl_setting: "ttl: ",
+            },
+        }
+    }
+}
+
 /// The units of a [`Job`], their followers, and their followers, without the unit of this process.
 pub(crate) struct UnitGroup {
     pub(crate) job: Job,
+    pub(crate) policy: JobPolicy,
     /// Their entry in the list of services.
     pub(super) id: Option<ServiceId>,
     /// Present while this host has the lease.
@@ -54,17 +110,47 @@ pub(crate) struct UnitGroup {
     /// The last response of systemd, for decisions that cannot wait for another one.
     seen: RefCell<Vec<UnitState>>,
     default_stop_timeout: Cell<Option<Duration>>,
+    /// The number of queries that have failed since that of `seen`.
+    failed_queries: Cell<u32>,
+    /// Why this host could not start the units.
+    unfit: watch::Sender<Option<String>>,
+    /// True if the units have failed under the current lease.
+    pub(super) has_failed: Cell<bool>,
 }
 
 impl UnitGroup {
     pub(crate) fn new(job: Job) -> Self {
         Self {
+            policy: JobPolicy::of(&job),
             job,
             id: None,
             footprint: RefCell::default(),
             seen: RefCell::default(),
             default_stop_timeout: Cell::default(),
+            failed_queries: Cell::default(),
+            unfit: watch::Sender::default(),
+            has_failed: Cell::default(),
         }
+    }
+
+    /// Returns the requirement that systemd responds, and can load the named units. Each query
+    /// updates it, such as those of [`keep_stopped`](Self::keep_stopped).
+    pub(super) fn requirement(&self) -> Requirement {
+        Requirement::Healthy(self.unfit.subscribe())
+    }
+
+    fn why_unfit(&self) -> Option<String> {
+        // A holder is judged by whether its units work.
+        if self.footprint().is_some() || self.policy.own_unit.is_some() {
+            return None;
+        }
+        let seen = self.seen.borrow();
+        let mut stopped = seen.iter().take(self.named().len()).filter(|unit| !unit.runs());
+        self.silence().or_else(|| stopped.find_map(UnitState::load_failure))
+    }
+
+    fn silence(&self) -> Option<String> {
+        (self.failed_queries.get() >= FAILED_QUERIES_MAX).then(|| SILENCE.to_owned())
     }
 
     /// Records what the units use from now on, so that [`stop`](Self::stop) can verify its result.
@@ -74,6 +160,7 @@ impl UnitGroup {
 
     pub(super) fn end_lease(&self) {
         self.footprint.take();
+        self.has_failed.set(false);
     }
 
     fn footprint(&self) -> Option<Rc<Footprint>> {
@@ -118,6 +205,10 @@ impl UnitGroup {
 
     /// Returns what a stop waits for, unless that is a unit which is still shutting down.
     pub(super) fn obstacle(&self) -> Option<String> {
+        if let Some(silence) = self.silence() {
+            return Some(silence);
+        }
+
         let seen = self.seen.borrow();
         let next = next_to_stop(&seen);
         if next.iter().any(|unit| unit.kind() != "mount") {
@@ -128,10 +219,7 @@ impl UnitGroup {
     }
 
     fn named(&self) -> &[String] {
-        match &self.job {
-            Job::Is(name) | Job::Runs(name) => std::slice::from_ref(name),
-            Job::Service { units, .. } => units,
-        }
+        &self.policy.named
     }
 
     /// Returns what messages call the units.
@@ -144,11 +232,11 @@ impl UnitGroup {
 
     /// Returns how operators begin the line that sets the time to live of these units.
     pub(crate) fn ttl_setting(&self) -> &'static str {
-        if let Job::Service { .. } = self.job { "ttl: " } else { "TTL=" }
+        self.policy.ttl_setting
     }
 
     pub(crate) fn fence(&self) -> Fence {
-        if let Job::Service { fence, .. } = self.job { fence } else { Fence::None }
+        self.policy.fence
     }
 
     pub(crate) fn kind(&self) -> WorkKind {
@@ -199,64 +287,15 @@ impl UnitGroup {
         mounts.map(|unit| unit.mount_point.clone()).collect()
     }
 
-    /// Starts the named units, calls `started`, reports their states, and returns when one of them
-    /// has ended or failed. If this future is dropped, the units keep running.
-    pub(crate) async fn run(&self, started: impl Fn(), report: impl Fn(&str)) -> StopCause {
-        let (mut changes, count) = (UnitChanges::new(), self.named().len());
-        let failed_before: Vec<String> = essential(&self.seen.borrow(), count)
+    /// Keeps earlier failures and restarts of the units from counting against their next run.
+    pub(super) async fn forget_failures(&self) {
+        self.read_states().await;
+        let failed_before: Vec<String> = essential(&self.seen.borrow(), self.named().len())
             .filter(|unit| unit.has_failed() || unit.restarts > 0)
             .map(|unit| unit.id.clone())
             .collect();
         if !failed_before.is_empty() {
             systemctl::reset_failed(&failed_before).await;
-        }
-        // The last unit whose start was ordered, and whether that has succeeded.
-        let (mut last, mut has_started) = (0, None);
-        let (mut reported, mut were_all_active) = (String::new(), false);
-        loop {
-            if has_started.is_none() {
-                has_started = match systemctl::start(&self.named()[last]).await {
-                    Ok(has_started) => Some(has_started),
-                    Err(error) => return failed(format!("cannot run systemctl: {error}")),
-                };
-            }
-            let units = self.read_states().await.unwrap_or_default();
-            let ordered = &units[..units.len().min(last + 1)];
-            if let Some(at) = ordered.iter().position(UnitState::is_at_rest) {
-                let has_started = at < last || has_started == Some(true);
-                // The units of a service file must keep running, so a clean end is a failure too.
-                let has_failed = !has_started
-                    || !units[at].has_succeeded()
-                    || matches!(self.job, Job::Service { .. });
-                let text = match at < last || were_all_active {
-                    true => units[at].end_of_run(),
-                    false => units[at].end(has_started),
-                };
-                return StopCause { text, has_failed };
-            }
-            if let Some(reason) = essential(&units, ordered.len()).find_map(failure) {
-                return failed(reason);
-            }
-            if units.get(last).is_some_and(UnitState::is_active) {
-                if last + 1 < count {
-                    (last, has_started) = (last + 1, None);
-                    continue;
-                }
-                were_all_active = true;
-                started();
-            }
-            let lines: Vec<String> = ordered.iter().map(UnitState::line).collect();
-            let line =
-                if lines.is_empty() { "systemd does not answer".into() } else { lines.join(", ") };
-            if line != reported {
-                report(&line);
-                reported = line;
-            }
-            if !ordered.is_empty() && ordered.iter().all(|unit| !unit.has_job) {
-                changes.next().await;
-            } else {
-                timeout(LOOK_OFTEN, changes.next()).await.unwrap_or(());
-            }
         }
     }
 
@@ -275,7 +314,7 @@ impl UnitGroup {
     pub(crate) async fn stop_strays(&self) -> Option<String> {
         self.learn_default_stop_timeout().await;
         let units = self.read_states().await?;
-        if let Job::Is(_) = self.job {
+        if self.policy.own_unit.is_some() {
             // A stop would also cancel the starts that wait for this process to be ready.
             return None;
         }
@@ -291,41 +330,29 @@ impl UnitGroup {
     /// Under a lease, this returns only when the kernel confirms that nothing is left of them.
     pub(crate) async fn stop(&self) {
         let mut sweeps = Sweeps::default();
-        let mut leftovers_since = None;
-        let mut busy_since = None;
+        let mut order = StopOrder::new(self.policy.busy_mounts);
         loop {
             let Some(units) = self.read_states().await else {
                 sleep(STOP_AGAIN_AFTER).await;
                 continue;
             };
-            let next = next_to_stop(&units);
+            let leftovers = match self.footprint() {
+                Some(footprint) => footprint.sweep(&units, &mut sweeps).await,
+                None => Leftovers::Gone,
+            };
 
-            if let Some(footprint) = self.footprint()
-                && !footprint.sweep(&units, &mut sweeps).await
-            {
-                let waited = leftovers_since.get_or_insert_with(Instant::now).elapsed();
-                if next.is_empty() || waited < LEFTOVER_PATIENCE {
-                    sleep(STOP_AGAIN_AFTER).await;
-                    continue;
+            match order.step(BootInstant::now(), &units, leftovers) {
+                StopStep::Done => return,
+                StopStep::Wait => {}
+                StopStep::Stop(next) => {
+                    if stop_some(&next).await {
+                        continue;
+                    }
+                    if let Some(points) = order.refused(BootInstant::now(), &next) {
+                        // If the search has panicked, the next one follows.
+                        let _ = kill_users(points, Vec::new()).await;
+                    }
                 }
-            } else if next.is_empty() {
-                return;
-            } else {
-                leftovers_since = None;
-            }
-
-            let has_only_mounts = next.iter().all(|unit| unit.kind() == "mount");
-            let points = next.iter().map(|unit| unit.mount_point.clone()).collect();
-            if stop_some(next).await {
-                continue;
-            }
-
-            if has_only_mounts
-                && matches!(self.job, Job::Service { .. })
-                && busy_since.get_or_insert_with(Instant::now).elapsed() >= BUSY_MOUNT_GRACE
-            {
-                // If the search has panicked, the next one follows.
-                let _ = kill_users(points, Vec::new()).await;
             }
             sleep(STOP_AGAIN_AFTER).await;
         }
@@ -334,6 +361,16 @@ impl UnitGroup {
     /// Returns the current states, with those of the named units first. Returns `None` if systemd
     /// does not respond.
     pub(super) async fn read_states(&self) -> Option<Vec<UnitState>> {
+        let states = self.query().await;
+        let failed_queries = self.failed_queries.get().saturating_add(1);
+        self.failed_queries.set(if states.is_some() { 0 } else { failed_queries });
+
+        let unfit = self.why_unfit();
+        self.unfit.send_if_modified(|known| std::mem::replace(known, unfit) != *known);
+        states
+    }
+
+    async fn query(&self) -> Option<Vec<UnitState>> {
         let mut asked = self.named().to_vec();
         let mut found: Vec<UnitState> = Vec::new();
         while found.len() < asked.len() {
@@ -341,21 +378,23 @@ impl UnitGroup {
             let is_first = found.is_empty();
             for state in states.iter().filter(|state| is_first || !state.is_own) {
                 for follower in &state.followers {
-                    if !asked.contains(follower) {
+                    if !asked.contains(follower) && !BOOT_TARGETS.contains(&follower.as_str()) {
                         asked.push(follower.clone());
                     }
                 }
             }
             found.extend(states);
         }
+
         for at in 1..self.named().len() {
             let earlier: Vec<String> = found[..at].iter().map(|unit| unit.id.clone()).collect();
             found[at].after.extend(earlier);
         }
-        if let Job::Is(_) = self.job {
+        if self.policy.own_unit.is_some() {
             found.remove(0);
         }
         found.retain(|state| !state.is_own);
+
         if let Some(footprint) = self.footprint() {
             footprint.record(&found);
         }
@@ -364,43 +403,12 @@ impl UnitGroup {
     }
 }
 
-/// Returns the units whose failure moves all to another host: the first `named` ones, and those
-/// that start and stop with them.
-fn essential(units: &[UnitState], named: usize) -> impl Iterator<Item = &UnitState> {
-    units.iter().filter(move |unit| {
-        units.iter().take(named).any(|it| it.id == unit.id || it.wants.contains(&unit.id))
-    })
-}
-
 pub(super) fn failed(text: String) -> StopCause {
     StopCause { text, has_failed: true }
 }
 
-fn failure(unit: &UnitState) -> Option<String> {
-    if unit.restarts >= RESTARTS_MAX {
-        return Some(format!("{} was restarted {} times", unit.id, unit.restarts));
-    }
-    unit.has_failed().then(|| unit.end(true))
-}
-
-/// Returns the units that can stop now. Returns none only if all are at rest.
-fn next_to_stop(units: &[UnitState]) -> Vec<&UnitState> {
-    let left = || units.iter().filter(|unit| !unit.is_at_rest());
-    let is_needed = |unit: &UnitState| {
-        left().any(|other| {
-            let follows = unit.followers.contains(&other.id) && !unit.after.contains(&other.id);
-            follows || other.after.contains(&unit.id)
-        })
-    };
-    // These do not wait for their services, which they would start again.
-    let is_trigger = |unit: &UnitState| matches!(unit.kind(), "path" | "socket" | "timer");
-    let next: Vec<_> = left().filter(|unit| is_trigger(unit) || !is_needed(unit)).collect();
-    // Units can need each other in a circle.
-    if next.is_empty() { left().collect() } else { next }
-}
-
 /// Returns true if it has stopped at least one of the units.
-async fn stop_some(units: Vec<&UnitState>) -> bool {
+async fn stop_some(units: &[&UnitState]) -> bool {
     let (mut early, mut late): (Vec<_>, Vec<_>) = units.iter().partition(|it| it.starts_early());
     // Another stop request would cancel a restart that somebody has just requested. But at
     // shutdown, the queued stop of an early unit waits for the end of this process.
@@ -414,28 +422,4 @@ async fn stop_some(units: Vec<&UnitState>) -> bool {
         async { !late.is_empty() && systemctl::stop(&late, Order::Kept).await },
     );
     stopped.0 || stopped.1
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn units_stop_in_the_reverse_order_of_their_start_and_timers_first() {
-        let mut units = UnitState::read(
-            "Id=lock.service\nBoundBy=data.mount db.service job.timer\n\n\
-             Id=data.mount\nAfter=lock.service\n\n\
-             Id=db.service\nAfter=data.mount\n\n\
-             Id=job.timer\nTriggers=job.service\n\n\
-             Id=job.service\nAfter=job.timer db.service",
-        );
-        let steps = ["job.timer job.service", "db.service", "data.mount", "lock.service", ""];
-        for step in steps {
-            let next: Vec<_> = next_to_stop(&units).iter().map(|unit| unit.id.clone()).collect();
-            assert_eq!(next.join(" "), step);
-            units.retain(|unit| !next.contains(&unit.id));
-        }
-        let circle = UnitState::read("Id=a\nBoundBy=b\n\nId=b\nBoundBy=a");
-        assert_eq!(next_to_stop(&circle).len(), 2);
-    }
 }

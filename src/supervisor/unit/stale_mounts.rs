@@ -27,7 +27,7 @@ pub(super) async fn find(sources: &[String]) -> Option<String> {
 pub(super) async fn requirement(sources: Vec<String>) -> Option<Requirement> {
     let (sender, verdict) = watch::channel(Some(find(&sources).await?));
     tokio::spawn(async move {
-        while sender.borrow().is_some() {
+        while sender.borrow().is_some() && !sender.is_closed() {
             sleep(CHECK_EVERY).await;
             sender.send_replace(find(&sources).await);
         }

@@ -2,20 +2,50 @@
 
 use std::time::Duration;
 
+use crate::base::Span;
+
 /// The option of `systemctl show` for everything that [`UnitState::read`] needs.
 pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubState,Job,Result,\
     ConditionResult,NRestarts,MainPID,ControlPID,TimeoutStopUSec,DefaultDependencies,After,Wants,\
     BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers,Where,ConditionTimestampMonotonic,\
-    InactiveExitTimestampMonotonic,ControlGroup,What";
+    InactiveExitTimestampMonotonic,ControlGroup,What,Requires";
+
+/// `ActiveState=`, as systemctl(1) lists its values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum ActiveState {
+    Activating,
+    Active,
+    Reloading,
+    Deactivating,
+    Inactive,
+    Failed,
+    /// The unit is known neither to work nor to have stopped.
+    #[default]
+    Unknown,
+}
+
+impl ActiveState {
+    fn read(text: &str) -> Self {
+        match text {
+            "activating" => Self::Activating,
+            "active" => Self::Active,
+            "reloading" | "refreshing" => Self::Reloading,
+            "deactivating" => Self::Deactivating,
+            "inactive" => Self::Inactive,
+            "failed" => Self::Failed,
+            _ => Self::Unknown,
+        }
+    }
+}
 
 /// The state of a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct UnitState {
+pub struct UnitState {
     /// The name of the unit, even if systemd was asked for an alias.
     pub(crate) id: String,
     /// Why systemd could not load the unit.
     load_error: Option<String>,
-    active_state: String,
+    active_state: ActiveState,
     pub(crate) sub_state: String,
     /// True if systemd starts, stops or restarts the unit, or will do so.
     pub(crate) has_job: bool,
@@ -25,7 +55,7 @@ pub(crate) struct UnitState {
     /// does with every inactive unit that no loaded unit names.
     checked_at: u64,
     /// When the last start began, or zero likewise.
-    started_at: u64,
+    pub(super) started_at: u64,
     result: String,
     /// How often systemd has restarted the unit since somebody started it.
     pub(crate) restarts: u32,
@@ -34,6 +64,8 @@ pub(crate) struct UnitState {
     /// The units that systemd stops together with this one, and those that this one triggers, such
     /// as the service of a timer.
     pub(crate) followers: Vec<String>,
+    /// The followers that this unit triggers.
+    pub(super) triggers: Vec<String>,
     /// The units that systemd starts together with this one.
     pub(crate) wants: Vec<String>,
     /// The units that start before this one, and stop after it.
@@ -51,7 +83,7 @@ pub(crate) struct UnitState {
 
 impl UnitState {
     /// Reads the states of units, which are separated by empty lines.
-    pub(crate) fn read(shown: &str) -> Vec<Self> {
+    pub fn read(shown: &str) -> Vec<Self> {
         let own = std::process::id().to_string();
         let mut states = Vec::new();
         for lines in shown.trim_end().split("\n\n") {
@@ -59,13 +91,13 @@ impl UnitState {
             for (name, value) in lines.lines().filter_map(|line| line.split_once('=')) {
                 match name {
                     "Id" => value.clone_into(&mut state.id),
-                    "ActiveState" => value.clone_into(&mut state.active_state),
+                    "ActiveState" => state.active_state = ActiveState::read(value),
                     "SubState" => value.clone_into(&mut state.sub_state),
                     "LoadState" => state.load_error = (value != "loaded").then(|| value.to_owned()),
                     "TimeoutStopUSec" => state.stop_timeout = time_span(value),
                     "DefaultDependencies" => state.lacks_default_dependencies = value == "no",
                     "After" => state.after.extend(names(value)),
-                    "Wants" => state.wants.extend(names(value)),
+                    "Requires" | "Wants" => state.wants.extend(names(value)),
                     "Where" => value.clone_into(&mut state.mount_point),
                     "ControlGroup" => value.clone_into(&mut state.control_group),
                     "What" => value.clone_into(&mut state.mount_source),
@@ -78,7 +110,14 @@ impl UnitState {
                     "Result" => value.clone_into(&mut state.result),
                     "NRestarts" => state.restarts = value.parse().unwrap_or_default(),
                     "MainPID" | "ControlPID" => state.is_own |= value == own,
-                    _ => state.followers.extend(names(value)),
+                    "BoundBy" | "ConsistsOf" | "RequiredBy" | "RequisiteOf" => {
+                        state.followers.extend(names(value));
+                    }
+                    "Triggers" => {
+                        state.triggers.extend(names(value));
+                        state.followers.extend(names(value));
+                    }
+                    _ => {}
                 }
             }
             states.push(state);
@@ -93,15 +132,31 @@ impl UnitState {
 
     /// Returns true from the beginning of a start to the end of a stop.
     pub(crate) fn runs(&self) -> bool {
-        !matches!(&*self.active_state, "inactive" | "failed")
+        !matches!(self.active_state, ActiveState::Inactive | ActiveState::Failed)
     }
 
     pub(crate) fn is_active(&self) -> bool {
-        matches!(&*self.active_state, "active" | "reloading")
+        matches!(self.active_state, ActiveState::Active | ActiveState::Reloading)
     }
 
     pub(crate) fn is_deactivating(&self) -> bool {
-        self.active_state == "deactivating"
+        self.active_state == ActiveState::Deactivating
+    }
+
+    /// Returns true if the main process has ended by itself, and systemd is still cleaning up or
+    /// waits for `RestartSec=`. A stop or restart that somebody has requested has a job.
+    pub(super) fn has_died(&self) -> bool {
+        (self.is_deactivating() && !self.has_job) || self.sub_state.starts_with("auto-restart")
+    }
+
+    /// Describes a unit that [has died](Self::has_died).
+    pub(super) fn death(&self) -> String {
+        format!("{} after its process has ended: {}", self.line(), self.result)
+    }
+
+    /// Says why systemd cannot start the unit, as when it is unknown or masked.
+    pub(crate) fn load_failure(&self) -> Option<String> {
+        self.load_error.as_ref().map(|error| format!("{} could not be loaded: {error}", self.id))
     }
 
     /// Returns true if a unit that was started has ended without an error.
@@ -121,7 +176,7 @@ impl UnitState {
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        !self.has_job && self.active_state == "failed"
+        !self.has_job && self.active_state == ActiveState::Failed
     }
 
     /// Returns the type of the unit, such as `service`.
@@ -131,12 +186,13 @@ impl UnitState {
 
     /// Returns the state in the words of `systemctl status`.
     pub(crate) fn line(&self) -> String {
-        format!("{} is {} ({})", self.id, self.active_state, self.sub_state)
+        let state = format!("{:?}", self.active_state).to_lowercase();
+        format!("{} is {state} ({})", self.id, self.sub_state)
     }
 
     /// Returns true if the unit runs, but somebody is stopping or restarting it.
     pub(crate) fn is_being_stopped(&self) -> bool {
-        self.has_job && matches!(&*self.active_state, "active" | "deactivating")
+        self.has_job && matches!(self.active_state, ActiveState::Active | ActiveState::Deactivating)
     }
 
     /// Returns true if systemd may start this unit before ordinary services, and stop it after.
@@ -154,8 +210,8 @@ impl UnitState {
     /// Returns how the unit ended. `has_started`: whether systemctl reported a successful start.
     pub(crate) fn end(&self, has_started: bool) -> String {
         let Self { id, result, .. } = self;
-        if let Some(error) = &self.load_error {
-            return format!("{id} could not be loaded: {error}");
+        if let Some(failure) = self.load_failure() {
+            return failure;
         }
         match has_started {
             true if !self.has_met_conditions => {
@@ -178,22 +234,12 @@ fn names(list: &str) -> impl Iterator<Item = String> {
 
 /// Reads a time span as systemctl prints it, such as `1min 30.500000s` (systemd.time(7)).
 pub(crate) fn time_span(text: &str) -> Option<Duration> {
-    let mut seconds = 0.0;
-    for part in text.split_whitespace() {
-        let (number, unit) = part.split_at(part.find(char::is_alphabetic)?);
-        let factor = match unit {
-            "us" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "min" => 60.0,
-            "h" => 3_600.0,
-            // No lease lives that long.
-            "d" | "w" | "month" | "y" | "infinity" => return Some(Duration::MAX),
-            _ => return None,
-        };
-        seconds += number.parse::<f64>().ok()? * factor;
-    }
-    Duration::try_from_secs_f64(seconds).ok()
+    let span = match text.trim() {
+        "infinity" => Duration::MAX,
+        text => Span::parse(text)?.as_duration(),
+    };
+    // No lease lives for a day.
+    Some(if span.as_secs() >= 86_400 { Duration::MAX } else { span })
 }
 
 #[cfg(test)]
@@ -213,6 +259,7 @@ BoundBy="srv-my\\x2ddata.mount" "job@a-b\\x20c.service"
 ConsistsOf=
 Triggers=
 Job=71
+Description=not a dependent
 ConditionResult=yes
 
 ActiveState=inactive

@@ -69,6 +69,10 @@ impl StopMonitor<'_> {
     async fn watch(&self, reason: String) -> Infallible {
         let mut sample = Sample::default();
         let mut progress_at = Instant::now();
+
+        // A slow stop after a failure prolongs an outage, even if it makes progress.
+        let prefix = if self.units.has_failed.get() { ServiceReport::NOT_WORKING } else { "" };
+        let reason = format!("{prefix}{reason}");
         let mut shown = reason.clone();
         loop {
             sleep(SAMPLE_EVERY).await;
@@ -78,7 +82,7 @@ impl StopMonitor<'_> {
                     let remedy = self.escalate(progress_at.elapsed()).await;
                     format!("{}{obstacle}{remedy}", ServiceReport::CANNOT_STOP)
                 }
-                Some(_) => continue,
+                Some(_) => reason.clone(),
                 None => {
                     progress_at = Instant::now();
                     reason.clone()

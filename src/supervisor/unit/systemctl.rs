@@ -1,14 +1,16 @@
 //! Starts, stops and kills systemd units with systemctl(1).
 //!
 //! As root, systemctl connects to systemd directly and needs no message bus. Only `start --wait`
-//! needs one. `group.rs` decides when to start and stop which unit.
+//! needs one. `lifecycle.rs` and `stop_order.rs` decide when to start and stop which unit.
 
 use std::io;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::process::Command;
+use tokio::process::{Child, Command};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::state::{PROPERTIES, UnitState, time_span};
@@ -16,17 +18,21 @@ use super::state::{PROPERTIES, UnitState, time_span};
 /// How long systemctl may take to respond. After that, the query is repeated.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
+/// Limits the threads that repeated queries leave waiting for a hung disk.
+static SPAWNS: Semaphore = Semaphore::const_new(8);
+
 /// Starts a unit, and returns true if its start has succeeded. If this future is dropped, a start
 /// that is still queued stays in the queue.
 pub(crate) async fn start(unit: &str) -> io::Result<bool> {
     // In the default mode, this would cancel a stop that somebody has just ordered.
+    // It does not use `spawn`, because a cancelled start must never reach systemd after the stop.
     Ok(systemctl(&["start", "--job-mode=fail", "--", unit]).status().await?.success())
 }
 
 /// Starts a unit that this process needs in order to stop. An ordinary start would wait for that
 /// stop. Returns true if it has succeeded in time.
 pub(crate) async fn start_at_once(unit: &str) -> bool {
-    answer(&mut systemctl(&["start", "--job-mode=ignore-dependencies", "--", unit])).await.is_some()
+    answer(systemctl(&["start", "--job-mode=ignore-dependencies", "--", unit])).await.is_some()
 }
 
 /// Whether a stop waits for other stops that systemd has queued and ordered before it.
@@ -44,23 +50,34 @@ pub(crate) async fn stop(units: &[&UnitState], order: Order) -> bool {
     };
     let mut command = systemctl(&["stop", mode, "--"]);
     command.args(units.iter().map(|unit| &unit.id));
-    command.status().await.is_ok_and(|status| status.success())
+    let Some(mut child) = spawn(command).await else { return false };
+    child.wait().await.is_ok_and(|status| status.success())
 }
 
 /// Requests the restart of a unit, and does not wait for it.
 pub(crate) async fn queue_restart(unit: &str) {
-    answer(&mut systemctl(&["restart", "--no-block", "--", unit])).await;
+    answer(systemctl(&["restart", "--no-block", "--", unit])).await;
 }
 
 /// Lets systemd forget the failures and restarts of units.
 pub(crate) async fn reset_failed(units: &[String]) {
-    answer(systemctl(&["reset-failed", "--"]).args(units)).await;
+    answer(on_units(&["reset-failed", "--"], units)).await;
 }
 
 /// Returns the states of units. Returns `None` if systemd does not respond.
 pub(crate) async fn show(units: &[String]) -> Option<Vec<UnitState>> {
-    let shown = answer(systemctl(&["show", PROPERTIES, "--"]).args(units)).await?;
+    let shown = answer(on_units(&["show", PROPERTIES, "--"], units)).await?;
     Some(UnitState::read(&shown)).filter(|states| states.len() == units.len())
+}
+
+/// Returns the state of a unit, for a command that may block. Returns `None` without systemd.
+pub(crate) fn show_blocking(unit: &str) -> Option<UnitState> {
+    let mut command = systemctl(&["show", PROPERTIES, "--", unit]);
+    let output = command.as_std_mut().stdout(Stdio::piped()).output().ok()?;
+    if !output.status.success() {
+        return None;
+    }
+    UnitState::read(&String::from_utf8_lossy(&output.stdout)).pop()
 }
 
 /// Returns true if this host runs without systemd. A systemd that is only slow does not count.
@@ -78,17 +95,17 @@ pub(crate) async fn is_shutting_down() -> bool {
 }
 
 async fn manager_property(name: &str) -> Option<String> {
-    answer(&mut systemctl(&["show", "--value", "--property", name])).await
+    answer(systemctl(&["show", "--value", "--property", name])).await
 }
 
 /// Sends SIGTERM to every process of a unit, even if the unit is inactive.
 pub(crate) async fn terminate(unit: &str) {
-    answer(&mut systemctl(&["kill", "--", unit])).await;
+    answer(systemctl(&["kill", "--", unit])).await;
 }
 
 /// Sends SIGKILL to every process of the units, including those of `ExecStop=`.
 pub(crate) async fn kill(units: Vec<String>) {
-    answer(systemctl(&["kill", "--signal=KILL", "--"]).args(units)).await;
+    answer(on_units(&["kill", "--signal=KILL", "--"], &units)).await;
 }
 
 fn systemctl(arguments: &[&str]) -> Command {
@@ -99,9 +116,26 @@ fn systemctl(arguments: &[&str]) -> Command {
     command
 }
 
+fn on_units(arguments: &[&str], units: &[String]) -> Command {
+    let mut command = systemctl(arguments);
+    command.args(units);
+    command
+}
+
+/// Loading systemctl from a stalled disk must not block the thread that renews the lease.
+async fn spawn(mut command: Command) -> Option<Child> {
+    let permit = SPAWNS.acquire().await.ok()?;
+    let spawned = spawn_blocking(move || {
+        let _permit = permit;
+        command.spawn()
+    });
+    spawned.await.ok()?.ok()
+}
+
 /// Returns the output of a command that succeeds in time.
-async fn answer(command: &mut Command) -> Option<String> {
-    let output =
-        timeout(ANSWER_WITHIN, command.stdout(Stdio::piped()).output()).await.ok()?.ok()?;
+async fn answer(mut command: Command) -> Option<String> {
+    command.stdout(Stdio::piped()).stderr(Stdio::null());
+    let output = async { spawn(command).await?.wait_with_output().await.ok() };
+    let output = timeout(ANSWER_WITHIN, output).await.ok()??;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
