@@ -34,6 +34,32 @@ jobs:
       - if: failure()
         run: tail --verbose --lines=100 target/released/*/failures/*
 
+  availability:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 100
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    env:
+      QUORUMD_FAULTS_SECONDS: "3600"
+      QUORUMD_FAULTS_SEED: ${{ github.run_number }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 python3
+      - run: >-
+          cargo test --locked --all-features --test faults services_stay_up --
+          --ignored --nocapture
+      # A run that passes with an inconclusive round leaves its files too.
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: availability
+          path: target/tmp/availability-*
+          if-no-files-found: ignore
+          retention-days: 7
+
   # Builds once what all groups install.
   programs:
     runs-on: ubuntu-24.04

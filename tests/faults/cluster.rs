@@ -35,6 +35,8 @@ pub struct Cluster {
     pub hosts: Vec<Arc<Host>>,
     pub network: Arc<Network>,
     pub recorder: Recorder,
+    /// The programs that a host runs once it is a member.
+    pub programs: BTreeSet<Program>,
     /// The folder with the history and the logs.
     pub results: PathBuf,
     /// Shared by everything that can break a link, and exclusive while a clone runs: only peers
@@ -95,6 +97,7 @@ impl Cluster {
             hosts,
             network,
             recorder,
+            programs: Program::ALL.into(),
             results: results.to_owned(),
             links: RwLock::default(),
             allows_clones: false.into(),

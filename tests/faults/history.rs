@@ -2,7 +2,7 @@
 //! fault changes, so the checks can compare the times of different hosts.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -87,6 +87,29 @@ pub enum Event {
     HasAddress {
         since: Time,
     },
+    /// The kernel has added or removed the virtual IP of a service.
+    Address {
+        service: String,
+        is_present: bool,
+    },
+    /// What the list of services shows on a healthy host.
+    Listed {
+        /// The services that have a problem.
+        problems: Vec<String>,
+        /// The services that are starting, each with its host.
+        starting: Vec<(String, String)>,
+    },
+    /// A healthy host has learned that this host is the Raft leader.
+    Leads {
+        term: u64,
+    },
+    /// The key that a service follows now names this host.
+    Followed,
+    /// Something that no fault should have delayed has taken this long, and has just ended.
+    Measured {
+        delay: Delay,
+        took: Time,
+    },
     /// The file that is rendered from a key has changed.
     Rendered {
         content: String,
@@ -119,6 +142,14 @@ pub enum Event {
     Healed,
     /// Text for the timeline.
     Note(String),
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub enum Delay {
+    RoundTrip,
+    Fsync,
+    /// A sleeping thread of the test has woken up late.
+    MachineStall,
 }
 
 /// Each written value is unique, so a read identifies the write that it saw.
@@ -194,12 +225,35 @@ impl Recorder {
 
 /// Returns the complete records of a history, in the order of their times.
 pub fn read(path: &Path) -> Vec<Record> {
+    parse(&fs::read_to_string(path).unwrap())
+}
+
+/// Reads a history while it grows.
+pub struct Tail {
+    file: File,
+    /// The last line, which may still be incomplete.
+    unread: Vec<u8>,
+}
+
+impl Tail {
+    pub fn open(path: &Path) -> Self {
+        Self { file: File::open(path).unwrap(), unread: Vec::new() }
+    }
+
+    /// Returns the records that were added since the last call.
+    pub fn read(&mut self) -> Vec<Record> {
+        self.file.read_to_end(&mut self.unread).unwrap();
+        let end = self.unread.iter().rposition(|byte| *byte == b'\n').unwrap_or(0);
+        parse(&String::from_utf8(self.unread.drain(..end).collect()).unwrap())
+    }
+}
+
+fn parse(text: &str) -> Vec<Record> {
     let parse = |line| match serde_json::from_str(line) {
         Err(error) if error.is_eof() => None,
         record => Some(record.unwrap_or_else(|error| panic!("{error}: {line}"))),
     };
-    let mut records: Vec<Record> =
-        fs::read_to_string(path).unwrap().lines().filter_map(parse).collect();
+    let mut records: Vec<Record> = text.lines().filter_map(parse).collect();
     records.sort_by_key(|record| record.at);
     records
 }

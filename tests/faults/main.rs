@@ -3,9 +3,11 @@
 //!
 //! Start with `run.rs`. The seed decides which faults happen, in which order and for how long. It
 //! cannot decide the timing of real processes, so a failing run leaves everything that explains it.
+//! `availability/` is a second kind of run, which asks whether services stay up.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
+mod availability;
 mod checks;
 mod clients;
 mod cluster;
@@ -55,12 +57,15 @@ fn version(folder: &Path) -> Version {
     Version::new(&std::fs::canonicalize(folder).unwrap())
 }
 
+fn tested_version() -> Version {
+    let built = || program("quorumd").parent().unwrap().to_owned();
+    version(&setting("PROGRAMS").unwrap_or_else(built))
+}
+
 fn plan(seed: u64) -> Plan {
-    let built = program("quorumd").parent().unwrap().to_owned();
     let duration = setting("SECONDS").unwrap_or(20) * SECOND;
-    let tested = setting("PROGRAMS").unwrap_or(built);
     let released: Option<PathBuf> = setting("RELEASED");
-    let mut plan = Plan::random(seed, duration, version(&tested), released.as_deref().map(version));
+    let mut plan = Plan::random(seed, duration, tested_version(), released.as_deref().map(version));
     if let Some(names) = setting::<String>("ONLY") {
         plan.restrict(&names);
     }
@@ -75,5 +80,19 @@ fn long_guarantees_hold() {
         let seeds = first..first + setting("RUNS").unwrap_or(1);
         let failed: Vec<u64> = seeds.filter(|seed| !run(&plan(*seed)).is_empty()).collect();
         assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+    }
+}
+
+#[test]
+#[ignore = "on request: one lasting fault after the other, as root"]
+fn services_stay_up() {
+    if is_ready_to_run() {
+        let plan = availability::Plan {
+            seed: setting("SEED").unwrap_or(1),
+            duration: setting("SECONDS").map(|seconds: i64| seconds * SECOND),
+            version: tested_version(),
+            scenarios: availability::scenarios(setting::<String>("ONLY").as_deref()),
+        };
+        assert!(availability::run(&plan), "seed {} has failed", plan.seed);
     }
 }

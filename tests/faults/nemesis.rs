@@ -84,7 +84,7 @@ impl Fault {
 }
 
 /// Ends a fault.
-type Heal<'a> = Box<dyn FnOnce() + 'a>;
+pub type Heal<'a> = Box<dyn FnOnce() + 'a>;
 
 /// Injects one fault after the other. A run has several nemeses.
 pub struct Nemesis<'a> {

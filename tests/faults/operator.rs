@@ -71,7 +71,7 @@ fn run(host: &Host, program: &str, arguments: &str) -> Result<String, Option<i32
 }
 
 /// Runs `quorumd init` or `quorumd join` on an empty disk, and starts all programs.
-fn install(host: &Host, command: &str, last_arguments: &str) -> Option<()> {
+fn install(cluster: &Cluster, host: &Host, command: &str, last_arguments: &str) -> Option<()> {
     let (home, address) = (host.home.display(), address(host.index));
     let arguments = format!(
         "{command} --name {} --listen {address}:7400 --config-dir {home}/disk/etc --data-dir \
@@ -81,7 +81,7 @@ fn install(host: &Host, command: &str, last_arguments: &str) -> Option<()> {
     run(host, "quorumd", &arguments).ok()?;
     let script = r#"printf %s "$0" >>disk/etc/quorumd.yaml && sync disk/etc/quorumd.yaml"#;
     let mut append = host.command(&["sh", "-c", script, DAEMON_SETTINGS].map(str::to_owned));
-    append.status().unwrap().success().then(|| host.state().enabled = Program::ALL.into())
+    append.status().unwrap().success().then(|| host.state().enabled = cluster.programs.clone())
 }
 
 impl Operator<'_> {
@@ -95,7 +95,7 @@ impl Operator<'_> {
 
     /// Creates a cluster of three voters and two learners. Only the first host has the CA's key.
     pub fn bootstrap(&self) -> Result<(), String> {
-        install(&self.cluster.hosts[0], "init", "--cluster blue").ok_or("init")?;
+        install(self.cluster, &self.cluster.hosts[0], "init", "--cluster blue").ok_or("init")?;
         for host in &self.cluster.hosts[1..] {
             let role = if host.index < 3 { "voter" } else { "learner" };
             self.join(host, role, "")?;
@@ -108,7 +108,7 @@ impl Operator<'_> {
         self.insist(&format!("{} joins", host.name), || {
             let token = self.on_leader(&format!("token create --role {role}{token_options}"))?;
             host.disk.erase();
-            install(host, "join", &format!("{voter}{token}"))
+            install(self.cluster, host, "join", &format!("{voter}{token}"))
         })?;
         self.insist(&format!("{} becomes a {role}", host.name), || {
             let own = query(host, "/v1/status").filter(|status| status["ready"] == true)?;

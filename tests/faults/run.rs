@@ -209,7 +209,7 @@ fn recover(cluster: &Cluster, healthy: &[&Host]) -> Result<(), String> {
 }
 
 /// Finds panics that ended only a thread or a task.
-fn record_panics(cluster: &Cluster) {
+pub fn record_panics(cluster: &Cluster) {
     let files = fs::read_dir(&cluster.results).unwrap().map(|entry| entry.unwrap().path());
     for log in files.filter(|path| path.extension().is_some_and(|it| it == "log")) {
         let text = String::from_utf8_lossy(&fs::read(&log).unwrap()).into_owned();

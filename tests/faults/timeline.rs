@@ -10,6 +10,7 @@ use crate::history::{Event, Record, Response, SECOND, Time};
 pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
     let mut lines: Vec<(Time, &str, String)> = Vec::new();
     let (mut holders, mut address_host, mut last_write) = (BTreeSet::new(), "", None);
+    let mut reported = None;
     for Record { at, host, pid, event } in history {
         let text = match event {
             Event::Valid { lock, token, .. }
@@ -22,6 +23,16 @@ pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
             Event::Releasing { lock, token } => format!("releases {lock} with token {token}"),
             Event::HasAddress { .. } if std::mem::replace(&mut address_host, host) != host => {
                 "has the virtual IP".to_owned()
+            }
+            Event::Address { service, is_present: true } => format!("adds the IP of {service}"),
+            Event::Address { service, .. } => format!("removes the IP of {service}"),
+            Event::Leads { term } => format!("leads in term {term}"),
+            Event::Followed => "is named by the followed key".to_owned(),
+            Event::Listed { problems, .. } if reported.replace(problems) != Some(problems) => {
+                format!("lists problems for {problems:?}")
+            }
+            Event::Measured { delay, took } if *took > SECOND / 20 => {
+                format!("{delay:?} of {} s", seconds(*took))
             }
             Event::Return { response: Response::Written { .. }, .. } => {
                 match last_write.replace(*at).filter(|last| at - last > SECOND) {

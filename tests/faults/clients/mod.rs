@@ -23,7 +23,7 @@ pub struct Client {
     rng: Rng,
 }
 
-/// Returns the command that starts a client. Only `work` has a `lock`.
+/// Returns the command that starts a client. Only `work` and `serve` have a `lock`.
 pub fn command_line(client: &str, lock: &str) -> Vec<String> {
     let line = format!(
         "env FAULTS_CLIENT={client} FAULTS_LOCK={lock} /proc/{}/exe --exact clients::run_client \
@@ -62,12 +62,16 @@ impl Client {
 
     /// Runs under `quorumctl lock` or `quorumctl once`.
     fn work(mut self) {
-        let (lock, token) = (variable("FAULTS_LOCK"), variable("QUORUMD_TOKEN").parse().unwrap());
         if let Ok(due) = std::env::var("QUORUMD_DUE") {
             self.recorder.record(Event::JobStarted { due });
         }
         // Some commands run for longer than their lease can last without a renewal.
         let end = self.end_of_hold() + if self.rng.chance(1, 3) { 6_000 * MILLISECOND } else { 0 };
+        self.work_until(end);
+    }
+
+    fn work_until(mut self, end: Time) {
+        let (lock, token) = (variable("FAULTS_LOCK"), variable("QUORUMD_TOKEN").parse().unwrap());
         while now() < end {
             self.recorder.record(Event::Working { lock: lock.clone(), token });
             self.pause(40);
@@ -99,6 +103,7 @@ fn run_client() {
             candidates::as_process,
             candidates::with_id,
         ],
+        "serve" => &[|client| client.work_until(Time::MAX)],
         _ => &[Client::work],
     };
     std::panic::set_hook(Box::new(|panic| {

@@ -23,6 +23,9 @@ pub(super) struct State {
     pub has_run_full: bool,
     has_power: bool,
     sync_time: Duration,
+    sync_time_since: Instant,
+    /// The longest fsync since the last query, without the time in which a fault delayed it.
+    longest_sync: Option<Duration>,
     /// The calls of fsync that have not returned, each with its start and its inode.
     syncs: VecDeque<(Instant, u64, ReplyEmpty)>,
     is_mounted: bool,
@@ -60,9 +63,13 @@ impl Device {
             let left = |sync: &(Instant, _, _)| state.sync_time.saturating_sub(sync.0.elapsed());
             let wait = state.syncs.front().filter(|_| state.has_power).map_or(Duration::MAX, left);
             if wait.is_zero() {
-                let (_, inode, reply) = state.syncs.pop_front().unwrap();
+                let (start, inode, reply) = state.syncs.pop_front().unwrap();
                 state.files.inodes.entry(inode).and_modify(|inode| inode.sync());
                 reply.ok();
+                if state.sync_time == USUAL_SYNC_TIME {
+                    let took = start.max(state.sync_time_since).elapsed();
+                    state.longest_sync = state.longest_sync.max(Some(took));
+                }
             } else {
                 state = self.changed.wait_timeout(state, wait).unwrap().0;
             }
@@ -79,6 +86,8 @@ impl Disk {
             has_run_full: false,
             has_power: true,
             sync_time: USUAL_SYNC_TIME,
+            sync_time_since: Instant::now(),
+            longest_sync: None,
             syncs: VecDeque::new(),
             is_mounted: true,
         };
@@ -90,7 +99,14 @@ impl Disk {
     }
 
     pub fn set_sync_time(&self, time: Duration) {
-        self.device.change(|state| state.sync_time = time);
+        self.device.change(|state| {
+            state.sync_time = time;
+            state.sync_time_since = Instant::now();
+        });
+    }
+
+    pub fn take_longest_sync(&self) -> Option<Duration> {
+        self.device.lock().longest_sync.take()
     }
 
     /// Space that files give back does not become free, as if another program took it at once.

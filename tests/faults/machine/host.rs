@@ -21,6 +21,7 @@ use super::disk::Disk;
 use super::files::Tearing;
 use super::network::Network;
 use super::programs::{self, Program, Version};
+use super::watchdog::Watchdog;
 use super::{run_tool, sensors};
 use crate::history::{Event, Recorder};
 use crate::support::harness::repository;
@@ -52,6 +53,8 @@ pub struct State {
     pub slew_percent: i64,
     /// The inode of the network namespace, while the host has power.
     pub namespace: Option<u64>,
+    /// Supervises the daemon from its next start on.
+    pub watchdog: Option<Watchdog>,
     is_frozen: bool,
     /// The processes that have got SIGTERM, which systemd sends only once.
     stopping: BTreeSet<u32>,
@@ -120,6 +123,7 @@ impl Host {
             enabled,
             slew_percent,
             namespace,
+            watchdog: None,
             is_frozen,
             stopping,
             children,
@@ -230,8 +234,17 @@ impl Host {
         self.disk.power_on(rng, tearing);
     }
 
+    fn kill_silent_daemon(&self, state: &mut State) {
+        let daemon = if state.is_frozen { None } else { state.pid(Program::Daemon) };
+        if let Some(silent) = state.watchdog.as_mut().and_then(|watchdog| watchdog.poll(daemon)) {
+            self.recorder.note("the watchdog kills the daemon");
+            self.kill(silent);
+        }
+    }
+
     fn restart_programs(&self) {
         let mut state = self.state();
+        self.kill_silent_daemon(&mut state);
         let State { children, stopping, .. } = &mut *state;
         children.retain(|program, child| {
             let Some(status) = child.try_wait().unwrap() else { return true };
@@ -252,10 +265,10 @@ impl Host {
             }
             false
         });
-        for program in Program::ALL {
+        for program in state.enabled.clone() {
             let last = state.started.get(&program).copied();
             let is_due = last.is_none_or(|(at, _)| at.elapsed() >= START_INTERVAL);
-            let is_missing = state.enabled.contains(&program) && state.pid(program).is_none();
+            let is_missing = state.pid(program).is_none();
             if is_due && is_missing && state.namespace.is_some() && !state.is_frozen {
                 let start = last.map_or(self.index, |(_, start)| start + 1);
                 let child = self.start_program(&state, program, start);
@@ -267,11 +280,12 @@ impl Host {
     }
 
     fn start_program(&self, state: &State, program: Program, start: usize) -> Child {
-        let log = self.results.join(format!("{}-{program:?}.log", self.name).to_lowercase());
+        let log = self.results.join(format!("{}-{}.log", self.name, program.name()));
         let log = File::options().create(true).append(true).open(log).unwrap();
         let mut command = self.command(&program.command_line(&state.version, start));
         if program == Program::Daemon {
             command.env("SLEW_PERCENT", state.slew_percent.to_string());
+            command.envs(state.watchdog.iter().flat_map(Watchdog::environment));
         }
         command.envs(state.version.mutation.map(|it| ("QUORUMD_MUTATION", format!("{it:?}"))));
         command.stdout(Stdio::null()).stderr(log).spawn().unwrap()

@@ -8,6 +8,7 @@ pub mod host;
 pub mod network;
 pub mod programs;
 mod sensors;
+pub mod watchdog;
 
 use std::process::{Command, Stdio};
 

@@ -24,6 +24,10 @@ pub enum Effect {
     Delay {
         milliseconds: u64,
     },
+    /// All frames take this time, and keep their order.
+    Latency {
+        milliseconds: u64,
+    },
     Narrow {
         megabits: u64,
     },
@@ -81,6 +85,7 @@ impl State {
                 Effect::Delay { milliseconds: most } => {
                     arrival += Duration::from_micros(self.rng.between(most * 500, most * 1000));
                 }
+                Effect::Latency { milliseconds } => arrival += Duration::from_millis(milliseconds),
                 Effect::Narrow { .. } if *idle_at > now + QUEUE_TIME_MAX => return None,
                 Effect::Narrow { megabits } => {
                     let sending = Duration::from_micros(bytes as u64 * 8 / megabits);

@@ -43,6 +43,10 @@ pub enum Program {
     Job,
     Service,
     Files,
+    /// The supervisor of the service with this name, whose file the run has written.
+    NamedService(&'static str),
+    /// A command that never ends by itself, under the election with this name.
+    Command(&'static str),
 }
 
 /// A folder with `quorumd` and `quorumctl`.
@@ -81,6 +85,7 @@ pub fn write_configuration(home: &Path) {
 }
 
 impl Program {
+    /// The programs of a run under random faults.
     pub const ALL: [Self; 8] = [
         Self::Daemon,
         Self::Keys,
@@ -123,6 +128,18 @@ impl Program {
             Self::Service if version.is_first_release => ctl("address web --config web.yaml"),
             Self::Service => ctl("service web --config web.yaml"),
             Self::Files => ctl("files --config files.yaml"),
+            Self::NamedService(name) => ctl(&format!("service {name} --config {name}.yaml")),
+            Self::Command(name) => {
+                let supervisor = ctl(&format!("elect {name} --restart --"));
+                [supervisor, clients::command_line("serve", name)].concat()
+            }
+        }
+    }
+
+    pub fn name(self) -> String {
+        match self {
+            Self::NamedService(name) | Self::Command(name) => name.to_owned(),
+            _ => format!("{self:?}").to_lowercase(),
         }
     }
 }
