@@ -129,9 +129,13 @@ mutations! {
     EarlierHostRenewalCounts,
     /// A new leader counts all leases from the last heartbeat of its predecessor.
     ElectionForgetsAges,
+    /// A holder counts on virtual IPs that its lease was too short to renew.
+    ExpiredAddressIgnored,
     /// An expiry that a deposed leader decided by its clock revokes leases under the next leader
     /// (etcd#15247).
     ExpiryIgnoresTerm,
+    /// A holder yields as soon as its interface loses the carrier.
+    FlapStopsWork,
     /// A blank node queries only the first voter for the cluster, once it has seen all others.
     FoundersAskOnlyFirst,
     /// Every new cluster begins with the same epoch and the same lease ids.
@@ -239,12 +243,16 @@ mutations! {
     ReserveRefusesExpiry,
     /// A voter below its disk reserve refuses a snapshot even if the majority needs that voter.
     ReserveRefusesSnapshot,
+    /// A stopping daemon does not repeat an announcement that the cluster accepts late.
+    RestartAnnouncedOnce,
     /// A leader that restarts and is elected again extends leases as after a long outage.
     RestartAssumesOutage,
     /// Short leases expire during an announced restart.
     RestartEndsLeases,
     /// A restarted daemon hands over during a step that its earlier boot has granted.
     RestartForgetsStep,
+    /// A stopping daemon does not wait for a holder that polls late.
+    RestartIgnoresHolders,
     /// A restarted leader lets a host's keepalive renew a child that the host does not know.
     RestartRenewsUnknownLease,
     /// A restore ignores the revision of its backup (etcd#16028).

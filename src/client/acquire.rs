@@ -248,6 +248,13 @@ impl Acquiring {
         Ok(self.lease.insert(own).lease().id)
     }
 
+    /// Renews the lease that [`lease`](Self::lease) has returned. Returns its TTL and its deadline.
+    #[cfg(feature = "daemon")]
+    pub(crate) async fn renew(&self) -> Result<(Duration, BootInstant), Error> {
+        let lease = self.lease.as_ref().expect("a lease was granted").lease();
+        Ok((lease.ttl, lease.confirm().await?))
+    }
+
     /// Begins to wait. Once there is a lease, a daemon that goes away does not end the wait.
     pub(crate) async fn enter(&mut self) -> Result<(), Error> {
         self.lease().await?;

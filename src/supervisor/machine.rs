@@ -1,7 +1,7 @@
 //! Decides when work under a lock starts, when it is stopped, and when the lock is released.
 //!
 //! Like a replica, a [`Supervisor`] takes events and returns actions, and does no I/O. `runner.rs`
-//! carries the actions out, and `tests/sim/supervisors.rs` simulates them. No decision needs a
+//! carries the actions out, and `tests/sim/supervisors/` simulates them. No decision needs a
 //! response from the daemon or the network.
 
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use super::exit::SUCCESS;
 use super::signals::asks_to_end;
 use super::timing::{KILL_AGAIN_AFTER, Validity, WorkKind};
-use crate::client::{BootInstant, Condition, HoldState, Loss};
+use crate::client::{BootInstant, Condition, HoldState, Loss, ServiceView};
 
 /// How long a command that yields may take after SIGTERM: as long as systemd gives a service.
 const YIELD_WITHIN: Duration = Duration::from_secs(90);
@@ -87,7 +87,7 @@ pub enum Cause {
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::LeaseEnding => "the lease was lost, or was not renewed in time",
+            Self::LeaseEnding => ServiceView::RENEWED_LATE,
             Self::Signal => "quorumctl was asked to stop",
             Self::SupervisorEnded => "quorumctl has ended",
             Self::Yield(reason) => reason,

@@ -1,31 +1,36 @@
-//! Waits for a lock, runs some work under it, and begins again if that is wanted.
+//! Carries out the steps of `policy/`: waits for a lock, runs some work under it, and repeats.
 
-use std::cell::Cell;
 use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
 
-use super::candidate::queue::RETRY_PAUSE;
 use super::candidate::requirement::Requirement;
 use super::candidate::{Candidate, next_turn};
 use super::exit::{CONDITION_FAILED, Failure, SUCCESS};
-use super::machine::{Cause, Event, Outcome, Supervisor};
-use super::runner::{Runner, Work, granted};
-use super::signals::{asks_to_end, status_of};
-use super::timing::WorkKind;
-use crate::client::{
-    Acquiring, BootInstant, CandidateState, HexId, Hold, Place, ServiceView, StopCause, Turn,
+use super::listing::Listing;
+use super::machine::{Event, Supervisor};
+use super::policy::{
+    Input, Notice, Observation, Preference, Restart, Rounds, Settings, Step, Tenure,
 };
-
-/// After a pause or a failed move, all candidates return at once. The first one waits this long
-/// for a better one, so that it does not start the work only to be preempted.
-const GATHER_FOR: Duration = Duration::from_secs(1);
+use super::runner::{Runner, Work, granted, reached};
+use super::signals::status_of;
+use super::timing::{Validity, WorkKind};
+use crate::client::{
+    Acquiring, BootInstant, CandidateState, Code, Error, HexId, Hold, Place, StopCause, Turn,
+};
 
 /// Work that this process starts itself, each time it holds.
 pub(super) trait Task: Work {
+    fn restart(&self) -> Restart;
+
+    fn has_addresses(&self) -> bool {
+        false
+    }
+
     /// Does what is needed while nothing is held. This future may be dropped at any time.
     async fn idle(&mut self) -> io::Result<Infallible>;
 
@@ -41,27 +46,21 @@ pub(super) trait Task: Work {
 
     fn report_waiting(&mut self, position: u64, holders: &[Place]);
 
-    /// Reports why this host is no candidate.
-    fn report_unmet(&mut self, _reason: &str) {}
+    fn report(&mut self, notice: Notice);
 
     /// Informs the guard, and starts the work. After a failure, nothing runs.
     fn start(&mut self, hold: &Hold) -> Result<(), Failure>;
 
     /// Returns how the work has ended, if it has done so by itself.
-    fn own_end(&mut self, outcome: Outcome) -> Option<StopCause>;
+    fn own_end(&mut self) -> Option<StopCause> {
+        None
+    }
 
-    /// Decides what follows a round.
-    fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure>;
+    /// Tells the guard that the lock was released.
+    fn released(&mut self) {}
 }
 
-/// What follows a round.
-pub(super) enum Next {
-    /// Another round, after this pause.
-    Again(Duration),
-    Exit(u8),
-}
-
-/// Why a round ended before its work had run.
+/// Why a step has no result of its own.
 enum Interruption {
     Failed(Failure),
     /// A signal ends this process with this status.
@@ -71,32 +70,6 @@ enum Interruption {
 impl<E: Into<Failure>> From<E> for Interruption {
     fn from(error: E) -> Self {
         Self::Failed(error.into())
-    }
-}
-
-/// One wait for a hold, during which a candidate may leave the queue and enter it again.
-struct Wait<'a> {
-    candidate: &'a Candidate,
-    since: BootInstant,
-    /// The work does not start before this time.
-    gather_until: BootInstant,
-    /// True once the daemon has responded. From then on, the wait survives a daemon outage.
-    has_begun: bool,
-}
-
-impl Wait<'_> {
-    /// Returns the time so far in whole milliseconds, as the API takes it.
-    fn waited(&self) -> Duration {
-        let waited = BootInstant::now().since(self.since);
-        Duration::new(waited.as_secs(), waited.subsec_millis() * 1_000_000)
-    }
-
-    fn left(&self) -> Duration {
-        self.candidate.request.wait().unwrap_or(Duration::MAX).saturating_sub(self.waited())
-    }
-
-    fn outlasts(&self, failure: &Failure) -> bool {
-        failure.is_transient() && self.has_begun && !self.left().is_zero()
     }
 }
 
@@ -123,189 +96,44 @@ impl Runner<'_> {
         result
     }
 
-    async fn repeat(
-        &mut self,
-        mut candidate: Candidate,
-        task: &mut impl Task,
-    ) -> Result<u8, Failure> {
-        loop {
-            let round = match self.start(&candidate, task).await {
-                Ok((hold, supervisor)) => Ok(self.work(&candidate, hold, supervisor, task).await?),
-                Err(Interruption::Failed(failure)) => Err(failure),
-                Err(Interruption::Signalled(status)) => return Ok(status),
-            };
-            if let Ok(Outcome { is_lost: false, has_yielded: false, .. }) = round
-                && let Some(preference) = &mut candidate.preference
-            {
-                // Work that fails on this host must not interrupt a healthy one again and again.
-                preference.preempts = false;
-            }
-            let pause = match task.after(round)? {
-                Next::Again(pause) => pause,
-                Next::Exit(status) => return Ok(status),
-            };
-            match self.idle_until(sleep(pause), task).await {
-                Ok(()) => {}
-                Err(Interruption::Failed(failure)) => return Err(failure),
-                Err(Interruption::Signalled(status)) => return Ok(status),
-            }
-        }
-    }
-
-    /// Supervises work that was started, releases its lock, and says why.
-    async fn work(
-        &mut self,
-        candidate: &Candidate,
-        hold: Hold,
-        supervisor: Supervisor,
-        task: &mut impl Task,
-    ) -> io::Result<Outcome> {
-        let (must_stop, yielded) =
-            (candidate.must_stop(self.client, hold.lease()), Cell::new(None));
-        let must_yield = async {
-            let cause = must_stop.await;
-            yielded.set(Some(cause.clone()));
-            Event::Yield(cause.text)
+    async fn repeat(&mut self, candidate: Candidate, task: &mut impl Task) -> Result<u8, Failure> {
+        let mut rounds = Rounds::new(Settings {
+            restart: task.restart(),
+            preference: candidate.preference,
+            wait: candidate.request.wait(),
+            has_addresses: task.has_addresses(),
+        });
+        let mut round = Round {
+            hold: self.resumed.take(),
+            runner: self,
+            candidate: &candidate,
+            task,
+            unmet: None,
+            acquiring: None,
+            supervisor: None,
         };
-        let (hold, outcome) = self.supervise(supervisor, hold, task, must_yield).await?;
-        let was_asked = outcome.signal.is_some_and(asks_to_end).then_some(Cause::Signal);
-        let stopped = outcome.is_lost.then_some(Cause::LeaseEnding).or(was_asked);
-        let stopped = stopped.map(|it| StopCause { text: it.to_string(), has_failed: false });
-        let cause = task.own_end(outcome).or(yielded.take()).or(stopped);
-        match &cause {
-            Some(StopCause { text, has_failed: true }) => {
-                self.listing.note_failure(text);
-                self.listing.set(CandidateState::Unfit, text);
-            }
-            _ if outcome.is_lost || outcome.has_yielded => {
-                self.listing.set(CandidateState::Standby, "")
-            }
-            // It pauses or exits.
-            _ => self
-                .listing
-                .set(CandidateState::Unfit, cause.as_ref().map_or("it has ended", |it| &it.text)),
-        }
-        self.release(hold, cause).await;
-        Ok(outcome)
-    }
 
-    /// Waits for the hold, and starts the work.
-    async fn start(
-        &mut self,
-        candidate: &Candidate,
-        task: &mut impl Task,
-    ) -> Result<(Hold, Supervisor), Interruption> {
-        let since = BootInstant::now();
-        let mut wait = Wait { candidate, since, gather_until: since, has_begun: false };
-        let not_started = StopCause { text: ServiceView::NOT_STARTED.into(), has_failed: false };
+        let mut input = round.resume();
+        let mut last_failure = None;
         loop {
-            let mut acquiring = match self.qualify(&mut wait, task).await {
-                Err(Interruption::Failed(failure)) if wait.outlasts(&failure) => {
-                    self.idle_until(sleep(RETRY_PAUSE), task).await?;
-                    continue;
-                }
-                qualified => qualified?,
+            let result = match rounds.step(BootInstant::now(), input) {
+                Step::Exit(status) => return Ok(status),
+                Step::Fail => return Err(last_failure.expect("only an error leads to this step")),
+                // After this error the work may still run, so only the guard may release the lock.
+                Step::Supervise(tenure) => Ok(round.supervise(tenure).await?),
+                step => round.carry_out(step).await,
             };
-            wait.has_begun = true;
-            let held = self.wait_in_queue(candidate, &mut acquiring, task).await;
-            // An interrupted wait gives its lease back, because its queue entry may have acquired
-            // the lock, and would keep others waiting for its whole time to live.
-            acquiring.leave_for(Some(&not_started)).await;
-            let Some(hold) = held? else { continue };
-            let started = self.start_under(&hold, &wait, task).await;
-            if let Ok(Some(supervisor)) = started {
-                return Ok((hold, supervisor));
-            }
-            self.release(hold, Some(not_started.clone())).await;
-            started?;
-        }
-    }
-
-    /// Waits until all needs are met. Returns a waiter that has a lease, but is not queued yet.
-    async fn qualify(
-        &mut self,
-        wait: &mut Wait<'_>,
-        task: &mut impl Task,
-    ) -> Result<Acquiring, Interruption> {
-        let (client, candidate) = (self.client, wait.candidate);
-        loop {
-            let unmet = self.idle_until(candidate.unmet(client), task).await?;
-            let unmet = unmet.map_err(|error| Failure::from(error).into_read_failure())?;
-            let Some((requirement, reason)) = unmet else { break };
-            wait.has_begun = true;
-            self.listing.set(requirement.state_if_unmet(), &reason);
-            task.report_unmet(&reason);
-            let changed = timeout(wait.left(), requirement.changed(client, Some(&reason)));
-            if self.idle_until(changed, task).await?.is_err() {
-                return Err(Failure::new(CONDITION_FAILED, reason).into());
-            }
-            if let Requirement::NotPaused(_) | Requirement::NotMovedAway(_) = requirement {
-                wait.gather_until = BootInstant::now() + GATHER_FOR;
-            }
-        }
-        let ttl = match (candidate.request.ttl(), candidate.preference) {
-            (None, Some(_)) => task.service_ttl().await,
-            _ => None,
-        };
-        let waited = if wait.has_begun { wait.waited() } else { Duration::ZERO };
-        let request = candidate.request.for_work(candidate.preference, ttl, waited);
-        let mut acquiring = request.place(client, candidate.queue.name());
-        self.idle_until(acquiring.lease(), task).await??;
-        Ok(acquiring)
-    }
-
-    /// Returns the hold, or `None` if the candidate yields.
-    async fn wait_in_queue(
-        &mut self,
-        candidate: &Candidate,
-        acquiring: &mut Acquiring,
-        task: &mut impl Task,
-    ) -> Result<Option<Hold>, Interruption> {
-        let (client, reporter) = (self.client, self.reporter);
-        let mut lease = acquiring.lease().await?;
-        task.prepare(lease)?;
-        self.idle_until(acquiring.enter(), task).await??;
-        loop {
-            let turn = async {
-                tokio::select! {
-                    biased;
-                    turn = next_turn(acquiring, reporter) => turn.map(Some),
-                    () = candidate.must_leave(client, lease) => Ok(None),
-                }
+            input = match result {
+                Ok(input) => input,
+                Err(Interruption::Signalled(status)) => Input::Signalled(status),
+                Err(Interruption::Failed(failure)) => match last_failure.insert(failure) {
+                    failure if failure.is_transient() => {
+                        Input::Unavailable(failure.message.clone())
+                    }
+                    _ => Input::Failed,
+                },
             };
-            match self.idle_until(turn, task).await?? {
-                Some(Turn::Held(hold)) => return Ok(Some(hold)),
-                Some(Turn::Waiting { position, holders }) => {
-                    self.listing.set(CandidateState::Standby, "");
-                    task.report_waiting(position, &holders);
-                }
-                None => return Ok(None),
-            }
-            // The lease may be a new one.
-            lease = acquiring.lease().await?;
-            task.prepare(lease)?;
         }
-    }
-
-    /// Starts the work, or returns `None` if the candidate should wait again.
-    async fn start_under(
-        &mut self,
-        hold: &Hold,
-        wait: &Wait<'_>,
-        task: &mut impl Task,
-    ) -> Result<Option<Supervisor>, Interruption> {
-        self.idle_until(wait.gather_until.reached(), task).await?;
-        let may_start = wait.candidate.may_start(self.client, hold.lease());
-        let may_start = match self.idle_until(may_start, task).await? {
-            Err(error) if error.is_transient() => false,
-            answer => answer?,
-        };
-        let supervisor = granted(hold, task.kind()).filter(|_| may_start);
-        if supervisor.is_some() {
-            self.listing.set(CandidateState::Starting, "");
-            task.start(hold)?;
-        }
-        Ok(supervisor)
     }
 
     async fn idle_until<T>(
@@ -326,6 +154,242 @@ impl Runner<'_> {
                 result = &mut done => return Ok(result),
                 failed = task.idle() => match failed? {},
             }
+        }
+    }
+}
+
+/// What one step leaves for the next ones.
+struct Round<'a, 'r, T> {
+    runner: &'a mut Runner<'r>,
+    candidate: &'a Candidate,
+    task: &'a mut T,
+    /// The requirement that was not met, and why.
+    unmet: Option<(&'a Requirement, String)>,
+    acquiring: Option<Acquiring>,
+    hold: Option<Hold>,
+    supervisor: Option<Supervisor>,
+}
+
+impl<T: Task> Round<'_, '_, T> {
+    /// Returns the first input, which says whether the work runs already.
+    fn resume(&mut self) -> Input {
+        let Some(hold) = &self.hold else { return Input::Done };
+        let supervisor = self.supervisor.insert(Supervisor::new(self.task.kind()));
+        supervisor.handle(BootInstant::now(), Event::Adopted(Validity::of(hold)));
+        Input::Started
+    }
+
+    async fn carry_out(&mut self, step: Step) -> Result<Input, Interruption> {
+        let client = self.runner.client;
+        let candidate = self.candidate;
+        match step {
+            Step::Qualify => return self.qualify().await,
+            Step::AwaitChange(within) => self.await_change(within).await?,
+            Step::Probe => return self.probe().await,
+            Step::Grant(preference, waited) => return self.grant(preference, waited).await,
+            Step::Enter => {
+                self.prepare().await?;
+                let acquiring = self.acquiring.as_mut().expect("a lease was granted");
+                self.runner.idle_until(acquiring.enter(), self.task).await??;
+            }
+            Step::AwaitTurn => return self.await_turn().await,
+            Step::Survey => {
+                let survey = candidate.survey(client, self.held_lease());
+                return Ok(self.attempt(survey).await?.map_or(Input::Declined, Input::Surveyed));
+            }
+            Step::Claim => {
+                let claim = candidate.claim(client, self.held_lease());
+                if self.attempt(claim).await? != Some(true) {
+                    return Ok(Input::Declined);
+                }
+            }
+            Step::Start => return self.start(),
+            Step::Release(cause) => self.release(cause).await,
+            Step::List(state, detail) => self.runner.listing.set(state, &detail),
+            Step::ListFailure(detail) => self.runner.listing.note_failure(&detail),
+            Step::Say(notice) => self.task.report(notice),
+            Step::Sleep(pause) => {
+                let end = BootInstant::now() + pause;
+                self.runner.idle_until(end.reached(), self.task).await?;
+            }
+            Step::Supervise(_) | Step::Exit(_) | Step::Fail => unreachable!("see the caller"),
+        }
+        Ok(Input::Done)
+    }
+
+    async fn qualify(&mut self) -> Result<Input, Interruption> {
+        let unmet = self.candidate.unmet(self.runner.client);
+        let unmet = self.runner.idle_until(unmet, self.task).await?;
+        self.unmet = unmet.map_err(|error| Failure::from(error).into_read_failure())?;
+        Ok(match &self.unmet {
+            Some((requirement, reason)) => Input::Unmet(requirement.obstacle(reason)),
+            None => Input::Qualified,
+        })
+    }
+
+    async fn await_change(&mut self, within: Duration) -> Result<(), Interruption> {
+        let (requirement, reason) = self.unmet.take().expect("a requirement was not met");
+        let changed = timeout(within, requirement.changed(self.runner.client, Some(&reason)));
+        if self.runner.idle_until(changed, self.task).await?.is_err() {
+            return Err(Failure::new(CONDITION_FAILED, reason).into());
+        }
+        Ok(())
+    }
+
+    async fn probe(&mut self) -> Result<Input, Interruption> {
+        if self.acquiring.is_none() {
+            self.grant(self.candidate.preference, Duration::ZERO).await?;
+        }
+
+        let acquiring = self.acquiring.as_ref().expect("a lease was granted");
+        let renewed = self.runner.idle_until(acquiring.renew(), self.task).await?;
+        let validity = match renewed {
+            Ok((ttl, until)) => Validity { ttl, until },
+            Err(error) if error.code() == Some(Code::LeaseNotFound) => {
+                self.acquiring = None;
+                Validity::default()
+            }
+            Err(error) => return Err(error.into()),
+        };
+        Ok(Input::Probed(self.task.kind(), validity))
+    }
+
+    async fn grant(
+        &mut self,
+        preference: Option<Preference>,
+        waited: Duration,
+    ) -> Result<Input, Interruption> {
+        let Candidate { request, queue, .. } = self.candidate;
+        let ttl = match (request.ttl(), preference) {
+            (None, Some(_)) => self.task.service_ttl().await,
+            _ => None,
+        };
+
+        let request = request.for_work(preference, ttl, waited);
+        self.runner.listing.set_timing(request.ttl(), self.task.kind());
+        let acquiring = self.acquiring.insert(request.place(self.runner.client, queue.name()));
+        self.runner.idle_until(acquiring.lease(), self.task).await??;
+        Ok(Input::Granted)
+    }
+
+    /// Prepares the task for the lease, which the client replaces if it ends during the wait.
+    async fn prepare(&mut self) -> Result<HexId, Interruption> {
+        let acquiring = self.acquiring.as_mut().expect("a lease was granted");
+        let lease = self.runner.idle_until(acquiring.lease(), self.task).await??;
+        self.task.prepare(lease)?;
+        Ok(lease)
+    }
+
+    async fn await_turn(&mut self) -> Result<Input, Interruption> {
+        let lease = self.prepare().await?;
+        let acquiring = self.acquiring.as_mut().expect("a lease was granted");
+        let next = next_turn(acquiring, self.runner.reporter);
+        let must_leave = self.candidate.must_leave(self.runner.client, lease);
+        let turn = async {
+            tokio::select! {
+                biased;
+                turn = next => turn.map(Some),
+                () = must_leave => Ok(None),
+            }
+        };
+
+        Ok(match self.runner.idle_until(turn, self.task).await?? {
+            Some(Turn::Held(hold)) => {
+                self.hold = Some(hold);
+                Input::Acquired
+            }
+            Some(Turn::Waiting { position, holders }) => {
+                self.task.report_waiting(position, &holders);
+                Input::Waiting
+            }
+            None => Input::Declined,
+        })
+    }
+
+    fn held_lease(&self) -> HexId {
+        self.hold.as_ref().expect("the lock was acquired").lease()
+    }
+
+    /// Returns the response to a request, or `None` if the cluster is unavailable.
+    async fn attempt<R>(
+        &mut self,
+        request: impl Future<Output = Result<R, Error>>,
+    ) -> Result<Option<R>, Interruption> {
+        match self.runner.idle_until(request, self.task).await? {
+            Err(error) if error.is_transient() => Ok(None),
+            response => Ok(Some(response?)),
+        }
+    }
+
+    fn start(&mut self) -> Result<Input, Interruption> {
+        let hold = self.hold.as_ref().expect("the lock was acquired");
+        self.supervisor = granted(hold, self.task.kind());
+        if self.supervisor.is_none() {
+            return Ok(Input::TooLate);
+        }
+        self.task.start(hold)?;
+        Ok(Input::Started)
+    }
+
+    async fn supervise(&mut self, mut tenure: Box<Tenure>) -> io::Result<Input> {
+        let hold = self.hold.take().expect("the lock was acquired");
+        let supervisor = self.supervisor.take().expect("the work was started");
+
+        let (sender, observations) = mpsc::channel(1);
+        let observing = self.candidate.observe(self.runner.client, hold.lease(), sender);
+        let listing = self.runner.listing.clone();
+        let deciding =
+            until_yield(&mut tenure, self.runner.lease.subscribe(), observations, listing);
+        let must_yield = async {
+            tokio::select! {
+                biased;
+                never = observing => match never {},
+                reason = deciding => Event::Yield(reason),
+            }
+        };
+        let (hold, outcome) =
+            self.runner.supervise(supervisor, hold, self.task, must_yield).await?;
+
+        self.hold = Some(hold);
+        self.runner.listing.set_impairment(None);
+        Ok(Input::Ended(outcome, self.task.own_end(), tenure))
+    }
+
+    async fn release(&mut self, cause: Option<StopCause>) {
+        if let Some(acquiring) = self.acquiring.take() {
+            acquiring.leave_for(cause.as_ref()).await;
+        }
+        if let Some(hold) = self.hold.take() {
+            self.runner.release(hold, cause).await;
+            self.task.released();
+        }
+    }
+}
+
+/// Keeps the tenure informed until it says that the holder must yield, and returns the reason.
+async fn until_yield(
+    tenure: &mut Tenure,
+    mut lease: watch::Receiver<Option<(Validity, WorkKind)>>,
+    mut observations: mpsc::Receiver<Observation>,
+    listing: Listing,
+) -> String {
+    loop {
+        let now = BootInstant::now();
+        if let Some((validity, kind)) = *lease.borrow_and_update() {
+            tenure.observe(now, Observation::Lease(kind, validity));
+        }
+        listing.set_impairment(tenure.impairment(now));
+        if let Some(cause) = tenure.poll(now) {
+            return cause.text.clone();
+        }
+
+        tokio::select! {
+            biased;
+            Some(observation) = observations.recv() => {
+                tenure.observe(BootInstant::now(), observation);
+            }
+            Ok(()) = lease.changed() => {}
+            () = reached(tenure.next_deadline()) => {}
         }
     }
 }

@@ -6,11 +6,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::exit::SUCCESS;
 use super::listing::{Listing, clipped};
 use super::machine::{Action, Cause, Event, Outcome, Supervisor};
+use super::management::HeldLease;
 use super::reporter::Reporter;
 use super::signals::Signals;
 use super::timing::{Validity, WorkKind};
@@ -52,12 +54,25 @@ pub(super) struct Runner<'a> {
     pub(super) listing: Listing,
     pub(super) signals: Signals,
     pub(super) watchdog: Option<Watchdog>,
+    /// The lease deadline and the kind of the running work.
+    pub(super) lease: watch::Sender<Option<(Validity, WorkKind)>>,
+    pub(super) held: HeldLease,
+    /// The lock of work that already runs when the first round begins.
+    pub(super) resumed: Option<Hold>,
 }
 
 impl<'a> Runner<'a> {
     pub(super) fn new(client: &'a Client, reporter: &'a Reporter) -> io::Result<Self> {
-        let (listing, signals) = (Listing::default(), Signals::listen()?);
-        Ok(Self { client, reporter, listing, signals, watchdog: None })
+        Ok(Self {
+            client,
+            reporter,
+            listing: Listing::default(),
+            signals: Signals::listen()?,
+            watchdog: None,
+            lease: watch::Sender::new(None),
+            held: HeldLease::default(),
+            resumed: None,
+        })
     }
 
     /// Supervises running work until it has ended, and returns the `Hold` so that it can be
@@ -69,8 +84,11 @@ impl<'a> Runner<'a> {
         work: &mut impl Work,
         interruption: impl Future<Output = Event>,
     ) -> io::Result<(Hold, Outcome)> {
+        self.held.set(Some(&hold));
         let result = self.run(&mut supervisor, &mut hold, work, interruption).await;
+        self.held.set(None);
         self.watch_lease(None);
+
         match result {
             Ok(outcome) => Ok((hold, outcome)),
             Err(error) => {
@@ -109,7 +127,7 @@ impl<'a> Runner<'a> {
         let (mut is_interrupted, mut has_killed) = (false, false);
         loop {
             supervisor.set_kind(work.kind());
-            self.watch_lease(work.kind().is_units().then(|| supervisor.validity()));
+            self.watch_lease(Some((supervisor.validity(), work.kind())));
             for action in supervisor.poll(BootInstant::now()) {
                 match action {
                     Action::InformGuard => work.inform_guard(hold),
@@ -156,9 +174,10 @@ impl<'a> Runner<'a> {
         }
     }
 
-    fn watch_lease(&self, validity: Option<Validity>) {
+    fn watch_lease(&self, lease: Option<(Validity, WorkKind)>) {
+        self.lease.send_replace(lease);
         if let Some(watchdog) = &self.watchdog {
-            watchdog.lease.send_replace(validity);
+            watchdog.follow(lease);
         }
     }
 

@@ -55,6 +55,11 @@ impl Clock {
         self.wall_skew_ms += rng.below(40_000) as i64 - 20_000;
     }
 
+    /// Lets the clock of clients run at the rate of the hardware. It jumps, so call this early.
+    pub fn stop_slewing(&mut self) {
+        self.slew_ppm = 0;
+    }
+
     /// Lets ten hours pass while the host is off.
     pub fn pass_night(&mut self) {
         self.nights_ms += 10 * 3_600 * 1_000;

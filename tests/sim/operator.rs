@@ -71,6 +71,7 @@ impl Operator {
                 | Lean::Failover
                 | Lean::Leases
                 | Lean::Restarts
+                | Lean::Services
                 | Lean::Sizes
                 | Lean::Snapshots
                 | Lean::Supervisors => false,

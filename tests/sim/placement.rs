@@ -1,11 +1,11 @@
-//! Simulates an operator who drains hosts and moves the work of `supervisors.rs`. The real
+//! Simulates an operator who drains hosts and moves the work of `supervisors/`. The real
 //! [`Placement`] decides which host obeys.
 
 use quorumd::base::{DRAINED_KEY, MOVE_PREFIX, Token};
 use quorumd::client::ServiceKind;
 use quorumd::engine::replica::{Event, Ticket};
 use quorumd::engine::state::{Condition, Operation, Selection};
-use quorumd::supervisor::Placement;
+use quorumd::supervisor::policy::Placement;
 
 use crate::cluster::Cluster;
 use crate::workload::read;

@@ -36,6 +36,8 @@ pub enum Lean {
     Nothing,
     /// Processes crash and start again, on slow disks.
     Restarts,
+    /// A service in a cluster with the default settings must outlast one fault.
+    Services,
     /// The store has tens of thousands of keys. Such a run takes as long as twenty others.
     Sizes,
     /// Logs are so short that a member that was away needs a snapshot, and links break during its
@@ -49,7 +51,7 @@ pub enum Lean {
 
 impl Lean {
     /// A new lean goes last, so that few seeds change their default lean.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Damage,
         Self::Elections,
         Self::Failover,
@@ -62,6 +64,7 @@ impl Lean {
         Self::Snapshots,
         Self::Supervisors,
         Self::Steps,
+        Self::Services,
     ];
 
     /// The runs that candidates join. `Failover` stands for a cluster without faults.
@@ -98,6 +101,7 @@ impl Lean {
             Self::Members => "members",
             Self::Nothing => "nothing",
             Self::Restarts => "restarts",
+            Self::Services => "services",
             Self::Sizes => "sizes",
             Self::Snapshots => "snapshots",
             Self::Steps => "steps",
@@ -127,7 +131,7 @@ pub struct Plan {
 impl Plan {
     /// Returns true if the run has the default settings, and no random clients and faults.
     pub fn is_quiet(&self) -> bool {
-        self.learners.is_some() || self.lean == Lean::Failover
+        self.learners.is_some() || matches!(self.lean, Lean::Failover | Lean::Services)
     }
 
     /// Replaces the lean `Steps` by another lean with candidates.
@@ -203,9 +207,14 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
     } else if plan.lean == Lean::Failover && plan.seed % 5 == 2 {
         cluster.flood();
         report.count("floods", 1);
+    } else if plan.lean == Lean::Failover && plan.seed % 5 == 4 {
+        cluster.restart_as_planned();
+        report.count("planned restarts", 1);
     } else if plan.lean == Lean::Failover {
         cluster.fail_over();
         report.count("failovers timed", 1);
+    } else if plan.lean == Lean::Services {
+        cluster.keep_service_up();
     } else if plan.lean == Lean::Damage {
         cluster.outlast_damage();
         report.count("damages outlasted", 1);

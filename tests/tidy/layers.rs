@@ -51,8 +51,9 @@ const PURE: &[&str] = &[
     "src/ctl/generator/units.rs",
     "src/engine/",
     "src/supervisor/machine.rs",
+    "src/supervisor/management/step.rs",
     "src/supervisor/timing.rs",
-    "src/supervisor/candidate/placement.rs",
+    "src/supervisor/policy/",
     "src/supervisor/service/health.rs",
 ];
 

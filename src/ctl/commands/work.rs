@@ -11,12 +11,12 @@ use super::hold::hold_until_interrupted;
 use crate::ctl::session::{Session, duration};
 use crate::supervisor::address::interface_name;
 use crate::supervisor::candidate::Candidate;
-use crate::supervisor::candidate::preference::Preference;
 use crate::supervisor::candidate::request::HoldRequest;
 use crate::supervisor::candidate::requirement::Requirement;
-use crate::supervisor::command::{Restart, run_command};
+use crate::supervisor::command::run_command;
 use crate::supervisor::exit::{Failure, SUCCESS};
 use crate::supervisor::fence::fencer;
+use crate::supervisor::policy::{Preference, Restart};
 use crate::supervisor::unit::group::Job;
 use crate::supervisor::unit::{guard_unit, run_unit, stop_supervisor};
 
@@ -118,7 +118,9 @@ impl UnitStop {
             return guard_unit(&session.client, self.notes.notes).await;
         };
         // systemd leaves $MAINPID out if that process has ended.
-        main.and_then(Pid::from_raw).map(stop_supervisor).transpose()?;
+        if let Some(supervisor) = main.and_then(Pid::from_raw) {
+            stop_supervisor(supervisor, self.notes.notes)?;
+        }
         Ok(SUCCESS)
     }
 }

@@ -18,6 +18,10 @@ pub(crate) struct Interface {
 }
 
 impl Interface {
+    pub(crate) fn exists(name: &str) -> bool {
+        nix::net::if_::if_nametoindex(name).is_ok()
+    }
+
     /// Returns the interface, or the reason why it cannot carry traffic.
     pub(crate) fn working(name: &str) -> Result<Self, String> {
         let failed = |error| format!("cannot look at the interface {name}: {error}");

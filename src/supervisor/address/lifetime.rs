@@ -17,6 +17,7 @@
 use std::time::Duration;
 
 use crate::base::Span;
+use crate::client::BootInstant;
 
 /// The default, and the least: with a shorter lease, an address would vanish while the cluster
 /// elects a leader.
@@ -31,23 +32,31 @@ const AFTER_VALIDITY_MAX: Duration = Duration::from_millis(140);
 /// changes, and then not again for a second (`ADDRCONF_TIMER_FUZZ_MAX`). A timer of this length is
 /// up to 80 ms late.
 const KERNEL_LATE_MAX: Duration = Duration::from_millis(1_100);
+/// The shortest lifetime that the kernel accepts.
+pub(crate) const LIFETIME_MIN: Duration = Duration::from_secs(1);
 /// The shortest pause between two renewals.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// One renewal of an address in the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Renewal {
+pub struct Renewal {
     /// The lifetime, which the kernel accepts only in whole seconds.
-    pub(crate) seconds: u32,
-    pub(crate) again_after: Duration,
+    pub seconds: u32,
+    /// The time until the next renewal.
+    pub again_after: Duration,
 }
 
 impl Renewal {
+    /// Returns the last moment at which a lease with this deadline allows a renewal.
+    pub(crate) fn last_at(valid_until: BootInstant) -> BootInstant {
+        valid_until + AFTER_VALIDITY_MAX - KERNEL_LATE_MAX - LIFETIME_MIN
+    }
+
     /// Returns the renewal under a lease that is valid for `left`, or `None` if even one second
     /// would be too long.
-    pub(crate) fn within(left: Duration) -> Option<Self> {
+    pub fn within(left: Duration) -> Option<Self> {
         let allowed = (left + AFTER_VALIDITY_MAX).checked_sub(KERNEL_LATE_MAX)?;
-        let until_last = allowed.checked_sub(Duration::from_secs(1))?;
+        let until_last = allowed.checked_sub(LIFETIME_MIN)?;
         // Longer timers are coarser: up to an eighth of their length late.
         let seconds = u32::try_from((allowed * 8 / 9).as_secs().max(1)).ok()?;
         // Renewals crowd towards the last moment, which a single late timer would miss.

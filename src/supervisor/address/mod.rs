@@ -14,5 +14,6 @@ pub(super) mod work;
 pub(crate) use announce::Announcer;
 pub(crate) use interface::{Interface, interface_name, interface_with};
 pub(crate) use ip::{Address, address};
-pub(crate) use lifetime::{Renewal, SUCCESSOR_WAITS, TTL_MIN};
+pub use lifetime::Renewal;
+pub(crate) use lifetime::{LIFETIME_MIN, SUCCESSOR_WAITS, TTL_MIN};
 pub(crate) use netlink::{Assignment, LinkChanges};

@@ -1,31 +1,32 @@
-//! A process that wants to acquire a lock or election, and the reasons why it yields to others.
+//! A process that wants to acquire a lock or election, and what it observes for `policy/`.
 //!
 //! Only a *service* yields: work under an election, a unit, a command with `--restart` or one of
 //! the options here, and an address. Any other command under a lock is a job that runs once.
 
+pub(crate) mod behind;
 pub(crate) mod pause;
-pub(crate) mod placement;
-pub(crate) mod preference;
 pub(crate) mod queue;
 pub(crate) mod request;
 pub(crate) mod requirement;
 
-use std::cell::Cell;
+use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::task::Poll;
 
 use bytes::Bytes;
+use tokio::sync::mpsc;
 
-use self::preference::{Preference, better_behind, preempting};
-use self::queue::{Queue, QueueEntries};
+use self::queue::Queue;
 use self::request::HoldRequest;
 use self::requirement::{Requirement, move_key, read_order};
-use super::reporter::Reporter;
-use crate::client::{
-    Acquiring, CandidateState, Client, Error, HexId, Place, ServiceId, ServiceKind, StopCause, Turn,
+use super::policy::{
+    Observation, Obstacle, ObstacleKind, Preference, Survey, better_behind, preempting,
 };
+use super::reporter::Reporter;
+use crate::client::{Acquiring, Client, Error, HexId, ServiceId, ServiceKind, Turn};
 
 /// A request for a lock or election, with the conditions under which this host wants it.
+#[derive(Clone)]
 pub(crate) struct Candidate {
     pub(crate) request: HoldRequest,
     pub(crate) queue: Queue,
@@ -36,8 +37,6 @@ pub(crate) struct Candidate {
     pub(crate) id: Option<ServiceId>,
     /// Further queues that the work needs under the same lease, each with its value.
     pub(crate) claims: Vec<(Queue, String)>,
-    /// True if an operator has moved the running work to this host, so that nobody preempts it.
-    was_moved_here: Cell<bool>,
 }
 
 impl Candidate {
@@ -49,8 +48,7 @@ impl Candidate {
             HoldRequest::Lock(_) => (ServiceKind::Lock, Queue::Lock(name.clone())),
         };
         let id = String::from_utf8(name.into()).ok().map(|name| ServiceId { kind, name });
-        let (requirements, claims, was_moved_here) = Default::default();
-        Self { request, queue, preference: None, requirements, id, claims, was_moved_here }
+        Self { request, queue, preference: None, requirements: Vec::new(), id, claims: Vec::new() }
     }
 
     /// Lets this candidate obey pauses, drains, moves and priorities.
@@ -60,6 +58,8 @@ impl Candidate {
                 Some(id) => id.pause_names().into_iter().map(Bytes::from).collect(),
                 None => vec![self.queue.name().clone()],
             };
+            // This comes first, because a host that is behind cannot read the others.
+            self.requirements.push(Requirement::Current);
             self.requirements.extend(names.into_iter().map(Requirement::NotPaused));
             self.requirements.push(Requirement::NotDrained);
             self.requirements.extend(self.id.clone().map(Requirement::NotMovedAway));
@@ -80,25 +80,26 @@ impl Candidate {
         Ok(None)
     }
 
-    /// Returns true if the work may start under `lease`, which has just become the holder. This
-    /// queries the cluster, because a watch may not have reported a pause or a better candidate
-    /// yet.
-    pub(crate) async fn may_start(&self, client: &Client, lease: HexId) -> Result<bool, Error> {
-        if self.preference.is_none() {
-            return Ok(true);
-        }
+    /// Queries the cluster for `lease`, which has just become the holder.
+    pub(crate) async fn survey(&self, client: &Client, lease: HexId) -> Result<Survey, Error> {
         let moving = async {
             let Some(id) = &self.id else { return Ok(None) };
             read_order(client, &move_key(id)).await
         };
         let (unmet, places, moving) =
             tokio::try_join!(self.unmet(client), self.queue.places(client), moving)?;
-        // A move to another host would be an unmet requirement.
-        self.was_moved_here.set(moving.is_some());
-        if unmet.is_some() || better_behind(&places, lease).is_some() {
-            return Ok(false);
-        }
-        // All or nothing: waiting for one queue while holding another could stop both their users.
+
+        Ok(Survey {
+            has_obstacle: unmet.is_some(),
+            is_outranked: better_behind(&places, lease).is_some(),
+            // A move to another host would be an obstacle.
+            was_moved_here: moving.is_some(),
+        })
+    }
+
+    /// Acquires the further queues, and returns false if one is held. Waiting for one queue while
+    /// holding another could stop the users of both.
+    pub(crate) async fn claim(&self, client: &Client, lease: HexId) -> Result<bool, Error> {
         for (queue, text) in &self.claims {
             if !queue.claim(client, lease, text).await? {
                 return Ok(false);
@@ -109,40 +110,77 @@ impl Candidate {
 
     /// Waits until `lease`, under which nothing runs, should leave the queue.
     pub(crate) async fn must_leave(&self, client: &Client, lease: HexId) {
-        self.must_give_way(client, |places| better_behind(places, lease)).await;
-    }
-
-    /// Waits until the work under `lease` should stop, and returns the reason.
-    pub(crate) async fn must_stop(&self, client: &Client, lease: HexId) -> StopCause {
-        let stays = self.was_moved_here.get();
-        self.must_give_way(client, |places| preempting(places, lease).filter(|_| !stays)).await
-    }
-
-    async fn must_give_way(
-        &self,
-        client: &Client,
-        rival: impl Fn(&QueueEntries) -> Option<&Place>,
-    ) -> StopCause {
         if self.preference.is_none() {
             return pending().await;
         }
-        let unmet = async |requirement: &Requirement| StopCause {
-            text: requirement.changed(client, None).await.expect("it differs from no obstacle"),
-            has_failed: requirement.state_if_unmet() == CandidateState::Unfit,
-        };
-        let mut changes: Vec<_> = self.requirements.iter().map(|it| Box::pin(unmet(it))).collect();
-        let unmet = poll_fn(|context| {
-            let mut polled = changes.iter_mut().map(|change| change.as_mut().poll(context));
-            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
-        });
+        let changes = self.requirements.iter().map(|requirement| requirement.changed(client, None));
         tokio::select! {
-            unmet = unmet => unmet,
-            node = self.queue.until(client, |places| Some(rival(places)?.node.clone())) => {
-                let host = node.as_deref().unwrap_or("another host");
-                StopCause { text: format!("{host} has a higher priority"), has_failed: false }
+            _ = first_of(changes) => {}
+            () = self.queue.until(client, |places| better_behind(places, lease).map(|_| ())) => {}
+        }
+    }
+
+    /// Sends everything that may make the holder with this lease yield.
+    pub(crate) async fn observe(
+        &self,
+        client: &Client,
+        lease: HexId,
+        sender: mpsc::Sender<Observation>,
+    ) -> Infallible {
+        if self.preference.is_none() {
+            return pending().await;
+        }
+
+        let preempted = async {
+            let rival =
+                self.queue.until(client, |places| Some(preempting(places, lease)?.node.clone()));
+            // The receiver lives as long as this future.
+            let _ = sender.send(Observation::Preempted(rival.await)).await;
+        };
+        let changes = self.requirements.iter().map(|it| self.follow(client, it, &sender));
+        tokio::join!(preempted, first_of(changes));
+        pending().await
+    }
+
+    /// Sends the changes of one requirement of a holder, until one of them is final.
+    async fn follow(
+        &self,
+        client: &Client,
+        requirement: &Requirement,
+        sender: &mpsc::Sender<Observation>,
+    ) {
+        // A holder that is behind keeps working, unless it has missed a reason to yield.
+        if let Requirement::Current = requirement {
+            let Some(id) = &self.id else { return pending().await };
+            let reason = behind::must_yield(client, id, &self.requirements).await;
+            let obstacle = Obstacle { kind: ObstacleKind::Drained, reason };
+            let _ = sender.send(Observation::Unmet(obstacle)).await;
+            return;
+        }
+
+        let mut unmet = None::<String>;
+        loop {
+            unmet = requirement.changed(client, unmet.as_deref()).await;
+            let observation = match &unmet {
+                Some(reason) => Observation::Unmet(requirement.obstacle(reason)),
+                None => Observation::CarrierReturned,
+            };
+            let _ = sender.send(observation).await;
+            if !matches!(requirement, Requirement::Carrier(_)) {
+                return;
             }
         }
     }
+}
+
+/// Returns the result of the future that ends first.
+async fn first_of<F: Future>(futures: impl Iterator<Item = F>) -> F::Output {
+    let mut futures: Vec<_> = futures.map(Box::pin).collect();
+    poll_fn(|context| {
+        let mut polled = futures.iter_mut().map(|future| future.as_mut().poll(context));
+        polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+    })
+    .await
 }
 
 /// Returns the next turn. Waits for a daemon that is away, as long as `--wait` allows.

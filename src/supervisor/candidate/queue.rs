@@ -12,6 +12,7 @@ use crate::client::{
     AcquireRequest, CampaignRequest, Client, Code, DurationText, Error, HexId, Mode, Place, Target,
     WatchMessage, WatchOptions, WatchStep,
 };
+use crate::supervisor::policy::QueueEntries;
 use crate::support::terminal::escaped;
 
 /// The bytes of a name that are escaped in the keys of queue entries.
@@ -25,12 +26,6 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 pub(crate) enum Queue {
     Election(Bytes),
     Lock(Bytes),
-}
-
-/// The entries of a queue, in order.
-pub(crate) struct QueueEntries {
-    pub(crate) holders: Vec<Place>,
-    pub(crate) waiters: Vec<Place>,
 }
 
 impl fmt::Display for Queue {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::preference::Preference;
 use crate::client::{AcquireOptions, Acquiring, CampaignOptions, Client};
+use crate::supervisor::policy::Preference;
 
 /// A request for a lock or an election.
 #[derive(Clone, Debug)]

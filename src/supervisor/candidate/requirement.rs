@@ -6,12 +6,13 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::behind;
 use super::pause::{Paused, pause_key};
-use super::placement::Placement;
 use super::queue::{Queue, RETRY_PAUSE, watch_until};
 use crate::base::{DRAINED_KEY, MOVE_PREFIX};
-use crate::client::{CandidateState, Client, Code, Error, Record, ServiceId, ServiceKind, Target};
+use crate::client::{Client, Code, Error, Record, ServiceId, ServiceKind, Target};
 use crate::supervisor::address::{Interface, LinkChanges, interface_with};
+use crate::supervisor::policy::{Obstacle, ObstacleKind, Placement, Preference};
 use crate::support::terminal::escaped;
 
 /// One condition. While the daemon is unavailable, the result does not change, and the lease
@@ -23,6 +24,8 @@ pub(crate) enum Requirement {
     AddressAbsent(IpAddr),
     /// This interface is up and has a carrier.
     Carrier(String),
+    /// The daemon of this host applies the changes of the cluster.
+    Current,
     /// A check of the service, the watchdog or the disks passes. The value says why it does not.
     Healthy(watch::Receiver<Option<String>>),
     /// A process on this node holds.
@@ -35,7 +38,7 @@ pub(crate) enum Requirement {
     NotDrained,
     /// Nobody moves this service to another host.
     NotMovedAway(ServiceId),
-    /// Nobody holds this queue, except under a lease whose description ends with this text.
+    /// Nobody holds this queue, except under a lease with this description.
     OnlyHeldBy(Queue, String),
 }
 
@@ -54,17 +57,20 @@ pub(super) async fn read_order(client: &Client, key: &[u8]) -> Result<Option<Rec
 }
 
 impl Requirement {
-    /// Returns how the list of services shows a host that does not meet this requirement.
-    pub(crate) fn state_if_unmet(&self) -> CandidateState {
-        match self {
-            Self::NotPaused(_) | Self::NotDrained | Self::NotMovedAway(_) => {
-                CandidateState::Standby
-            }
-            Self::HeldHere(_) | Self::KeyIs { .. } => CandidateState::Following,
-            Self::AddressAbsent(_) | Self::Carrier(_) | Self::Healthy(_) | Self::OnlyHeldBy(..) => {
-                CandidateState::Unfit
-            }
-        }
+    /// Describes for the policy that this requirement is not met.
+    pub(crate) fn obstacle(&self, reason: &str) -> Obstacle {
+        let kind = match self {
+            Self::NotDrained => ObstacleKind::Drained,
+            Self::NotPaused(_) | Self::NotMovedAway(_) => ObstacleKind::Suspended,
+            Self::HeldHere(_) | Self::KeyIs { .. } => ObstacleKind::Following,
+            Self::Carrier(name) if Interface::exists(name) => ObstacleKind::NoCarrier,
+            Self::AddressAbsent(_)
+            | Self::Carrier(_)
+            | Self::Current
+            | Self::Healthy(_)
+            | Self::OnlyHeldBy(..) => ObstacleKind::Unfit,
+        };
+        Obstacle { kind, reason: reason.to_owned() }
     }
 
     /// Returns why the need is not met, or `None` if it is.
@@ -81,6 +87,8 @@ impl Requirement {
                 Err(error) => Some(format!("cannot list the addresses of this host: {error}")),
             },
             Self::Carrier(name) => Interface::working(name).err(),
+            // The other requirements report an unavailable daemon.
+            Self::Current => behind::reason(client).await.unwrap_or_default(),
             Self::Healthy(verdict) => verdict.borrow().clone(),
             Self::HeldHere(queue) => {
                 let node = Some(client.status().await?.node);
@@ -115,7 +123,7 @@ impl Requirement {
             },
             Self::OnlyHeldBy(queue, own) => {
                 let holders = queue.places(client).await?.holders;
-                let other = holders.into_iter().find(|place| !place.info.ends_with(own));
+                let other = holders.into_iter().find(|place| Preference::strip(&place.info) != own);
                 other.map(|place| {
                     let host = place.node.as_deref().unwrap_or("another host");
                     format!("{queue}, which this service replaces, is still held on {host}")
@@ -124,7 +132,7 @@ impl Requirement {
         })
     }
 
-    /// Waits until the obstacle is another one than `known`, and returns it.
+    /// Waits until the result of [`unmet`](Self::unmet) differs from `known`, and returns it.
     pub(crate) async fn changed(&self, client: &Client, known: Option<&str>) -> Option<String> {
         let check = async || {
             let unmet = match self.unmet(client).await {
@@ -147,6 +155,7 @@ impl Requirement {
                     _ => sleep(RETRY_PAUSE).await,
                 }
             },
+            Self::Current => return behind::changed(client, known).await,
             Self::Healthy(verdict) => {
                 let mut verdict = verdict.clone();
                 let changed = verdict.wait_for(|unmet| unmet.as_deref() != known).await;

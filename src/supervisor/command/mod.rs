@@ -1,4 +1,4 @@
-//! A command as the work under a lock: its environment, its exit status, and `--restart`.
+//! A command as the work under a lock: its environment and its messages.
 //!
 //! A command runs below two processes:
 //!
@@ -41,30 +41,16 @@ use rustix::process::Signal;
 use self::guarded::{GuardedCommand, OwnProgram};
 use super::candidate::Candidate;
 use super::candidate::queue::waiting_line;
-use super::exit::{CANNOT_RUN, Failure, HOLD_LOST, SUCCESS};
+use super::exit::{CANNOT_RUN, Failure};
 use super::listing::Listing;
-use super::machine::{Cause, Outcome};
+use super::machine::Cause;
+use super::policy::{Notice, Restart};
 use super::reporter::Reporter;
-use super::rounds::{Next, Task};
+use super::rounds::Task;
 use super::runner::{Runner, Work};
-use super::signals::{asks_to_end, status_of};
 use super::timing::{COMMAND_TTL, WorkKind};
-use crate::client::{BootInstant, CandidateState, Client, HexId, Hold, Place, StopCause};
-use crate::support::os::Backoff;
+use crate::client::{CandidateState, Client, HexId, Hold, Place};
 use crate::support::terminal::escaped;
-
-/// The pauses before restarts. They start over after a run that outlasted the longest.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), PAUSE_LONGEST);
-const PAUSE_LONGEST: Duration = Duration::from_secs(10);
-
-/// When a command runs again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Restart {
-    /// Only after it has yielded to another host.
-    Never,
-    /// Also after it has failed or has lost the lock.
-    OnFailure,
-}
 
 /// Waits for the lock or the election, runs the command, and repeats both if asked to. Returns the
 /// exit status.
@@ -95,8 +81,6 @@ pub(super) struct CommandTask<'a> {
     pub(super) variables: Vec<(&'static str, OsString)>,
     restart: Restart,
     guarded: GuardedCommand,
-    started_at: Option<BootInstant>,
-    pauses: Backoff,
 }
 
 impl<'a> CommandTask<'a> {
@@ -115,8 +99,6 @@ impl<'a> CommandTask<'a> {
             variables: Vec::new(),
             restart: Restart::Never,
             guarded: GuardedCommand::new(own.clone())?,
-            started_at: None,
-            pauses: PAUSES,
         })
     }
 }
@@ -155,6 +137,10 @@ impl Work for CommandTask<'_> {
 }
 
 impl Task for CommandTask<'_> {
+    fn restart(&self) -> Restart {
+        self.restart
+    }
+
     async fn idle(&mut self) -> io::Result<Infallible> {
         self.guarded.reap_orphans().await
     }
@@ -173,12 +159,20 @@ impl Task for CommandTask<'_> {
         self.reporter.print_note(&format!("\"{}\": {line}", escaped(self.name)));
     }
 
-    fn report_unmet(&mut self, reason: &str) {
-        self.reporter.print_note(&format!("waiting; {reason}"));
+    fn report(&mut self, notice: Notice) {
+        self.reporter.print_note(&match notice {
+            Notice::Lost => {
+                format!("\"{}\" was lost and the command has been stopped", escaped(self.name))
+            }
+            Notice::Restarting(pause, reason) => {
+                format!("restarting in {} ms: {reason}", pause.as_millis())
+            }
+            Notice::Waiting(reason) => format!("waiting; {reason}"),
+            Notice::Stopped | Notice::Yielding(_) => return,
+        });
     }
 
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
-        self.started_at = Some(BootInstant::now());
         self.prepare(hold.lease())?;
         // An absolute path, because the command may change its directory.
         let socket = std::path::absolute(self.client.socket())?;
@@ -196,67 +190,8 @@ impl Task for CommandTask<'_> {
         self.listing.set(CandidateState::Running, "");
         Ok(())
     }
-
-    fn own_end(&mut self, outcome: Outcome) -> Option<StopCause> {
-        let Outcome { status, is_lost, has_yielded, signal } = outcome;
-        let was_stopped =
-            is_lost || has_yielded || signal.is_some_and(|it| has_ended_by(it, status));
-        (status != SUCCESS && !was_stopped).then(|| StopCause {
-            text: format!("the command exited with status {status}"),
-            has_failed: true,
-        })
-    }
-
-    fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure> {
-        let restarts = self.restart == Restart::OnFailure;
-        let reason = match round {
-            Ok(Outcome { mut status, is_lost, has_yielded, signal }) => {
-                let was_asked = signal.is_some_and(|it| has_ended_by(it, status));
-                if has_yielded && !was_asked {
-                    return Ok(Next::Again(Duration::ZERO));
-                }
-                if is_lost {
-                    let name = escaped(self.name);
-                    let line = format!("\"{name}\" was lost and the command has been stopped");
-                    self.reporter.print_note(&line);
-                    status = HOLD_LOST;
-                }
-                if !restarts || was_asked || status == 0 {
-                    return Ok(Next::Exit(status));
-                }
-                format!("status {status}")
-            }
-            // Nothing is held, so a retry is safe whether or not the last request succeeded.
-            Err(failure) if restarts && failure.is_transient() => failure.message,
-            Err(failure) => return Err(failure),
-        };
-        if self.started_at.take().is_some_and(|at| BootInstant::now().since(at) > PAUSE_LONGEST) {
-            self.pauses = PAUSES;
-        }
-        let pause = self.pauses.pause();
-        self.reporter.print_note(&format!("restarting in {} ms: {reason}", pause.as_millis()));
-        Ok(Next::Again(pause))
-    }
 }
 
 fn cannot_start(error: io::Error) -> Failure {
     Failure::new(CANNOT_RUN, format!("cannot start: {error}"))
-}
-
-/// Returns true if a command that ended with `status` ended because of `signal`.
-fn has_ended_by(signal: Signal, status: u8) -> bool {
-    asks_to_end(signal) || (signal == Signal::HUP && status == status_of(signal))
-}
-
-#[cfg(test)]
-mod tests {
-    use rustix::process::Signal;
-
-    use super::has_ended_by;
-
-    #[test]
-    fn a_command_may_survive_a_hangup() {
-        assert!(has_ended_by(Signal::TERM, 0));
-        assert!(has_ended_by(Signal::HUP, 129) && !has_ended_by(Signal::HUP, 1));
-    }
 }

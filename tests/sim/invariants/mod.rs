@@ -37,7 +37,7 @@
 //! | L7 | an ended lease has no queue entry | `lock_order` |
 //! | L8 | queue entries are granted in the order of the queue | `lock_order` |
 //! | L9 | a node extends no lease without the entries that affect it | `holder_exclusive` |
-//! | L10 | no supervised work outlives its lease | `supervisors.rs` |
+//! | L10 | no supervised work outlives its lease | `supervisors/mod.rs` |
 //! | L11 | steps never overlap, and a silent leader is replaced in time | `steps_exclusive` |
 //! | W1 | a watch delivers revisions in order | `watch_complete` |
 //! | W2 | a watch delivers each event once | `watch_complete` |

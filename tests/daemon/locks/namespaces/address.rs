@@ -274,6 +274,36 @@ fn an_address_never_harms_its_host_and_returns_after_a_change_of_the_interface()
 }
 
 #[test]
+fn an_address_outlasts_a_flap_of_its_link_but_not_the_removal_of_its_interface() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    let site = Site::start();
+    let _holders = [V4, V6].map(|it| site.serve(0, it, "ttl: 1h"));
+    site.until_announced(0);
+    let _standbys = [V4, V6].map(|it| site.serve(1, it, "ttl: 1h"));
+    let until_both_are = |state: &str| {
+        site.until(state, |_| {
+            printed(&mut site.quorumctl(2, "services")).matches(state).count() == 2
+        });
+    };
+
+    // The first loses the carrier, and the second also makes the kernel drop the IPv6 address.
+    for link in ["link set s0", "-n h0 link set s"] {
+        until_both_are(" running ");
+        ip(&format!("{link} down"));
+        until_both_are(" starting ");
+        ip(&format!("{link} up"));
+        site.until("both are back", |owners| owners == [Some(0); 2]);
+    }
+    until_both_are(" running ");
+    assert!(!site.log(0).contains("gave up"), "{}", site.log(0));
+
+    ip("link del s0");
+    site.until_announced(1);
+}
+
+#[test]
 fn an_address_for_which_another_machine_answers_is_a_problem() {
     if !has(&["ip"]) || !in_namespaces(&["--net"]) {
         return;

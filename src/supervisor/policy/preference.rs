@@ -7,27 +7,44 @@
 
 use std::cmp::Reverse;
 
-use super::queue::QueueEntries;
 use crate::client::{HexId, Place};
+
+/// The entries of a queue, in order.
+#[derive(Debug)]
+pub struct QueueEntries {
+    /// The entries that hold the lock.
+    pub holders: Vec<Place>,
+    /// The others.
+    pub waiters: Vec<Place>,
+}
 
 /// How much a candidate is wanted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Preference {
-    pub(crate) priority: u16,
+pub struct Preference {
+    /// Higher is better.
+    pub priority: u16,
     /// True if running work with a lower priority stops for this candidate.
-    pub(crate) preempts: bool,
+    pub preempts: bool,
 }
 
 impl Preference {
     /// Returns the description of a queue entry, such as `[priority 100, preempts] the user's
     /// text`.
-    pub(crate) fn describe(self, info: Option<String>) -> Option<String> {
+    pub fn describe(self, info: Option<String>) -> Option<String> {
         if self == Self::default() && info.as_deref().and_then(Self::read).is_none() {
             return info;
         }
         let preempts = if self.preempts { ", preempts" } else { "" };
         let info = info.map(|info| format!(" {info}")).unwrap_or_default();
         Some(format!("[priority {}{preempts}]{info}", self.priority))
+    }
+
+    /// Returns the text that was passed to [`describe`](Self::describe).
+    pub(crate) fn strip(info: &str) -> &str {
+        match info.split_once("] ") {
+            Some((_, text)) if Self::read(info).is_some() => text,
+            _ => info,
+        }
     }
 
     fn read(info: &str) -> Option<Self> {
@@ -46,14 +63,14 @@ fn priority(place: &Place) -> u16 {
 }
 
 /// Returns a better candidate that waits behind the queue entry of `lease`.
-pub(crate) fn better_behind(places: &QueueEntries, lease: HexId) -> Option<&Place> {
+pub fn better_behind(places: &QueueEntries, lease: HexId) -> Option<&Place> {
     let own = places.holders.iter().chain(&places.waiters).find(|place| place.lease == lease)?;
     places.waiters.iter().find(|place| place.token > own.token && priority(place) > priority(own))
 }
 
 /// Returns the candidate for which the work under `lease` stops. Of several holders only the worst
 /// one stops, and only when no worse candidate would get its slot.
-pub(crate) fn preempting(places: &QueueEntries, lease: HexId) -> Option<&Place> {
+pub fn preempting(places: &QueueEntries, lease: HexId) -> Option<&Place> {
     let worst = places.holders.iter().min_by_key(|place| (priority(place), Reverse(place.token)));
     let own = worst.filter(|place| place.lease == lease)?;
     let mut better = places.waiters.iter().take_while(|place| priority(place) > priority(own));
@@ -102,6 +119,9 @@ mod tests {
     fn the_text_of_a_user_is_no_priority() {
         let describe = |text: &str| Preference::default().describe(Some(text.into())).unwrap();
         assert_eq!(describe("[urgent]"), "[urgent]");
+        for text in ["[urgent] a", "[priority 7] a"] {
+            assert_eq!(Preference::strip(&describe(text)), text);
+        }
         assert_eq!(Preference::read(&describe("[priority 7]")), Some(Preference::default()));
     }
 }

@@ -1,0 +1,29 @@
+//! Decides when a host queues for its work, yields it and tries again, without any I/O.
+//!
+//! | file | decides |
+//! |---|---|
+//! | `rounds.rs` | each step from one wait for the lock to the next, and what is listed |
+//! | `tenure.rs` | when a holder yields although its lease is valid |
+//! | `restart.rs` | what follows the end of each kind of work, and after which pause |
+//! | `preference.rs` | which candidate yields to which |
+//! | `placement.rs` | which hosts a drain or a move excludes |
+//!
+//! `supervisor/rounds.rs` carries the steps out. `testscripts/` shows them for several hosts, and
+//! `tests/sim/supervisors/` runs them against a simulated cluster. A wrong decision here can cause
+//! an outage, but never a second holder: the lock and `machine.rs` prevent that.
+
+#![deny(clippy::disallowed_types, clippy::disallowed_methods)]
+
+mod placement;
+mod preference;
+mod restart;
+mod rounds;
+#[cfg(test)]
+mod script_test;
+mod tenure;
+
+pub use placement::Placement;
+pub use preference::{Preference, QueueEntries, better_behind, preempting};
+pub use restart::Restart;
+pub use rounds::{Input, Notice, Rounds, Settings, Step, Survey};
+pub use tenure::{Observation, Obstacle, ObstacleKind, Tenure};

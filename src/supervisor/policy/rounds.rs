@@ -1,0 +1,374 @@
+//! Decides each step of a round: qualify, queue, start the work, release the lock, and pause.
+//!
+//! The caller carries out one [`Step`] at a time, and passes its result to [`Rounds::step`].
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::preference::Preference;
+use super::restart::{Restart, Restarts};
+use super::tenure::{Obstacle, ObstacleKind, Tenure};
+use crate::client::{BootInstant, CandidateState, ServiceView, StopCause};
+use crate::supervisor::address::Renewal;
+use crate::supervisor::machine::{Cause, Outcome};
+use crate::supervisor::signals::asks_to_end;
+use crate::supervisor::timing::{Validity, WorkKind};
+
+/// Pause before a request is repeated.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// After a pause or a failed move, all candidates return at once. The first one waits this long
+/// for a better one, so that it does not start the work only to be preempted.
+const GATHER_FOR: Duration = Duration::from_secs(1);
+/// How long a host that could not keep its virtual IPs lets its successor start.
+const SUCCESSOR_STARTS_WITHIN: Duration = Duration::from_secs(1);
+/// A host that loses its virtual IPs twice within this time stops preempting.
+const RELAPSE_WITHIN: Duration = Duration::from_secs(3_600);
+
+const TOO_SLOW: &str = "its lease is renewed too slowly: check the network, or raise the TTL";
+
+/// What the policy knows about the work.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// When the work runs again.
+    pub restart: Restart,
+    /// `None` for a job, which never yields.
+    pub preference: Option<Preference>,
+    /// How long each round waits for the lock. `None`: without limit.
+    pub wait: Option<Duration>,
+    /// True if the work includes virtual IPs.
+    pub has_addresses: bool,
+}
+
+/// What a supervisor does next. The result is [`Input::Done`] unless another one is named. A step
+/// that waits for the lock may also end with an error or a signal.
+#[derive(Clone, Debug)]
+pub enum Step {
+    /// Check all requirements. Results in `Qualified` or `Unmet`.
+    Qualify,
+    /// Wait until the unmet requirement changes, and fail after this time.
+    AwaitChange(Duration),
+    /// Renew a lease that is in no queue, after granting one if needed. Results in `Probed`.
+    Probe,
+    /// Get a lease for a candidate that has already waited this long. Results in `Granted`.
+    Grant(Option<Preference>, Duration),
+    /// Enter the queue.
+    Enter,
+    /// Results in `Waiting` or `Acquired`, or in `Declined` when a requirement is no longer met or
+    /// a better candidate waits behind this one.
+    AwaitTurn,
+    /// Query the cluster, because a watch may be late. Results in `Surveyed` or `Declined`.
+    Survey,
+    /// Acquire the further queues that the work needs. Results in `Declined` if one is held.
+    Claim,
+    /// Start the work. Results in `Started` or `TooLate`.
+    Start,
+    /// Supervise the work, and stop it when the tenure says so. Results in `Ended`.
+    Supervise(Box<Tenure>),
+    /// Revoke the lease, if there is one. Nothing runs under it.
+    Release(Option<StopCause>),
+    /// Report this state and detail for the list of services.
+    List(CandidateState, String),
+    /// Report a failure, which the list shows until the next one.
+    ListFailure(String),
+    /// Tell the user.
+    Say(Notice),
+    /// Wait for this time.
+    Sleep(Duration),
+    /// Exit with this status.
+    Exit(u8),
+    /// Exit with the last error.
+    Fail,
+}
+
+/// What the user is told. Each kind of work has its own words.
+#[derive(Clone, Debug)]
+pub enum Notice {
+    /// A command was stopped because its lock was lost.
+    Lost,
+    /// A command restarts after this pause, for this reason.
+    Restarting(Duration, String),
+    /// A signal has stopped the work.
+    Stopped,
+    /// This host is not a candidate, for this reason.
+    Waiting(String),
+    /// The other hosts go first for this time.
+    Yielding(Duration),
+}
+
+/// The result of a [`Step`].
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// The step is complete. This is also the first input, unless work runs already.
+    Done,
+    /// All requirements are met.
+    Qualified,
+    /// The first requirement that is not met.
+    Unmet(Obstacle),
+    /// What a renewal would have given work of this kind.
+    Probed(WorkKind, Validity),
+    /// The candidate has a lease.
+    Granted,
+    /// Others are first in the queue.
+    Waiting,
+    /// The candidate holds the lock.
+    Acquired,
+    /// The candidate cannot use its queue entry.
+    Declined,
+    /// What the cluster has responded.
+    Surveyed(Survey),
+    /// The work runs.
+    Started,
+    /// The work was not started, because the lease is about to end.
+    TooLate,
+    /// Nothing of the work runs any more. It has a cause if it has ended by itself.
+    Ended(Outcome, Option<StopCause>, Box<Tenure>),
+    /// A request has failed with this message, but may succeed later.
+    Unavailable(String),
+    /// The step has failed, and a retry would not help.
+    Failed,
+    /// A signal asks this process to exit with this status. No work runs.
+    Signalled(u8),
+}
+
+/// What a new holder finds out before it starts the work.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Survey {
+    /// True if a requirement is not met.
+    pub has_obstacle: bool,
+    /// True if a better candidate waits.
+    pub is_outranked: bool,
+    /// True if an operator moves the work to this host.
+    pub was_moved_here: bool,
+}
+
+/// One wait for the lock, during which a candidate may leave the queue and enter it again.
+#[derive(Debug, Default)]
+struct Wait {
+    /// `None` during the pause after the previous round.
+    since: Option<BootInstant>,
+    /// True once the daemon has responded. From then on, the wait survives a daemon outage.
+    has_begun: bool,
+    /// True while the service is paused or moved.
+    is_suspended: bool,
+    /// The work does not start before this time.
+    gather_until: BootInstant,
+    is_queued: bool,
+    survey: Survey,
+}
+
+/// The rounds of one candidate.
+#[derive(Debug)]
+pub struct Rounds {
+    settings: Settings,
+    restarts: Restarts,
+    /// The steps that follow each other while their result is `Done`. `Qualify` follows the last.
+    plan: VecDeque<Step>,
+    wait: Wait,
+    started_at: BootInstant,
+    /// True after the lease was too short for the work. The host then stays out of the queue until
+    /// a renewal is fast enough, so that it neither counts as a standby nor preempts in vain.
+    must_probe: bool,
+    /// True while the last probe was too slow.
+    is_slow: bool,
+    lost_addresses_at: Option<BootInstant>,
+}
+
+impl Rounds {
+    /// Returns the rounds of a supervisor that has just started.
+    pub fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            restarts: Restarts::new(settings.restart),
+            plan: VecDeque::new(),
+            wait: Wait::default(),
+            started_at: BootInstant::default(),
+            must_probe: false,
+            is_slow: false,
+            lost_addresses_at: None,
+        }
+    }
+
+    /// Takes the result of the last step, and returns the next step.
+    pub fn step(&mut self, now: BootInstant, input: Input) -> Step {
+        if let Some(plan) = self.plan_after(now, input) {
+            self.plan = plan.into();
+        }
+        if let Some(step) = self.plan.pop_front() {
+            return step;
+        }
+
+        self.wait.since.get_or_insert(now);
+        self.wait.is_queued = false;
+        if std::mem::take(&mut self.wait.is_suspended) {
+            self.wait.gather_until = now + GATHER_FOR;
+        }
+        Step::Qualify
+    }
+
+    /// Returns the new plan, or `None` to continue with the current one.
+    fn plan_after(&mut self, now: BootInstant, input: Input) -> Option<Vec<Step>> {
+        Some(match input {
+            Input::Done => return None,
+            Input::Qualified => self.qualified(now),
+            Input::Unmet(Obstacle { kind, reason }) => {
+                self.wait.has_begun = true;
+                self.wait.is_suspended = kind == ObstacleKind::Suspended;
+                self.is_slow = false;
+                vec![
+                    Step::List(kind.state(), reason.clone()),
+                    Step::Say(Notice::Waiting(reason)),
+                    Step::AwaitChange(self.wait_left(now)),
+                ]
+            }
+            Input::Probed(kind, validity) => self.probed(now, kind, validity),
+            Input::Granted => {
+                self.wait.has_begun = true;
+                self.wait.is_queued = true;
+                vec![Step::Enter, Step::AwaitTurn]
+            }
+            Input::Waiting => vec![list(CandidateState::Standby), Step::AwaitTurn],
+            Input::Acquired if self.settings.preference.is_none() => vec![Step::Start],
+            Input::Acquired => vec![Step::Sleep(self.wait.gather_until.since(now)), Step::Survey],
+            Input::Declined => vec![leave()],
+            Input::Surveyed(survey) if survey.has_obstacle || survey.is_outranked => vec![leave()],
+            Input::Surveyed(survey) => {
+                self.wait.survey = survey;
+                vec![Step::Claim, list(CandidateState::Starting), Step::Start]
+            }
+            Input::Started => {
+                self.started_at = now;
+                vec![Step::Supervise(Box::new(Tenure::new(now, &self.settings, self.wait.survey)))]
+            }
+            Input::TooLate => {
+                self.must_probe = true;
+                vec![list(CandidateState::Standby), leave()]
+            }
+            Input::Ended(outcome, own_end, tenure) => self.ended(now, outcome, own_end, &tenure),
+            Input::Unavailable(message) => self.unavailable(now, message),
+            Input::Failed => vec![leave(), Step::Fail],
+            Input::Signalled(status) => vec![leave(), Step::Exit(status)],
+        })
+    }
+
+    fn qualified(&self, now: BootInstant) -> Vec<Step> {
+        if self.must_probe && self.settings.preference.is_some() {
+            return vec![Step::Probe];
+        }
+        let waited = if self.wait.has_begun { self.waited(now) } else { Duration::ZERO };
+        vec![Step::Grant(self.settings.preference, waited)]
+    }
+
+    fn probed(&mut self, now: BootInstant, kind: WorkKind, validity: Validity) -> Vec<Step> {
+        self.wait.has_begun = true;
+
+        // The work must be able to run until the next renewal, a tenth of the TTL later.
+        let keeps_work = now + validity.ttl / 10 < validity.terminate_at(kind);
+        let keeps_addresses =
+            !self.settings.has_addresses || now <= Renewal::last_at(validity.until);
+        if (keeps_work && keeps_addresses) || self.wait_left(now).is_zero() {
+            self.must_probe = false;
+            self.is_slow = false;
+            return vec![leave()];
+        }
+
+        let mut steps = Vec::new();
+        if !std::mem::replace(&mut self.is_slow, true) {
+            steps.push(Step::List(CandidateState::Unfit, TOO_SLOW.into()));
+            steps.push(Step::Say(Notice::Waiting(TOO_SLOW.into())));
+        }
+        steps.extend([Step::Sleep(RETRY_PAUSE), Step::Probe]);
+        steps
+    }
+
+    fn unavailable(&mut self, now: BootInstant, message: String) -> Vec<Step> {
+        // In the queue, the client has already retried whatever can be retried.
+        if self.wait.has_begun && !self.wait.is_queued && !self.wait_left(now).is_zero() {
+            return vec![leave(), Step::Sleep(RETRY_PAUSE)];
+        }
+        self.wait = Wait::default();
+        [vec![leave()], self.restarts.after_outage(message)].concat()
+    }
+
+    fn ended(
+        &mut self,
+        now: BootInstant,
+        mut outcome: Outcome,
+        own_end: Option<StopCause>,
+        tenure: &Tenure,
+    ) -> Vec<Step> {
+        // The wait for the carrier ends together with the lease, and either may be noticed first.
+        let mut yielded = tenure.cause();
+        if outcome.is_lost && tenure.carrier_failure().is_some() {
+            yielded = yielded.or(tenure.carrier_failure());
+            outcome.has_yielded = true;
+        }
+
+        let own_end = own_end.or(self.settings.restart.command_failure(outcome));
+        let cause = own_end.or(yielded).or(interruption(outcome));
+        let mut steps = list_end(outcome, cause.as_ref());
+        steps.push(Step::Release(cause));
+        steps.extend(self.restarts.after_work(outcome, now.since(self.started_at)));
+
+        // One loss of the virtual IPs may be the Raft leader's fault.
+        let mut is_unreliable = !outcome.is_lost && !outcome.has_yielded;
+        if tenure.has_lost_addresses {
+            let previous = self.lost_addresses_at.replace(now);
+            is_unreliable |= previous.is_some_and(|at| now.since(at) < RELAPSE_WITHIN);
+            steps.push(Step::Sleep(SUCCESSOR_STARTS_WITHIN));
+        }
+
+        // Work that fails on this host must not interrupt a healthy one again and again.
+        if is_unreliable && let Some(preference) = &mut self.settings.preference {
+            preference.preempts = false;
+        }
+        self.must_probe = outcome.is_lost || tenure.has_lost_addresses;
+        self.wait = Wait::default();
+        steps
+    }
+
+    /// Returns the time so far in whole milliseconds, as the API takes it.
+    fn waited(&self, now: BootInstant) -> Duration {
+        let waited = now.since(self.wait.since.unwrap_or(now));
+        Duration::new(waited.as_secs(), waited.subsec_millis() * 1_000_000)
+    }
+
+    fn wait_left(&self, now: BootInstant) -> Duration {
+        self.settings.wait.unwrap_or(Duration::MAX).saturating_sub(self.waited(now))
+    }
+}
+
+fn list(state: CandidateState) -> Step {
+    Step::List(state, String::new())
+}
+
+/// An interrupted wait gives its lease back, because its queue entry may have acquired the lock,
+/// and would keep others waiting for its whole time to live.
+fn leave() -> Step {
+    Step::Release(Some(StopCause { text: ServiceView::NOT_STARTED.into(), has_failed: false }))
+}
+
+/// Describes the lost lease or the signal that has stopped the work, if there is one.
+fn interruption(outcome: Outcome) -> Option<StopCause> {
+    let cause = if outcome.is_lost {
+        Cause::LeaseEnding
+    } else if outcome.signal.is_some_and(asks_to_end) {
+        Cause::Signal
+    } else {
+        return None;
+    };
+    Some(StopCause { text: cause.to_string(), has_failed: false })
+}
+
+/// Returns the steps that list a host whose work has ended.
+fn list_end(outcome: Outcome, cause: Option<&StopCause>) -> Vec<Step> {
+    let unfit = |text: &str| Step::List(CandidateState::Unfit, text.to_owned());
+    match cause {
+        Some(StopCause { text, has_failed: true }) => {
+            vec![Step::ListFailure(text.clone()), unfit(text)]
+        }
+        _ if outcome.is_lost || outcome.has_yielded => vec![list(CandidateState::Standby)],
+        // The supervisor pauses or exits.
+        Some(cause) => vec![unfit(&cause.text)],
+        None => vec![unfit("it has ended")],
+    }
+}

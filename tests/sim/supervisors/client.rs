@@ -1,0 +1,195 @@
+//! Simulates the client of a supervisor: it gets a lease, enters the queue, and renews the lease.
+
+use std::time::Duration;
+
+use quorumd::base::{LeaseId, Span, Token};
+use quorumd::client::{BootInstant, Condition, HexId, HoldState, Loss, Place, StopCause};
+use quorumd::engine::replica::{self, RequestError, Ticket};
+use quorumd::engine::state::{Bind, Holder, Mode, NewLease, Operation, Outcome, WaitPolicy};
+use quorumd::engine::state::{QueueEntry, QueueKind, QueueName};
+use quorumd::supervisor::Event;
+use quorumd::supervisor::policy::QueueEntries;
+
+use super::Role;
+use crate::cluster::{Cluster, SimEvent};
+use crate::lockers::{Lock, enter};
+use crate::workload::read;
+
+/// The default timeout of the API.
+const TIMEOUT: Span = Span::from_secs(5);
+
+/// What a supervisor knows about its lease and its queue entry.
+#[derive(Debug, Default)]
+pub(super) struct Client {
+    /// The description of the lease, which has the priority.
+    pub(super) info: String,
+    pub(super) wants_lock: bool,
+    pub(super) lease: Option<LeaseId>,
+    pub(super) token: Option<Token>,
+    /// True once the supervisor has seen that it is first in the queue.
+    pub(super) is_first: bool,
+    /// True once a renewal has confirmed that.
+    pub(super) is_held: bool,
+    /// Set by each renewal.
+    pub(super) was_renewed: bool,
+    pub(super) valid_until: BootInstant,
+}
+
+#[derive(Debug)]
+pub(super) struct Request {
+    node: usize,
+    role: Role,
+    is_keepalive: bool,
+    was_first: bool,
+}
+
+enum Call {
+    Keepalive(LeaseId),
+    Submit(Operation),
+}
+
+fn lock() -> Lock {
+    let queue = QueueName { kind: QueueKind::Lock, name: "work".into() };
+    Lock { queue, slots: 1, mode: Mode::Exclusive }
+}
+
+impl Cluster {
+    /// Returns the queue as the daemon of a host knows it, and the lease of that host.
+    pub(super) fn queue_entries(&self, node: usize) -> Option<(QueueEntries, HexId)> {
+        let own = self.supervisors.hosts[&node].client.lease?;
+        if self.nodes[node].state.may_differ {
+            return None;
+        }
+
+        let view = read(&self.nodes[node].process.as_ref()?.view);
+        let place = |entry: &QueueEntry| Place {
+            value: None,
+            token: entry.token.get(),
+            lease: HexId(entry.lease.get()),
+            node: None,
+            pid: None,
+            uid: None,
+            info: view.machine.lease(entry.lease).map(|it| it.info.clone()).unwrap_or_default(),
+            mode: None,
+            since_ms: None,
+        };
+        let queue = view.machine.queue(&lock().queue)?;
+        let holders = queue.holders.iter().map(place).collect();
+        let waiters = queue.waiters.iter().map(place).collect();
+        Some((QueueEntries { holders, waiters }, HexId(own.get())))
+    }
+
+    /// Requests a lease, then the lock, and from then on renews the lease.
+    pub(super) fn send_next_request(&mut self, node: usize, role: Role) {
+        let host = &self.supervisors.hosts[&node];
+        if self.now < host.unheard_until {
+            return;
+        }
+
+        let Some(lease) = host.client.lease else {
+            let ttl = Span::from_duration(host.service.ttl);
+            let info = host.client.info.clone();
+            let lease = NewLease { ttl, bind: Bind::None, pid: None, uid: 7, info, process: None };
+            return self.request(node, role, Call::Submit(Operation::GrantLease(lease)));
+        };
+        if host.client.wants_lock && host.client.token.is_none() {
+            let acquire = enter(&lock(), Holder::Existing(lease), WaitPolicy::Wait);
+            self.request(node, role, Call::Submit(acquire));
+        }
+        self.request(node, role, Call::Keepalive(lease));
+    }
+
+    /// Revokes the lease of a host once. If that fails, the lease expires.
+    pub(super) fn revoke_work_lease(&mut self, node: usize, role: Role, cause: Option<StopCause>) {
+        let Some(lease) = self.host(node).client.lease else { return };
+        let Some(process) = &self.nodes[node].process else { return };
+
+        let has_causes = read(&process.view).machine.format() >= 3;
+        let revoke = match cause {
+            Some(StopCause { text, has_failed }) if has_causes => {
+                Operation::RevokeWithCause { lease, by: 7, cause: text, has_failed }
+            }
+            _ => Operation::RevokeLeases { leases: vec![lease], by: Some(7) },
+        };
+        self.request(node, role, Call::Submit(revoke));
+    }
+
+    /// Makes sure that no response about an earlier lease is taken for one about the next.
+    pub(super) fn forget_requests(&mut self, node: usize) {
+        self.supervisors.requests.retain(|_, request| request.node != node);
+    }
+
+    fn request(&mut self, node: usize, role: Role, call: Call) {
+        self.workload.last_number += 1;
+        let ticket = Ticket(self.workload.last_number);
+        let Some(process) = &mut self.nodes[node].process else { return };
+        process.waiting.insert(ticket);
+
+        let is_keepalive = matches!(call, Call::Keepalive(_));
+        let was_first = self.host(node).client.is_first;
+        self.supervisors.requests.insert(ticket, Request { node, role, is_keepalive, was_first });
+
+        let deadline = match self.plan.is_quiet() {
+            true => self.nodes[node].clock.instant(self.now) + TIMEOUT,
+            false => self.deadline(node),
+        };
+        let event = match call {
+            Call::Keepalive(lease) => replica::Event::Keepalive { ticket, lease, deadline },
+            Call::Submit(operation) => {
+                replica::Event::Submit { ticket, operation, idempotency: None, uid: None, deadline }
+            }
+        };
+        self.handle(node, event);
+    }
+
+    /// Returns the lease deadline of a host, as a local read finds it.
+    fn read_lease_deadline(&self, node: usize) -> BootInstant {
+        let view = read(&self.nodes[node].process.as_ref().expect("it has responded").view);
+        let now = self.nodes[node].clock.instant(self.now);
+        let lease = self.supervisors.hosts[&node].client.lease;
+        let promise = lease.and_then(|lease| view.promises.promise(lease, now));
+        let valid_for = promise.map_or(Duration::ZERO, |promise| promise.valid_for.as_duration());
+        self.boottime(node).plus_validity(valid_for)
+    }
+
+    /// Passes a response to the supervisor or guard that waits for it, if there is one.
+    pub(crate) fn respond_to_supervisor(
+        &mut self,
+        node: usize,
+        ticket: Ticket,
+        result: &Result<Outcome, RequestError>,
+    ) {
+        let Some(request) = self.supervisors.requests.remove(&ticket) else { return };
+        let valid_until = self.read_lease_deadline(node);
+        let client = &mut self.host(node).client;
+
+        let mut state = None;
+        match *result {
+            Ok(Outcome::Granted { lease, .. }) => client.lease = client.lease.or(Some(lease)),
+            Ok(Outcome::Acquired { token, .. }) => client.token = Some(token),
+            Ok(Outcome::Done { .. }) if request.is_keepalive => {
+                client.is_held |= request.was_first;
+                client.was_renewed = true;
+                client.valid_until = client.valid_until.max(valid_until);
+                state = Some(HoldState { condition: Condition::Held, valid_until });
+            }
+            Ok(Outcome::Refused(_)) if client.is_held => {
+                let condition = Condition::Lost(Loss::Reported { reason: String::new() });
+                state = Some(HoldState { condition, valid_until: BootInstant::default() });
+            }
+            // A waiter gets a new lease.
+            Ok(Outcome::Refused(_)) => {
+                let Client { info, wants_lock, .. } = std::mem::take(client);
+                *client = Client { info, wants_lock, ..Client::default() };
+                self.forget_requests(node);
+            }
+            _ => {}
+        }
+
+        let host = self.host(node);
+        if host.has_work() {
+            host.process(request.role).inbox.extend(state.map(Event::Lease));
+        }
+        self.plan(0, SimEvent::Supervise(node));
+    }
+}
