@@ -349,7 +349,7 @@ paths:
           schema: {type: boolean, default: false}
         - name: require_leader
           in: query
-          description: End the stream when this node has no leader.
+          description: End the stream when this node has no leader, or has stopped applying changes.
           schema: {type: boolean, default: false}
         - name: epoch
           in: query
@@ -1146,6 +1146,50 @@ paths:
           content:
             application/json:
               schema: {$ref: "#/components/schemas/ReportAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
+  /v1/management/{service}:
+    parameters:
+      - name: service
+        in: path
+        required: true
+        description: The kind (`service` or `address`) and the name, with a slash between them.
+        schema: {type: string}
+        example: service/db
+    post:
+      operationId: takeManagementStep
+      tags: [services]
+      summary: Take a step to unmanage a service, or to manage it again
+      description: The key `_unmanaged/{service}` shows the stage that was reached.
+      x-access: rules
+      parameters:
+        - name: step
+          in: query
+          required: true
+          description: Administrators send `unmanage`, `manage` and `force`, and supervisors the rest.
+          schema: {type: string, enum: [unmanage, block, confirm, manage, resume, force]}
+        - name: if_revision
+          in: query
+          description: The `mod_revision` that the key must have.
+          schema: {type: integer, format: int64, minimum: 0}
+        - name: reason
+          in: query
+          description: The reason for `unmanage`, of at most 512 bytes.
+          schema: {type: string}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The step is stored.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [revision]
+                properties:
+                  revision: {type: integer, format: int64, minimum: 0}
         default: {$ref: "#/components/responses/Problem"}
 
   /v1/reports/{service}:
@@ -2419,6 +2463,15 @@ components:
         - `version`: Number of writes since the key was created.
       enum: ["create_revision","lease","mod_revision","value","version"]
       type: "string"
+    FileReport:
+      description: "The file with which a supervisor has started."
+      properties:
+        edit: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"Since when and how the file on disk differs from the one that the supervisor runs."}
+        has_work: {"description":"True if the file has units or addresses.","type":"boolean"}
+        settings: {"additionalProperties":{"type":"string"},"description":"A text for each setting that must be the same on all hosts.","type":"object"}
+        since_ms: {"description":"Since when this host has these settings, in milliseconds since 1970. If the previous report has the same settings, its time is kept.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+      required: ["settings","since_ms","has_work"]
+      type: "object"
     ForgetAnswer:
       description: "The response to `DELETE /v1/log`."
       properties:
@@ -2441,7 +2494,7 @@ components:
     HealthNote:
       description: "A problem, or a note, that an operator should know about."
       properties:
-        code: {"description":"The kind of the problem: `access_empty`, `access_unknown`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
+        code: {"description":"The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
         detail: {"description":"A description for people, often with the command that helps.","type":"string"}
       required: ["code","detail"]
       type: "object"
@@ -2959,6 +3012,8 @@ components:
       description: "The result of a change of reports."
       properties:
         hosts: {"description":"The hosts whose reports were changed or removed.","items":{"type":"string"},"type":"array"}
+        others_have_work: {"description":"True if another member's file has units or addresses. Present only if the reported file has neither, and another member reports a file.","type":"boolean"}
+        renewal_delay_ms: {"description":"How long the election of a Raft leader would delay the renewal of a lease on this host. Present once enough renewals have been measured.","format":"int64","type":"integer"}
       required: ["hosts"]
       type: "object"
     Reservation:
@@ -3043,7 +3098,7 @@ components:
         - `down`: A service works on no host, and is not paused.
         - `no_standby`: A service has several candidates, but none of them could take it over.
         - `address_conflict`: Another machine answers for a virtual IP of a service.
-        - `failed`: A job has failed, or a file cannot be rendered.
+        - `failed`: A job has failed, a file cannot be rendered, the rollout of a service file is incomplete, or the host of a service receives no changes.
         - `interrupted`: A job was interrupted.
         - `overdue`: A job is overdue.
       enum: ["down","no_standby","address_conflict","failed","interrupted","overdue"]
@@ -3055,7 +3110,9 @@ components:
         conflict: {"description":"Describes another machine that answers for a virtual IP of the service.","type":["string","null"]}
         detail: {"description":"The reason for the state.","type":"string"}
         failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure. If it is missing, that of the previous report is kept."}
+        file: {"anyOf":[{"$ref":"#/components/schemas/FileReport"},{"type":"null"}],"description":"The service file or address file that the supervisor runs. Ignored before format 4."}
         follows: {"description":"The lock or election that the service follows, and whose pause therefore stops it.","type":["string","null"]}
+        needed_ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The time to live that the service needs on this host, if its own is too short for the `renewal_delay_ms` of the last response. Ignored before format 4."}
         overdue_at_ms: {"description":"When a job is overdue unless it has run again, or when the last step of an application ends, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
         since_ms: {"description":"Since when, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}
         state: {"$ref":"#/components/schemas/CandidateState","description":"What this host does."}
@@ -3069,7 +3126,7 @@ components:
         - `starting`: A host starts it.
         - `stopping`: Its host stops it.
         - `down`: It runs on no host.
-        - `paused`: It runs on no host because it is paused.
+        - `paused`: It runs on no host because it is paused, or it is unmanaged, as its `note` then says.
         - `ok`: The last run of a job has succeeded, or all files are up to date.
         - `failed`: The last run of a job has failed, or a file cannot be rendered.
         - `interrupted`: The last run of a job was stopped, or its host has failed.
@@ -3374,9 +3431,9 @@ components:
         required: ["type"]
         title: "WatchMessage error"
         type: "object"
-      - description: "This node has lost its leader, or has one again. Without a leader, changes may arrive late."
+      - description: "This node has lost its leader or is behind, so changes may arrive late; or that is over."
         properties:
-          present: {"description":"True if there is a leader.","type":"boolean"}
+          present: {"description":"True if there is a leader, and this node applies its changes.","type":"boolean"}
           type: {"const":"leader","type":"string"}
         required: ["type","present"]
         title: "WatchMessage leader"

@@ -54,6 +54,8 @@ features! {
     Withdraw = 3,
     /// The operation `Lead` keeps the queue entry of a candidate that leads in steps.
     Steps = 4,
+    /// The operation `Manage` blocks the election of an unmanaged service.
+    Unmanaged = 4,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.
@@ -68,6 +70,10 @@ features! {
     Services = 3,
     /// The saved state splits long rows into parts.
     SplitRows = 3,
+    /// A host that applies no changes writes a marker, and the leader's status lists its handovers.
+    BehindHosts = 4,
+    /// A service report describes the file that its supervisor runs, and the TTL that it needs.
+    FullReports = 4,
 
     // These exist only between peers. The code for older formats is likewise needed only for
     // rolling upgrades.
@@ -89,6 +95,8 @@ features! {
     NeededSnapshots = 3,
     /// A voter that is unfit to lead says why.
     UnfitReasons = 3,
+    /// Voters ping each other, to find out whether the leader is slow.
+    Pings = 4,
 }
 
 impl Feature {

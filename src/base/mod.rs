@@ -14,6 +14,7 @@ mod feature;
 pub(crate) mod fuzz_test;
 mod ids;
 pub mod limits;
+mod maintenance;
 mod names;
 mod rng;
 #[cfg(test)]
@@ -25,6 +26,7 @@ pub use ids::{
     Boot, ClusterId, Epoch, Index, LeaseId, NodeId, ReadContext, RequestId, Revision, Sequence,
     Term, Token,
 };
+pub use maintenance::{Maintenance, ManageStep, Stage, UNMANAGED_DETAIL, UNMANAGED_PREFIX};
 pub use names::{
     DRAINED_KEY, JOB_KEY_PREFIX, KeyRange, MOVE_PREFIX, NODE_NAME_RULE, NamePattern, PAUSE_PREFIX,
     REBOOT_KEY, RESERVED_END, RESERVED_START, SERVICE_REPORT_PREFIX, is_activity_record,

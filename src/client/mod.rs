@@ -35,6 +35,8 @@ mod hold;
 mod key_log;
 mod kv;
 mod lease;
+#[cfg(feature = "daemon")]
+mod management;
 pub mod messages;
 mod node;
 mod own_lease;

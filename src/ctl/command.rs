@@ -32,6 +32,7 @@ use super::commands::pause::{Pause, Resume};
 use super::commands::reboot::RebootCommand;
 use super::commands::services::drain::{Drain, Undrain};
 use super::commands::services::list::Services;
+use super::commands::services::manage::{Manage, Unmanage};
 use super::commands::services::moving::Move;
 use super::commands::services::run::Service;
 use super::commands::token::TokenCommand;
@@ -87,7 +88,10 @@ pub(super) const SECTIONS: &[(&str, &[&str])] = &[
     ),
     (
         "See and change where it runs",
-        &["services", "move", "drain", "undrain", "pause", "resume", "reboot"],
+        &[
+            "services", "move", "drain", "undrain", "pause", "resume", "unmanage", "manage",
+            "reboot",
+        ],
     ),
     (
         "Store and watch configuration",
@@ -173,6 +177,8 @@ pub(super) enum Command {
     Lock(Lock),
     /// Show who changed a key, when, and to what
     Log(Log),
+    /// Supervise an unmanaged service again
+    Manage(Manage),
     /// List and change the members of the cluster
     #[command(subcommand_precedence_over_arg = true)]
     Members(Members),
@@ -220,6 +226,8 @@ pub(super) enum Command {
     Undo(Undo),
     /// Let a drained host run services and jobs again
     Undrain(Undrain),
+    /// Leave a service as it is for maintenance, without checks, failover or fencing
+    Unmanage(Unmanage),
     /// Stop the systemd unit that ran under a lock or election, then release the lease
     #[command(hide = true)]
     UnitStop(UnitStop),
@@ -346,6 +354,7 @@ impl CommandLine {
                 clap_mangen::generate_to(CommandLine::command(), directory)?;
                 Ok(SUCCESS)
             }
+            Command::Manage(manage) => manage.run(session).await,
             Command::Members(members) => members.run(session).await,
             Command::Move(command) => command.run(session).await,
             Command::Once(once) => once.run(session).await,
@@ -373,6 +382,7 @@ impl CommandLine {
             Command::Undo(undo) => undo.run(session).await,
             Command::Undrain(undrain) => undrain.run(session).await,
             Command::UnitStop(stop) => stop.run(session).await,
+            Command::Unmanage(unmanage) => unmanage.run(session).await,
             Command::Watch(watch) => watch.run(session).await.map_err(Failure::into_read_failure),
         }
     }

@@ -3,9 +3,10 @@
 //!
 //! `machine.rs` decides when work starts and stops, without any I/O. `runner.rs` carries its
 //! decisions out. Around them, `rounds.rs` waits for the lock and repeats, and `single_run.rs` runs
-//! a job once. `candidate/` says when a host yields although it could hold the lock. `service/`
+//! a job once. `policy/` decides when a host queues and yields, also without I/O. `service/`
 //! puts units, virtual IPs and a check under one lease, and `listing.rs` reports to the cluster.
 //! `kernel/` finds out whether units have really stopped, and `fence/` resets the host if not.
+//! `management/` suspends all this while a service is unmanaged.
 //!
 //! The lease is not bound to `quorumctl`, because the daemon would then end it while the work of a
 //! killed `quorumctl` still runs. Instead `quorumctl` renews the lease, and keeps a *guard*
@@ -26,6 +27,9 @@ pub(crate) mod fence;
 mod kernel;
 pub(crate) mod listing;
 mod machine;
+pub(crate) mod management;
+mod needed_ttl;
+pub mod policy;
 pub(crate) mod reporter;
 pub(crate) mod retry;
 mod rounds;
@@ -42,7 +46,7 @@ mod machine_test;
 #[cfg(test)]
 mod slew_test;
 
-pub use candidate::placement::Placement;
+pub use address::Renewal;
 pub(crate) use candidate::queue::Queue;
 pub(crate) use command::guarded::GuardedCommand;
 pub use command::guarded::OwnProgram;
@@ -50,3 +54,5 @@ pub use machine::{Action, Cause, Event, Outcome, Supervisor};
 pub use service::health::{Health, Verdict};
 pub(crate) use single_run::{Program, RunEnd, SingleRun};
 pub use timing::{Validity, WorkKind};
+pub use unit::lifecycle::{CheckPolicy, CleanEnd, Lifecycle, UnitCondition, UnitStep};
+pub use unit::state::UnitState;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use tokio::time::timeout;
 
-use super::services::outstanding_step;
+use super::services::{manage, outstanding_step};
 use crate::base::JOB_KEY_PREFIX;
 use crate::client::{Client, Code, Place, ReadOptions, ServiceId, ServiceKind};
 use crate::ctl::session::{ADDRESS_PREFIX, Session, duration};
@@ -45,6 +45,7 @@ impl Pause {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let client = &session.client;
         let name = plain_name(client, &self.name).await;
+        refuse_if_unmanaged(client, &name).await?;
         let job = Bytes::from([JOB_KEY_PREFIX.as_bytes(), &name].concat());
         // The name may be too long for a job, or the access rules may hide the jobs.
         let is_job = matches!(client.get(&job).await, Ok(Some(_)));
@@ -93,6 +94,17 @@ impl Pause {
         }
         session.output.print(&response, format!("\"{name}\" is paused, and runs on no host"))?;
         Ok(SUCCESS)
+    }
+}
+
+/// A pause would stop nothing, and yet promise that the service runs on no host.
+async fn refuse_if_unmanaged(client: &Client, name: &[u8]) -> Result<(), Failure> {
+    let name = String::from_utf8_lossy(name).into_owned();
+    let id = ServiceId::parse(&name).unwrap_or(ServiceId { kind: ServiceKind::Service, name });
+    match manage::obstacle(client, &id).await {
+        Ok(None) => Ok(()),
+        Ok(Some(obstacle)) => Err(Failure::new(CONDITION_FAILED, obstacle)),
+        Err(error) => Err(Failure::from(error).into_read_failure()),
     }
 }
 

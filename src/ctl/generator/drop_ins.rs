@@ -11,24 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::names::{instance, is_template, mount_table, mounts_for, stem, unit_type};
 use super::settings::Settings;
 use super::units::{Dependent, UnitFiles, Units};
-
-/// A unit that requires one of these targets waits for a stage of the boot, and not for a service,
-/// although a line in `/etc/fstab` or a `RequiredBy=` may make the target require the service.
-const BOOT_TARGETS: [&str; 13] = [
-    "basic.target",
-    "default.target",
-    "graphical.target",
-    "local-fs.target",
-    "multi-user.target",
-    "network-online.target",
-    "network.target",
-    "paths.target",
-    "remote-fs.target",
-    "sockets.target",
-    "swap.target",
-    "sysinit.target",
-    "timers.target",
-];
+use crate::supervisor::unit::group::BOOT_TARGETS;
 
 /// How the names of the units begin without which a standby could never become the active host.
 const SUPERVISORS: [&str; 6] = [

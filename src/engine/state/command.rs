@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::digest::name_hash;
-use super::{Candidacy, EpochStart};
+use super::{Candidacy, EpochStart, ManageRequest};
 use crate::base::{
     Epoch, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
     is_reserved,
@@ -167,6 +167,8 @@ pub enum Operation {
     /// Enter the queue of an election, unless the candidate is there. If the candidate is first,
     /// its lease is prepared for steps that need the requested time to live. Format 4.
     Lead(Candidacy),
+    /// Take a step towards or out of the maintenance of a service. Format 4.
+    Manage(ManageRequest),
     /// End leases of a node's earlier boots after the node has started again: those that are bound
     /// to connections, and those that are bound to processes that cannot be identified again. Works
     /// in parts as `RevokeLeases` does. The request names the node and its new boot. Only released

@@ -53,6 +53,7 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         | Operation::Forget { .. }
         | Operation::GrantChosenLease { .. }
         | Operation::Lead(_)
+        | Operation::Manage(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::RestoreKeys { .. }

@@ -323,6 +323,11 @@ impl StateMachine {
         by: Option<u32>,
         effects: &mut Effects,
     ) -> Outcome {
+        if let [lease] = leases
+            && self.is_pinned(*lease)
+        {
+            return Refusal::LeasePinned.into();
+        }
         let may_end = |lease: &Lease| {
             mutant!(DaemonEndsForeignLease, return true);
             by.is_some()
@@ -332,7 +337,7 @@ impl StateMachine {
         let found: BTreeSet<LeaseId> = leases
             .iter()
             .copied()
-            .filter(|id| self.leases.find(*id).is_some_and(may_end))
+            .filter(|id| self.leases.find(*id).is_some_and(may_end) && !self.is_pinned(*id))
             .collect();
         if let [lease] = leases
             && found.is_empty()
@@ -353,7 +358,8 @@ impl StateMachine {
     ///
     /// A host lease ends only if all its children are named too. A child that was created after the
     /// leader decided has its full time to live. Then the host lease stays as well, and its time to
-    /// live starts again. The same holds for a lease whose node has announced a restart since.
+    /// live starts again. The same holds for a lease whose node has announced a restart since,
+    /// and for the pinned lease of an unmanaged service.
     pub(super) fn expire(
         &mut self,
         named: Term,
@@ -370,7 +376,9 @@ impl StateMachine {
                 // No step relies on an announced restart, and starting again could cost hours.
                 let is_candidate = self.leases.find(lease).and_then(Lease::candidate).is_some();
                 let is_due = |lease| due.contains_key(&lease);
-                is_due(lease) && (is_candidate || self.restarts_before(lease).all(is_due))
+                is_due(lease)
+                    && !self.is_pinned(lease)
+                    && (is_candidate || self.restarts_before(lease).all(is_due))
             };
             let may_end =
                 |&lease: &LeaseId| self.leases.children(lease).chain([lease]).all(is_over);

@@ -241,6 +241,7 @@ impl StateMachine {
             }
             Operation::GrantLease(lease) => self.grant(request, lease, effects),
             Operation::Lead(candidacy) => self.lead(request, candidacy, effects),
+            Operation::Manage(step) => self.manage(step, effects),
             Operation::NodeBooted => self.node_booted(request, effects),
             Operation::Proclaim { name, token, value } => {
                 self.proclaim(name, *token, value, effects)

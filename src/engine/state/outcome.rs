@@ -128,6 +128,8 @@ pub enum Refusal {
         /// The lease that the request named.
         lease: LeaseId,
     },
+    /// The lease belongs to an unmanaged service. Format 4.
+    LeasePinned,
     /// The request does not wait, and no slot is free or the barrier is not complete.
     LockHeld {
         /// The holders, or the participants that wait at the barrier.
@@ -148,6 +150,8 @@ pub enum Refusal {
     },
     /// The idempotency key belongs to another request.
     IdempotencyKeyReused,
+    /// The election belongs to an unmanaged service that has no holder. Format 4.
+    QueueClosed,
     /// The restore of a backup has ended, or a part of the backup is missing.
     RestoreEnded,
     /// The queue has another number of slots.

@@ -7,11 +7,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::WireError;
 use super::codec::{Reader, Value, Writer, codes, message, one_of};
-use crate::base::{Epoch, RequestId, WallMillis, is_reserved, limits};
+use crate::base::{Epoch, ManageStep, RequestId, WallMillis, is_reserved, limits};
 use crate::engine::state::{
     Acquire, BackupRecord, Bind, Candidacy, Command, Compare, CompareField, CompareOp, Condition,
-    EpochStart, Holder, IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection,
-    Stamp, Txn, TxnOperation, WaitPolicy,
+    EpochStart, Holder, IdempotencyKey, ManageRequest, Mode, NewLease, Operation, QueueKind,
+    QueueName, Selection, Stamp, Txn, TxnOperation, WaitPolicy,
 };
 
 const COMMAND_VERSION: u8 = 1;
@@ -128,6 +128,7 @@ one_of! {
         40 Withdraw { 1 queue, 2 token },
         41 RevokeWithCause { 1 lease, 2 by, 3 cause: 0..=limits::INFO_BYTES_MAX, 4 has_failed },
         42 Lead(0),
+        43 Manage(0),
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {
@@ -194,6 +195,13 @@ message! {
         6 info: 0..=limits::INFO_BYTES_MAX,
         7 value: 0..=limits::VALUE_BYTES_MAX,
     }
+    ManageRequest {
+        1 name: 1..=limits::NAME_BYTES_MAX,
+        2 step,
+        3 if_revision,
+        4 by,
+        5 note: 0..=limits::INFO_BYTES_MAX,
+    }
     QueueName { 1 kind, 2 name: 1..=limits::NAME_BYTES_MAX }
     NewLease, checked by check_new_lease {
         1 ttl: limits::TTL_MIN..=limits::STORED_TTL_MAX,
@@ -211,6 +219,7 @@ one_of! {
 
 codes! {
     Bind { 1 Connection, 2 Node, 3 None, 4 Process, 5 Restart }
+    ManageStep { 1 Unmanage, 2 Block, 3 Confirm, 4 Manage, 5 Resume, 6 Force }
     Mode { 0 Exclusive, 1 Shared }
     QueueKind { 1 Election, 2 Lock, 3 Barrier }
     WaitPolicy { 1 Try, 2 Wait }

@@ -43,6 +43,8 @@ one_of! {
         11 TooLarge(0),
         12 RestoreEnded {},
         13 IdempotencyKeyReused {},
+        14 LeasePinned {},
+        15 QueueClosed {},
     }
 }
 

@@ -254,6 +254,10 @@ fn of_leases(line: &mut impl FnMut(&str, &[u8])) {
 }
 
 fn format_4(line: &mut impl FnMut(&str, &[u8])) {
+    let latency = super::QuorumLatency { mean: Span::from_micros(9), jitter: Span::from_micros(2) };
+    line("frame", &encode_frame(&PeerMessage::Ping { context: 1 }));
+    line("frame", &encode_frame(&PeerMessage::Pong { context: 1, latency: Some(latency) }));
+
     let candidacy = Candidacy {
         name: "e".into(),
         identity: "a".to_owned(),
@@ -266,6 +270,15 @@ fn format_4(line: &mut impl FnMut(&str, &[u8])) {
     let operation = Operation::Lead(candidacy);
     let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
     line("command-v1", &encode_command(&command));
+
+    let operation = Operation::Manage(crate::engine::state::ManageRequest {
+        name: "e".into(),
+        step: crate::base::ManageStep::Block,
+        if_revision: Some(crate::base::Revision(7)),
+        by: 5,
+        note: "n".to_owned(),
+    });
+    line("command-v1", &encode_command(&Command { operation, ..command }));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

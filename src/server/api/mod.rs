@@ -38,6 +38,7 @@ mod lease;
 #[cfg(test)]
 mod load_test;
 mod lock;
+mod management;
 mod members;
 mod metrics;
 #[cfg(test)]

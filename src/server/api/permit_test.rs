@@ -34,6 +34,7 @@ fn target(pattern: &str) -> String {
     let path = pattern.replace("{*rest}", "a").replace("{rest}", "1f");
     match pattern {
         "/v1/kv" | "/v1/watch" => path + "?prefix=a",
+        "/v1/management/{*rest}" => pattern.replace("{*rest}", "service/a?step=block"),
         "/v1/reports/{*rest}" => pattern.replace("{*rest}", "election/a"),
         _ => path,
     }

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use percent_encoding::percent_decode;
 
-use crate::base::{DRAINED_KEY, KeyRange, MOVE_PREFIX, PAUSE_PREFIX};
+use crate::base::{DRAINED_KEY, KeyRange, MOVE_PREFIX, PAUSE_PREFIX, UNMANAGED_PREFIX};
 
 /// The names to which one or more keys belong.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Resource {
         if matches!(range, KeyRange::Key(key) if key == DRAINED_KEY) {
             return Self::Drained;
         }
-        let prefixes = [PAUSE_PREFIX, MOVE_PREFIX].into_iter();
+        let prefixes = [PAUSE_PREFIX, MOVE_PREFIX, UNMANAGED_PREFIX].into_iter();
         if let Some(name) = prefixes.filter_map(|it| bytes.strip_prefix(it.as_bytes())).next() {
             let name = bytes.slice_ref(name);
             return Self::Pauses(match range {

@@ -15,19 +15,17 @@ use tokio::time::sleep;
 use super::conflict::other_owner;
 use super::{Address, Announcer, Assignment, Interface, LinkChanges, Renewal, SUCCESSOR_WAITS};
 use crate::client::{BootInstant, CandidateState, Hold, Place, StopCause};
-use crate::supervisor::candidate::queue::RETRY_PAUSE;
 use crate::supervisor::exit::{FAILED, Failure, SUCCESS, UNAVAILABLE};
 use crate::supervisor::listing::Listing;
-use crate::supervisor::machine::{Cause, Outcome};
+use crate::supervisor::machine::Cause;
+use crate::supervisor::policy::{Notice, Restart};
 use crate::supervisor::reporter::Reporter;
-use crate::supervisor::rounds::{Next, Task};
+use crate::supervisor::rounds::Task;
 use crate::supervisor::runner::{Runner, Work};
 use crate::supervisor::timing::WorkKind;
 use crate::supervisor::watchdog::report;
 use crate::support::os::replace_file;
 
-/// How long the other hosts go first after the kernel has refused an address.
-const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// An announcement can be lost, and a neighbour can be away. The pause between two of them doubles
 /// up to this.
 const ANNOUNCE_EVERY_MAX: Duration = Duration::from_secs(10);
@@ -89,6 +87,12 @@ pub(crate) fn remove_leftovers(notes: &Path) -> io::Result<()> {
     std::fs::remove_file(notes.join(NOTE))
 }
 
+/// Makes [`remove_leftovers`] leave the addresses alone.
+pub(crate) fn forget_leftovers(notes: &Path) -> io::Result<()> {
+    let note = notes.join(NOTE);
+    if note.exists() { std::fs::remove_file(note) } else { Ok(()) }
+}
+
 impl<'a> AddressTask<'a> {
     pub(crate) fn new(
         name: &str,
@@ -122,6 +126,16 @@ impl<'a> AddressTask<'a> {
             refusal,
             status,
         })
+    }
+
+    /// Takes over the addresses of an unmanaged service. After a success, they expire again.
+    pub(crate) fn resume(&mut self, hold: &Hold) -> Result<(), Failure> {
+        self.start(hold)?;
+        self.renew()?;
+        if self.has_addresses() && self.held.as_ref().is_some_and(|held| held.renew_at.is_none()) {
+            return Err(Failure::new(UNAVAILABLE, "the lease was not renewed in time"));
+        }
+        Ok(())
     }
 
     /// Returns true from the start until the addresses were removed.
@@ -266,6 +280,14 @@ impl Work for AddressTask<'_> {
 }
 
 impl Task for AddressTask<'_> {
+    fn restart(&self) -> Restart {
+        Restart::AtOnce
+    }
+
+    fn has_addresses(&self) -> bool {
+        !self.addresses.is_empty()
+    }
+
     async fn idle(&mut self) -> io::Result<Infallible> {
         pending().await
     }
@@ -275,8 +297,10 @@ impl Task for AddressTask<'_> {
         self.set_status(format!("waiting; {} is on {host}", self.label));
     }
 
-    fn report_unmet(&mut self, reason: &str) {
-        self.set_status(format!("waiting; {reason}"));
+    fn report(&mut self, notice: Notice) {
+        if let Notice::Waiting(reason) = notice {
+            self.set_status(format!("waiting; {reason}"));
+        }
     }
 
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
@@ -303,20 +327,7 @@ impl Task for AddressTask<'_> {
         Ok(())
     }
 
-    fn own_end(&mut self, _: Outcome) -> Option<StopCause> {
+    fn own_end(&mut self) -> Option<StopCause> {
         self.refusal.take().map(|text| StopCause { text, has_failed: true })
-    }
-
-    fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure> {
-        match round {
-            Ok(Outcome { signal: Some(_), .. }) => Ok(Next::Exit(SUCCESS)),
-            Ok(Outcome { status: SUCCESS, .. }) => Ok(Next::Again(Duration::ZERO)),
-            Ok(_) => Ok(Next::Again(REFUSED_PAUSE)),
-            Err(failure) if failure.is_transient() => {
-                self.report_unmet(&failure.message);
-                Ok(Next::Again(RETRY_PAUSE))
-            }
-            Err(failure) => Err(failure),
-        }
     }
 }

@@ -59,7 +59,7 @@ fn note_path() -> Option<PathBuf> {
 
 /// Returns a text that differs after each boot. A container keeps the kernel's id, but its first
 /// process has another start time (proc_pid_stat(5), field 22).
-fn boot_id() -> String {
+pub(crate) fn boot_id() -> String {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let stat = read("/proc/1/stat");
     let started = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(19));

@@ -14,8 +14,9 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::Fence;
+use super::deadlines::{self, Deadlines};
 use super::host::{RUNTIME_ROOT, runtime_directory};
+use super::{Fence, watchdog};
 use crate::supervisor::kernel::disk::Disk;
 use crate::supervisor::unit::systemctl;
 
@@ -59,6 +60,20 @@ pub(crate) async fn arm(fence: Fence, ttl: Duration) -> Result<(), String> {
     let request =
         if fence == Fence::Watchdog { Request::ArmWatchdog { ttl } } else { Request::Ping };
     send_with_timeout(&request).await
+}
+
+/// Returns when the watchdog is off, or armed for another service. The caller has removed its own
+/// deadline.
+pub(crate) async fn until_disarmed() {
+    let is_needed = || {
+        let deadlines = Deadlines::default().read(&deadlines::directory());
+        deadlines.iter().any(|deadline| deadline.fence == Fence::Watchdog)
+    };
+    while watchdog::is_armed() && !is_needed() {
+        // This starts a fencer that was stopped. After a failure, the next attempt follows.
+        let _ = send_with_timeout(&Request::Ping).await;
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
 /// Starts the fencer whenever it does not run, because `Restart=` does not undo a manual stop.

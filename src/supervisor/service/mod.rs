@@ -8,6 +8,7 @@
 //! replaces. It is a candidate only while none of them runs, and acquires all their queues under
 //! its own lease before it starts anything.
 
+mod agreement;
 pub(crate) mod check;
 pub(crate) mod claimed;
 pub(crate) mod file;
@@ -22,23 +23,20 @@ use self::file::{Followed, ServiceOptions};
 use super::Queue;
 use super::address::work::AddressTask;
 use super::candidate::Candidate;
-use super::candidate::preference::Preference;
 use super::candidate::request::HoldRequest;
 use super::candidate::requirement::Requirement;
 use super::exit::{Failure, SUCCESS, USAGE};
 use super::fence::{self, Fence, WATCHDOG_TTL};
+use super::management::Management;
+use super::policy::{Preference, Restart};
 use super::reporter::Reporter;
 use super::runner::Runner;
 use super::unit::group::Job;
 use super::unit::notes::RuntimeDir;
-use super::unit::{UnitOptions, run_units, stop_leftovers, systemctl};
+use super::unit::{UnitOptions, announce_start, run_units, stop_leftovers, systemctl};
 use super::watchdog::Watchdog;
 use crate::client::{CampaignOptions, Client, ServiceId, ServiceKind};
-use crate::support::os::Backoff;
 use crate::support::systemd::{NotifyState, notify};
-
-/// How long the other hosts go first after the units have failed on this one.
-const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 const NO_SYSTEMD: &str = "the service has `units`, but this host does not run systemd: remove \
                           them, and run the program with `quorumctl elect`";
@@ -63,23 +61,33 @@ pub(crate) async fn run_service(
         claimed::Claims::new(&id.name).record(&options.units).map_err(invalid)?;
     }
     let reporter = &Reporter::start();
-    let assigned = (&options.addresses[..], options.interface.as_deref().unwrap_or_default());
     let mut runner = Runner::new(client, reporter)?;
-    let mut addresses = AddressTask::new(&id.name, assigned, notes.as_deref(), &runner)?;
+    let notes = RuntimeDir::new(notes);
+    let service = Service { id, options, notes: &notes, check };
+    // A missing privilege must fail the start.
+    service.addresses(&runner)?;
+
     if let Some(Followed::Election(name) | Followed::Lock(name)) = &options.follows {
         runner.listing.update(|report| report.follows = Some(name.clone()));
     }
     let mut candidate = candidate(id, options);
-    if options.units.is_empty() {
-        runner.watchdog = Watchdog::start(None);
-        if stop_leftovers(&mut runner, &RuntimeDir::new(notes)).await?.is_some() {
-            return Ok(SUCCESS);
-        }
-        notify(&[NotifyState::Ready]);
-        candidate.requirements.extend(check.map(|it| Requirement::Healthy(it.watch_host())));
-        addresses.is_whole_service = true;
-        return runner.run_rounds(candidate, &mut addresses).await;
+    let file_verdict = agreement::report_file(client, id, options, &runner.listing).await;
+    candidate.requirements.extend(file_verdict.map(Requirement::Healthy));
+    if !options.units.is_empty() {
+        prepare_fence(&runner, options, &mut candidate).await;
+        announce_start(reporter, &notes);
     }
+
+    runner.watchdog = Watchdog::start(options.ttl);
+    if stop_leftovers(&mut runner, &notes).await?.is_some() {
+        return Ok(SUCCESS);
+    }
+    let management = Management::load(&runner, id, options, &notes)?;
+    notify(&[NotifyState::Ready]);
+    management.run(&mut runner, async |it| service.supervise(it, candidate.clone()).await).await
+}
+
+async fn prepare_fence(runner: &Runner<'_>, options: &ServiceOptions, candidate: &mut Candidate) {
     if options.fence == Fence::Reboot {
         tokio::spawn(fence::requests::keep_fencer_running());
     }
@@ -89,12 +97,57 @@ pub(crate) async fn run_service(
         candidate.requirements.insert(0, Requirement::Healthy(verdict));
     }
     if let Some(report) = fence::record::last_reset() {
-        reporter.print_note(&report.detail);
+        runner.reporter.print_note(&report.detail);
         runner.listing.update(|listed| listed.failure = Some(report));
     }
-    let job = Job::Service { units: options.units.clone(), fence: options.fence };
-    let addresses = options.addresses.first().map(|_| addresses);
-    run_units(runner, candidate, UnitOptions { job, notes, pauses: PAUSES, addresses, check }).await
+}
+
+/// What the tasks are built from: at the start, and after each `quorumctl manage`.
+struct Service<'a> {
+    id: &'a ServiceId,
+    options: &'a ServiceOptions,
+    notes: &'a RuntimeDir,
+    check: Option<Check>,
+}
+
+impl<'a> Service<'a> {
+    fn addresses(&self, runner: &Runner<'a>) -> Result<AddressTask<'a>, Failure> {
+        let interface = self.options.interface.as_deref().unwrap_or_default();
+        let assigned = (&self.options.addresses[..], interface);
+        AddressTask::new(&self.id.name, assigned, self.notes.path(), runner)
+    }
+
+    /// Runs the rounds. Dropping this future ends the checks, and stops nothing.
+    async fn supervise(
+        &self,
+        runner: &mut Runner<'a>,
+        mut candidate: Candidate,
+    ) -> Result<u8, Failure> {
+        let options = self.options;
+        let check = self.check.clone();
+        let mut addresses = self.addresses(runner)?;
+
+        if !options.units.is_empty() {
+            let job = Job::Service { units: options.units.clone(), fence: options.fence };
+            let addresses = options.addresses.first().map(|_| addresses);
+            let restart =
+                Restart::WithBackoff { grace: check.as_ref().map_or(Duration::ZERO, Check::grace) };
+            let units = UnitOptions { job, restart, addresses, check };
+            return run_units(runner, candidate, self.notes, units).await;
+        }
+
+        let mut verdict = check.map(Check::watch_host);
+        addresses.is_whole_service = true;
+        if let Some(hold) = &runner.resumed {
+            // The holder would yield because of a check that has not run yet.
+            if let Some(verdict) = &mut verdict {
+                verdict.changed().await.expect("the check runs while it has a receiver");
+            }
+            addresses.resume(hold)?;
+        }
+        candidate.requirements.extend(verdict.map(Requirement::Healthy));
+        runner.run_rounds(candidate, &mut addresses).await
+    }
 }
 
 fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {

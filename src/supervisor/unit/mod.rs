@@ -9,11 +9,16 @@ pub(super) mod changes;
 mod footprint;
 pub(crate) mod group;
 mod killer;
+pub(super) mod lifecycle;
 pub(super) mod notes;
+#[cfg(test)]
+mod script_test;
 pub(super) mod single_run;
 mod stale_mounts;
 pub(super) mod state;
 mod stop_monitor;
+mod stop_order;
+mod supervision;
 pub(super) mod systemctl;
 mod task;
 
@@ -34,13 +39,12 @@ use super::address::work::{AddressTask, remove_leftovers};
 use super::candidate::Candidate;
 use super::exit::{Failure, SUCCESS};
 use super::machine::{Event, Supervisor};
+use super::policy::Restart;
 use super::reporter::Reporter;
 use super::runner::Runner;
 use super::service::check::Check;
-use super::timing::UNITS_TTL_MIN;
 use super::watchdog::Watchdog;
 use crate::client::{BootInstant, Client, ServiceId};
-use crate::support::os::Backoff;
 use crate::support::systemd::{NotifyState, notify};
 
 /// Pause before this host waits for the lock again after its unit has ended.
@@ -51,9 +55,7 @@ type Activity<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 /// Units, and what goes with them.
 pub(super) struct UnitOptions<'a> {
     pub(super) job: Job,
-    pub(super) notes: Option<PathBuf>,
-    /// How long the other hosts go first after the units have ended.
-    pub(super) pauses: Backoff,
+    pub(super) restart: Restart,
     pub(super) addresses: Option<AddressTask<'a>>,
     pub(super) check: Option<Check>,
 }
@@ -68,43 +70,70 @@ pub(crate) async fn run_unit(
     notes: Option<PathBuf>,
     pause: Option<Duration>,
 ) -> Result<u8, Failure> {
-    let (reporter, pause) = (&Reporter::start(), pause.unwrap_or(PAUSE_DEFAULT));
-    let pauses = Backoff::new(pause, pause);
-    let options = UnitOptions { job, notes, pauses, addresses: None, check: None };
-    run_units(Runner::new(client, reporter)?, candidate, options).await
-}
+    let reporter = &Reporter::start();
+    let restart = match job {
+        Job::Is(_) => Restart::BySystemd,
+        _ => Restart::After(pause.unwrap_or(PAUSE_DEFAULT)),
+    };
 
-pub(super) async fn run_units<'a>(
-    mut runner: Runner<'a>,
-    mut candidate: Candidate,
-    UnitOptions { job, notes, pauses, addresses, check }: UnitOptions<'a>,
-) -> Result<u8, Failure> {
-    notify(&[NotifyState::Status("starting")]);
-    runner.watchdog = Watchdog::start(candidate.request.ttl().or(Some(UNITS_TTL_MIN)));
-    if notes.is_none() {
-        runner.reporter.print_note("no --notes: if this process is killed, nothing stops its unit");
-    }
+    let mut runner = Runner::new(client, reporter)?;
     let notes = RuntimeDir::new(notes);
+    announce_start(reporter, &notes);
+    runner.watchdog = Watchdog::start(candidate.request.ttl());
     if stop_leftovers(&mut runner, &notes).await?.is_some() {
         return Ok(SUCCESS);
     }
     if !matches!(job, Job::Is(_)) {
         notify(&[NotifyState::Ready]);
     }
+
+    let options = UnitOptions { job, restart, addresses: None, check: None };
+    run_units(&mut runner, candidate, &notes, options).await
+}
+
+pub(super) fn announce_start(reporter: &Reporter, notes: &RuntimeDir) {
+    notify(&[NotifyState::Status("starting")]);
+    if notes.path().is_none() {
+        reporter.print_note("no --notes: if this process is killed, nothing stops its unit");
+    }
+}
+
+pub(super) async fn run_units(
+    runner: &mut Runner<'_>,
+    mut candidate: Candidate,
+    notes: &RuntimeDir,
+    UnitOptions { job, restart, addresses, check }: UnitOptions<'_>,
+) -> Result<u8, Failure> {
     let mut units = UnitGroup::new(job);
     units.id.clone_from(&candidate.id);
 
     // Each start checks this too, but the operator should know before the next failover.
     units.read_states().await;
+    candidate.requirements.insert(0, units.requirement());
     if let Some(requirement) = stale_mounts::requirement(units.mount_sources()).await {
         // Only the first unmet requirement is reported, and a pause must not hide this one.
         candidate.requirements.insert(0, requirement);
     }
 
-    let mut task = UnitTask::new(&units, &notes, &runner, pauses);
+    let mut task = UnitTask::new(&units, notes, runner, restart);
     (task.addresses, task.check) = (addresses, check);
+    if let Some(hold) = &runner.resumed {
+        units.read_stop_time().await;
+        task.resume(hold).await?;
+    }
     candidate.make_service();
     runner.run_rounds(candidate, &mut task).await
+}
+
+/// Stops units that run without a lease deadline, and waits for the kernel's confirmation.
+pub(super) async fn stop_verified(job: Job, notes: &RuntimeDir) {
+    // Without this file, the stop still ends each unit that starts meanwhile.
+    let _ = notes.forbid_starts();
+
+    let units = UnitGroup::new(job);
+    units.begin_lease(notes);
+    units.stop().await;
+    notes.remove();
 }
 
 /// Runs `unit-stop`, the guard of a unit.
@@ -116,12 +145,12 @@ pub(crate) async fn guard_unit(client: &Client, notes: Option<PathBuf>) -> Resul
 /// Asks the supervisor of a unit to end, and waits for that. This runs as `ExecStop=`, because
 /// systemd turns its watchdog off when a stop begins, and would wait forever for a supervisor that
 /// hangs just then.
-pub(crate) fn stop_supervisor(pid: Pid) -> io::Result<()> {
+pub(crate) fn stop_supervisor(pid: Pid, notes: Option<PathBuf>) -> io::Result<()> {
     let process = match pidfd_open(pid, PidfdFlags::empty()) {
         Err(Errno::SRCH) => return Ok(()),
         process => process?,
     };
-    notify(&[NotifyState::Watchdog]);
+    super::watchdog::resume(pid, &RuntimeDir::new(notes));
     for signal in [Signal::TERM, Signal::CONT] {
         // This fails if the process has just ended.
         let _ = pidfd_send_signal(&process, signal);
@@ -147,8 +176,8 @@ pub(super) async fn stop_leftovers(
     let _publisher = units.id.clone().map(|id| runner.listing.publish(runner.client, id));
 
     let hold = runner.client.adopt_hold(note.hold);
-    let pauses = Backoff::new(PAUSE_DEFAULT, PAUSE_DEFAULT);
-    let mut task = UnitTask::new(&units, notes, runner, pauses).already_running(hold.lease());
+    let mut task =
+        UnitTask::new(&units, notes, runner, Restart::BySystemd).already_running(hold.lease());
     let mut supervisor = Supervisor::new(units.kind());
     supervisor.handle(BootInstant::now(), Event::SupervisorEnded);
     let outcome = runner.adopt(supervisor, hold, &mut task, pending()).await?;

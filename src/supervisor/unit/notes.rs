@@ -77,6 +77,13 @@ impl RuntimeDir {
         self.replace(ENVIRONMENT, text.as_bytes())
     }
 
+    /// Makes `unit-stop` leave the units alone.
+    pub(crate) fn dismiss_guard(&self) -> io::Result<()> {
+        // The operator may replace a disk, whose device then belongs to somebody else.
+        let files = self.0.iter().flat_map(|it| [it.join(NOTE), it.join(RESOURCES)]);
+        files.filter(|file| file.exists()).try_for_each(fs::remove_file)
+    }
+
     pub(crate) fn forbid_starts(&self) -> io::Result<()> {
         self.replace(STOPPING, b"")
     }

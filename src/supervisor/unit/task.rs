@@ -3,39 +3,32 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
-use std::sync::Once;
 use std::time::Duration;
 
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 
-use super::group::{Job, UnitGroup, failed};
+use super::group::{UnitGroup, failed};
 use super::killer::Killer;
 use super::notes::RuntimeDir;
-use super::stop_monitor::{StopMonitor, until_other_stop_hangs};
+use super::stop_monitor::StopMonitor;
+use super::supervision::Supervision;
 use super::{Activity, stale_mounts, systemctl};
 use crate::client::{CandidateState, Client, DurationText, HexId, Hold, Place, StopCause};
 use crate::supervisor::address::SUCCESSOR_WAITS;
 use crate::supervisor::address::work::AddressTask;
-use crate::supervisor::exit::{Failure, HOLD_LOST, SUCCESS};
+use crate::supervisor::exit::{Failure, SUCCESS, UNAVAILABLE};
 use crate::supervisor::fence::deadlines::DeadlineLink;
 use crate::supervisor::fence::failed_stop::forget_reset;
 use crate::supervisor::fence::{self, Fence, WATCHDOG_TTL};
 use crate::supervisor::listing::Listing;
-use crate::supervisor::machine::{Cause, Outcome};
+use crate::supervisor::machine::Cause;
+use crate::supervisor::policy::{Notice, Restart};
 use crate::supervisor::reporter::Reporter;
-use crate::supervisor::rounds::{Next, Task};
-use crate::supervisor::runner::{Runner, Work};
+use crate::supervisor::rounds::Task;
+use crate::supervisor::runner::{Runner, Work, granted};
 use crate::supervisor::service::check::Check;
 use crate::supervisor::timing::{Validity, WorkKind, units_ttl};
 use crate::supervisor::watchdog::report;
-use crate::support::os::Backoff;
-use crate::support::systemd::{NotifyState, notify};
-
-/// Pause before a request to an unresponsive daemon is retried.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The pauses after failures start over when the units have been healthy for this long.
-const RECOVERED_AFTER: Duration = Duration::from_secs(60);
 
 enum Phase<'a> {
     /// Nothing is held. Ends with a report when it has stopped units that ran all the same.
@@ -57,10 +50,7 @@ pub(super) struct UnitTask<'a> {
     /// Added before the units start, and removed after they have stopped.
     pub(super) addresses: Option<AddressTask<'a>>,
     pub(super) check: Option<Check>,
-    /// How long the other hosts go first: at first, and the next time.
-    first_pauses: Backoff,
-    pauses: Backoff,
-    started_at: Instant,
+    restart: Restart,
     phase: Phase<'a>,
     killer: Killer,
     /// Why the units have ended under this lease, unless they were stopped.
@@ -75,7 +65,7 @@ impl<'a> UnitTask<'a> {
         units: &'a UnitGroup,
         notes: &'a RuntimeDir,
         runner: &Runner<'r>,
-        pauses: Backoff,
+        restart: Restart,
     ) -> Self {
         Self {
             units,
@@ -86,9 +76,7 @@ impl<'a> UnitTask<'a> {
             listing: runner.listing.clone(),
             addresses: None,
             check: None,
-            first_pauses: pauses.clone(),
-            pauses,
-            started_at: Instant::now(),
+            restart,
             phase: Phase::Idle(Box::pin(units.keep_stopped())),
             killer: Killer::default(),
             own_end: None,
@@ -101,6 +89,40 @@ impl<'a> UnitTask<'a> {
     pub(super) fn already_running(self, lease: HexId) -> Self {
         self.units.begin_lease(self.notes);
         Self { lease: Some(lease), phase: Phase::Running(Box::pin(pending())), ..self }
+    }
+
+    /// Takes over the units of an unmanaged service. After a failure, the caller must disarm.
+    pub(super) async fn resume(&mut self, hold: &Hold) -> Result<(), Failure> {
+        let Self { units, notes, client, reporter, .. } = *self;
+        let unavailable = |reason: &str| Failure::new(UNAVAILABLE, reason);
+
+        // A deadline that has passed would reset the host at once.
+        if granted(hold, self.kind()).is_none() {
+            return Err(unavailable("the lease was not renewed in time"));
+        }
+        self.lease = Some(hold.lease());
+
+        // Nothing postpones the deadline during this wait.
+        let armed = timeout(hold.ttl() / 4, self.arm_fence(hold)).await;
+        let armed = armed.map_err(|_| unavailable("quorumd-fence.service does not respond"))?;
+        armed.map_err(|reason| unavailable(&reason))?;
+
+        if let Some(addresses) = &mut self.addresses {
+            addresses.resume(hold)?;
+        }
+        notes.write(units, hold)?;
+        units.begin_lease(notes);
+
+        self.status = format!("held, token {}, lease {}", hold.token(), hold.lease());
+        let held = self.status.clone();
+        let listing = self.listing.clone();
+        let check = self.check.clone();
+        self.phase = Phase::Running(Box::pin(async move {
+            let supervision =
+                Supervision { units, check, listing: &listing, reporter, held: &held };
+            supervision.run(|| allow_next_reset(client, units)).await
+        }));
+        Ok(())
     }
 
     fn end(&mut self, cause: StopCause) {
@@ -197,7 +219,7 @@ impl Work for UnitTask<'_> {
         let will_return = matches!(cause, Cause::LeaseEnding | Cause::Yield(_));
         if was_running
             && will_return
-            && let Job::Is(own) = &units.job
+            && let Some(own) = &units.policy.own_unit
         {
             // systemd then starts the bound units again when this host holds the next time.
             let monitor = self.monitor();
@@ -228,7 +250,7 @@ impl Work for UnitTask<'_> {
                 let Some(addresses) = self.addresses.as_mut().filter(|it| it.is_held()) else {
                     return pending().await;
                 };
-                addresses.ended().await.map(|_| addresses.own_end(Outcome::default()))
+                addresses.ended().await.map(|_| addresses.own_end())
             };
             let units_ended = async {
                 match &mut self.phase {
@@ -261,6 +283,14 @@ impl Work for UnitTask<'_> {
 }
 
 impl Task for UnitTask<'_> {
+    fn restart(&self) -> Restart {
+        self.restart
+    }
+
+    fn has_addresses(&self) -> bool {
+        self.addresses.is_some()
+    }
+
     async fn idle(&mut self) -> io::Result<Infallible> {
         loop {
             let Phase::Idle(watching) = &mut self.phase else { unreachable!("nothing is held") };
@@ -280,9 +310,20 @@ impl Task for UnitTask<'_> {
         })
     }
 
-    fn report_unmet(&mut self, reason: &str) {
-        self.last_stop.take_if(|last| last == reason);
-        self.set_status(format!("waiting; {reason}"));
+    fn report(&mut self, notice: Notice) {
+        match notice {
+            Notice::Stopped => {
+                report(self.reporter, &format!("{} has stopped on this host", self.units.name()));
+            }
+            Notice::Waiting(reason) => {
+                self.last_stop.take_if(|last| *last == reason);
+                self.set_status(format!("waiting; {reason}"));
+            }
+            Notice::Yielding(pause) => {
+                self.set_status(format!("yielding to other hosts for {}", DurationText(pause)));
+            }
+            Notice::Lost | Notice::Restarting(..) => {}
+        }
     }
 
     fn report_waiting(&mut self, _: u64, holders: &[Place]) {
@@ -309,7 +350,6 @@ impl Task for UnitTask<'_> {
         let fence_armed = self.arm_fence(hold);
 
         self.status = format!("held, token {token}, lease {lease}");
-        self.started_at = Instant::now();
         let (held, listing, check) =
             (self.status.clone(), self.listing.clone(), self.check.clone());
         report(reporter, &format!("{held}; starting {}", units.name()));
@@ -325,64 +365,19 @@ impl Task for UnitTask<'_> {
                 return failed(reason);
             }
 
-            let started = Notify::new();
-            let has_run = Once::new();
-            let healthy = || {
-                listing.set(CandidateState::Running, "");
-                has_run.call_once(|| allow_next_reset(client, units));
-            };
-            if let Job::Is(_) = units.job {
-                notify(&[NotifyState::Ready, NotifyState::Status(&held)]);
-                healthy();
-                return pending().await;
-            }
-            let unhealthy = async {
-                started.notified().await;
-                let Some(check) = check else {
-                    healthy();
-                    return pending().await;
-                };
-                check.until_failed(healthy).await
-            };
-            let show = |state: &str| report(reporter, &format!("{held}; {state}"));
-            tokio::select! {
-                cause = units.run(|| started.notify_one(), show) => cause,
-                reason = unhealthy => failed(reason),
-                reason = until_other_stop_hangs(units) => failed(reason),
-            }
+            let supervision =
+                Supervision { units, check, listing: &listing, reporter, held: &held };
+            supervision.run(|| allow_next_reset(client, units)).await
         }));
         Ok(())
     }
 
-    fn own_end(&mut self, _: Outcome) -> Option<StopCause> {
+    fn own_end(&mut self) -> Option<StopCause> {
         self.own_end.take()
     }
 
-    fn after(&mut self, round: Result<Outcome, Failure>) -> Result<Next, Failure> {
+    fn released(&mut self) {
         self.notes.remove();
-        match round {
-            Ok(Outcome { signal: Some(_), .. }) => {
-                report(self.reporter, &format!("{} has stopped on this host", self.units.name()));
-                Ok(Next::Exit(SUCCESS))
-            }
-            // systemd restarts this unit.
-            Ok(_) if matches!(self.units.job, Job::Is(_)) => Ok(Next::Exit(HOLD_LOST)),
-            Ok(Outcome { has_yielded: true, .. }) => Ok(Next::Again(Duration::ZERO)),
-            Ok(_) => {
-                let grace = self.check.as_ref().map_or(Duration::ZERO, Check::grace);
-                if self.started_at.elapsed() > grace + RECOVERED_AFTER {
-                    self.pauses = self.first_pauses.clone();
-                }
-                let pause = self.pauses.pause();
-                self.set_status(format!("yielding to other hosts for {}", DurationText(pause)));
-                Ok(Next::Again(pause))
-            }
-            Err(failure) if failure.is_transient() => {
-                self.set_status(format!("waiting; {}", failure.message));
-                Ok(Next::Again(RETRY_PAUSE))
-            }
-            Err(failure) => Err(failure),
-        }
     }
 }
 

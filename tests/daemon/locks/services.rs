@@ -2,6 +2,8 @@
 //! has its own `systemctl`, which represents running units by files. `.ci/systemd` tests the same
 //! with a real systemd.
 
+mod unmanaged;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
@@ -32,14 +34,14 @@ for unit; do
 done
 "#;
 
-struct Site {
-    cluster: Cluster,
+pub(super) struct Site {
+    pub(super) cluster: Cluster,
     /// Everybody may read it, because a check may run as another user.
     folder: tempfile::TempDir,
 }
 
 impl Site {
-    fn start() -> Self {
+    pub(super) fn start() -> Self {
         let site = Self { cluster: Cluster::start(), folder: tempfile::tempdir().unwrap() };
         fs::write(site.path("systemctl"), SYSTEMCTL).unwrap();
         for path in [site.path(""), site.path("systemctl")] {
@@ -62,17 +64,17 @@ impl Site {
         command
     }
 
-    fn spawn(&self, host: usize, line: &str) -> Process {
+    pub(super) fn spawn(&self, host: usize, line: &str) -> Process {
         Process::spawn(self.command(host, &program("quorumctl")).args(line.split(' ')))
     }
 
-    fn run(&self, host: usize, line: &str) -> Output {
+    pub(super) fn run(&self, host: usize, line: &str) -> Output {
         self.command(host, &program("quorumctl")).args(line.split(' ')).output().unwrap()
     }
 
     /// Runs a command, checks its exit status, and returns all that it has printed.
     #[track_caller]
-    fn expect(&self, status: i32, line: &str) -> String {
+    pub(super) fn expect(&self, status: i32, line: &str) -> String {
         let output = self.run(2, line);
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(status), "{line}: {printed}");
@@ -81,7 +83,7 @@ impl Site {
 
     /// Writes the file of the service `db`. `CHECK` is a check that prints and fails while the file
     /// `HOST.sick` exists.
-    fn configure(&self, host: usize, text: &str) -> String {
+    pub(super) fn configure(&self, host: usize, text: &str) -> String {
         let name = &self.cluster.nodes[host].name;
         let sick = self.path(&format!("{name}.sick"));
         let grace = if text.contains("units") { ", grace: 0s" } else { "" };
@@ -94,7 +96,7 @@ impl Site {
         format!("service db --config {name}.yaml")
     }
 
-    fn serve(&self, host: usize, text: &str) -> Process {
+    pub(super) fn serve(&self, host: usize, text: &str) -> Process {
         self.spawn(host, &self.configure(host, text))
     }
 
@@ -104,7 +106,7 @@ impl Site {
         fs::set_permissions(path, fs::Permissions::from_mode(0o644)).unwrap();
     }
 
-    fn log(&self) -> String {
+    pub(super) fn log(&self) -> String {
         fs::read_to_string(self.path("log")).unwrap_or_default().replace('\n', ", ")
     }
 
@@ -117,7 +119,7 @@ impl Site {
 
     /// Waits until an entry has this state, hosts, standbys and problem, and returns it.
     #[track_caller]
-    fn until(&self, name: &str, wanted: &str) -> Value {
+    pub(super) fn until(&self, name: &str, wanted: &str) -> Value {
         let mut last = String::new();
         wait_until(wanted, || {
             let it = self.entry(name);
@@ -421,6 +423,7 @@ fn a_host_whose_units_cannot_be_stopped_is_reset_before_the_next_one_starts() {
     fs::write(&note, text.replace(r#""boot":""#, r#""boot":"earlier"#)).unwrap();
     let _again = boot();
     wait_until("the list says what has happened", || {
-        site.expect(0, "services").contains("on n1: this host was fenced: a.service").then_some(())
+        let hosts = site.expect(0, "services db");
+        hosts.lines().find(|row| row.starts_with("n1 "))?.find("this host was fenced: a.service")
     });
 }

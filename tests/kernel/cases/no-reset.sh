@@ -108,3 +108,20 @@ leftover_process() {
     takeover_without_reset
     lacks /opt/writer on vm1 'ps -e -o args'
 }
+
+unmanaged_watchdog() {
+    resume_cluster
+    run_service watchdog
+    ctl unmanage db --wait 90s
+    is inactive "watchdog vm1 state"
+
+    on vm1 'systemctl stop quorumd.socket quorumd'
+    throughout $((TTL + WATCHDOG_WINDOW)) "vm1 keeps the service without its daemon" keeps_lease
+    await_writes
+    shown "unmanage turns the watchdog off"
+
+    on vm1 'systemctl start quorumd'
+    undisturbed_by ctl manage db
+    pull_cable vm1
+    takeover_after_reset
+}

@@ -16,6 +16,7 @@ use crate::client::{
 };
 use crate::ctl::commands::diagnosis::doctor::output_of;
 use crate::ctl::commands::services::drain::running_job;
+use crate::ctl::commands::services::manage::obstacle_on;
 use crate::ctl::commands::services::moving::move_to;
 use crate::supervisor::exit::Failure;
 use crate::support::os::Backoff;
@@ -92,6 +93,9 @@ impl Departure {
             }
             all => all?.services,
         };
+        if let Some(obstacle) = obstacle_on(client, &services, &node).await? {
+            return Ok(Step::Wait(obstacle));
+        }
         for view in services.iter().filter(|it| it.kind.fails_over() && it.hosts == [node.clone()])
         {
             match self.hand_over(client, view, &node).await? {

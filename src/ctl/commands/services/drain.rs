@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use super::manage::obstacle_on;
 use super::moving::until_standbys_return;
 use super::{LOOK_EVERY, outstanding_step, read};
 use crate::base::{DRAINED_KEY, JOB_KEY_PREFIX};
@@ -52,6 +53,10 @@ impl Drain {
         if !client.status().await?.members.iter().any(|member| member.name == *host) {
             let message = format!("{host:?} is not a member: `quorumctl members` lists them");
             return Err(Failure::new(NOT_FOUND, message));
+        }
+        if let Some(obstacle) = obstacle_on(client, &all, host).await? {
+            let message = format!("{host} was not drained, because {obstacle}");
+            return Err(Failure::new(CONDITION_FAILED, message));
         }
         let now_ms = millis_since_1970(SystemTime::now());
         let change = |drained: &mut Drained| {

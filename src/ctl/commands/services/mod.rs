@@ -1,8 +1,9 @@
 //! The commands about services: `service` runs one, `services` lists all, and `move`, `drain` and
-//! `undrain` decide where they run.
+//! `undrain` decide where they run. `unmanage` leaves one to an operator.
 
 pub(crate) mod drain;
 pub(crate) mod list;
+pub(crate) mod manage;
 pub(crate) mod moving;
 pub(crate) mod run;
 

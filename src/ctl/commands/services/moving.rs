@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::{Instant, interval, sleep, timeout};
 
-use super::{LOOK_EVERY, find, outstanding_step, read};
+use super::{LOOK_EVERY, find, manage, outstanding_step, read};
 use crate::client::messages::Move as MoveValue;
 use crate::client::{
     Bind, CandidateState, CandidateView, Client, Code, DurationText, GrantLeaseRequest, HexId,
@@ -52,6 +52,9 @@ impl Move {
         all.retain(|view| view.kind.fails_over());
         let mut view = find(&all, &self.name)?.clone();
         let name = escaped(view.name.as_bytes());
+        if let Some(obstacle) = manage::obstacle(client, &view.id()).await? {
+            return Err(Failure::new(CONDITION_FAILED, obstacle));
+        }
         let to = target(&view, self.to.as_deref()).map_err(|why| cannot_move(&view, &why))?;
         if view.hosts != [to.clone()] || view.state != ServiceState::Running {
             let signalled = unless_signalled(&mut signals, pending());

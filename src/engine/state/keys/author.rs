@@ -44,6 +44,7 @@ impl Author {
             | Operation::CancelWait { .. }
             | Operation::NodeBooted
             | Operation::Withdraw { .. } => (Cause::LeaseEnded, None),
+            Operation::Manage(ref request) => (Cause::Request, Some(request.by)),
             Operation::RestoreKeys { .. } => (Cause::Restore, command.uid),
             _ => (Cause::Request, command.uid),
         };

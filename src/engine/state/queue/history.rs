@@ -87,6 +87,9 @@ impl EndCause {
     pub(crate) fn of(command: &Command) -> Self {
         match &command.operation {
             Operation::ExpireLeases { .. } => Self::Expiry,
+            Operation::Manage(request) => {
+                Self::Request { node: command.request.node, uid: request.by }
+            }
             Operation::NodeBooted => Self::Boot,
             Operation::Release { by: Some(uid), .. }
             | Operation::RevokeLeases { by: Some(uid), .. }

@@ -16,6 +16,7 @@ pub(super) mod barrier;
 pub(super) mod candidate;
 pub(super) mod entry_key;
 pub(super) mod history;
+pub(super) mod maintenance;
 pub(super) mod withdraw;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -312,6 +313,9 @@ impl StateMachine {
     }
 
     fn check_enter(&self, acquire: &Acquire, slots: u32) -> Result<(), Refusal> {
+        if self.is_closed(&acquire.queue) {
+            return Err(Refusal::QueueClosed);
+        }
         let Some(queue) = self.queues.get(&acquire.queue) else {
             return match (acquire.wait_policy, acquire.queue.kind) {
                 (WaitPolicy::Try, QueueKind::Barrier) if slots > 1 => {
@@ -360,6 +364,9 @@ impl StateMachine {
     ) -> Outcome {
         let Some(place) = self.place_record(name, token) else { return Refusal::NotHeld.into() };
         let (lease, key) = (place.lease, place.key.clone());
+        if self.is_pinned(lease) {
+            return Refusal::LeasePinned.into();
+        }
         if self.leases.find(lease).is_some_and(|lease| lease.owned_by_place) {
             self.end_leases(&BTreeSet::from([lease]), effects);
         } else {

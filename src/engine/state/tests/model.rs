@@ -212,9 +212,10 @@ impl Model {
                 }
             }
             Operation::Release { queue, token, .. } => self.release(queue, *token)?,
-            Operation::Lead(_) | Operation::RevokeWithCause { .. } | Operation::Withdraw { .. } => {
-                unreachable!("scripts and the simulator cover it")
-            }
+            Operation::Lead(_)
+            | Operation::Manage(_)
+            | Operation::RevokeWithCause { .. }
+            | Operation::Withdraw { .. } => unreachable!("scripts and the simulator cover it"),
             Operation::RevokeLeases { leases, .. } => self.revoke(leases)?,
             Operation::Txn(txn) => self.txn(txn)?,
         })
@@ -944,6 +945,7 @@ fn name_of(outcome: &Outcome) -> &'static str {
             Refusal::FutureRevision { .. } => "refused: future revision",
             Refusal::LeaseNotFound { .. } => "refused: lease not found",
             Refusal::LockHeld { .. } => "refused: lock held",
+            Refusal::LeasePinned | Refusal::QueueClosed => "refused: unmanaged",
             Refusal::NotHeld => "refused: not held",
             Refusal::OtherMode { .. } => "refused: other mode",
             Refusal::PreconditionFailed { .. } => "refused: precondition failed",

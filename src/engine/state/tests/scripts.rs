@@ -14,16 +14,16 @@ use goldenscript::{Argument, ArgumentConsumer, Context};
 
 use crate::base::scripts_test::run_all;
 use crate::base::{
-    Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
-    limits,
+    Boot, Epoch, LeaseId, ManageStep, NodeId, RequestId, Revision, Sequence, Span, Term, Token,
+    WallMillis, limits,
 };
 use crate::engine::state::lease::numbered_lease;
 use crate::engine::state::{
     Acquire, Applied, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition,
-    EventKind, Hold, HoldEnd, Holder, IdempotencyKey, LeaseChange, Mode, NewLease, Operation,
-    Outcome, QueueEntry, QueueKind, QueueName, RangeContent, RangeQuery, Record, Refusal,
-    RevisionEvents, Row, RowKey, Selection, StateMachine, Txn, TxnOperation, TxnResult, WaitPolicy,
-    check,
+    EventKind, Hold, HoldEnd, Holder, IdempotencyKey, LeaseChange, ManageRequest, Mode, NewLease,
+    Operation, Outcome, QueueEntry, QueueKind, QueueName, RangeContent, RangeQuery, Record,
+    Refusal, RevisionEvents, Row, RowKey, Selection, StateMachine, Txn, TxnOperation, TxnResult,
+    WaitPolicy, check,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -167,6 +167,7 @@ impl Runner {
                 }
                 Operation::ExpireLeases { term, leases }
             }
+            "step" => Operation::Manage(manage_request(args)?),
             "booted" => Operation::NodeBooted,
             "adopt" => Operation::AdoptLeases { leases: leases(args)? },
             "bind" => Operation::BindLease {
@@ -697,4 +698,15 @@ fn queue_name(args: &mut ArgumentConsumer<'_>) -> Result<QueueName> {
         other => return Err(format!("not a kind of queue: {other:?}").into()),
     };
     Ok(QueueName { kind, name: value(&next::<String>(args)?) })
+}
+
+/// step STEP ELECTION [if_revision=N]
+fn manage_request(args: &mut ArgumentConsumer<'_>) -> Result<ManageRequest> {
+    Ok(ManageRequest {
+        if_revision: take(args, "if_revision")?.map(Revision),
+        step: ManageStep::named(&next::<String>(args)?).ok_or("unknown step")?,
+        name: value(&next::<String>(args)?),
+        by: 0,
+        note: "note".to_owned(),
+    })
 }

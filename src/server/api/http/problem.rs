@@ -413,6 +413,11 @@ impl From<(Refusal, Vec<Place>)> for ApiError {
             Refusal::FutureRevision { revision } => Self::future(revision),
             Refusal::LeaseNotFound { .. } => Self::lease_not_found(),
             Refusal::LockHeld { .. } => Self::lock_held(holders),
+            Refusal::LeasePinned => {
+                Self::conflict("the lease belongs to an unmanaged service: see `quorumctl manage`")
+            }
+            // Supervisors of all versions keep trying after this status.
+            Refusal::QueueClosed => Self::unavailable("the service is unmanaged"),
             Refusal::NotHeld => Self::token_not_held(),
             Refusal::PreconditionFailed { mod_revision } => Self::precondition_failed(mod_revision),
             Refusal::OtherMode { token } => Self::conflict(format!(

@@ -15,7 +15,7 @@ use super::stream::Body;
 use crate::server::api::shared::context::Context;
 use crate::server::api::{
     access, backup, barrier, ca, cluster, election, health, help, key_log, kv, lead, lease, lock,
-    members, metrics, services, status, tokens, txn, watch,
+    management, members, metrics, services, status, tokens, txn, watch,
 };
 use crate::server::host::RequiredRight;
 
@@ -92,6 +92,7 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/barriers/{*rest}"          Rules         barrier::remove_place;
     GET    "/v1/services"                  Rules         services::list;
     DELETE "/v1/services/{*rest}"          Administrator services::remove;
+    POST   "/v1/management/{*rest}"        Rules         management::take_step;
     PUT    "/v1/reports/{*rest}"           Rules         services::put_report;
     DELETE "/v1/reports/{*rest}"           Rules         services::delete_report;
     GET    "/v1/status"                    Anyone        status::status;

@@ -76,6 +76,10 @@ pub fn use_queue(queue: &QueueName) -> RequiredRight {
 
 /// Returns the access for removing a key of a lease, which may be a queue entry.
 fn remove_key(key: &Bytes) -> RequiredRight {
+    // A request to unmanage a service must not keep its holder from releasing the lease.
+    if let Some(election) = key.strip_prefix(crate::base::UNMANAGED_PREFIX.as_bytes()) {
+        return RequiredRight::Campaign(key.slice_ref(election));
+    }
     parse_queue_key(key).map_or_else(|| write_key(key), |(queue, ..)| use_queue(&queue))
 }
 

@@ -1,0 +1,76 @@
+//! Handles `/v1/management`: the steps of `quorumctl unmanage` and `quorumctl manage`.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use http::StatusCode;
+
+use super::http::answer::{StoreVersion, json};
+use super::http::problem::{ApiError, ApiResult};
+use super::http::request::ApiRequest;
+use super::services::id_of;
+use super::shared::context::Context;
+use super::shared::permit::use_queue;
+use crate::base::{Feature, ManageStep, limits};
+use crate::client::messages::ServiceKind;
+use crate::engine::state::{ManageRequest, Operation, QueueKind, QueueName};
+use crate::server::host::RequiredRight;
+use crate::support::os::time_text;
+
+/// Leaves room for the time in a note.
+const REASON_BYTES_MAX: usize = limits::INFO_BYTES_MAX / 2;
+
+/// `POST /v1/management/{kind}/{name}`
+pub(super) async fn take_step(context: &Context, request: ApiRequest) -> ApiResult {
+    let id = id_of(&request)?;
+    let name = Bytes::from(id.to_string());
+    let params = request.params(&["if_revision", "reason", "step"])?;
+    let step = params.bytes("step").unwrap_or_default();
+    let step = str::from_utf8(&step).ok().and_then(ManageStep::named).ok_or_else(|| {
+        ApiError::invalid("\"step\" must be unmanage, block, confirm, manage, resume or force")
+    })?;
+
+    let right = if step.is_of_holder() {
+        use_queue(&QueueName { kind: QueueKind::Election, name: name.clone() })
+    } else {
+        RequiredRight::Admin
+    };
+    context.permit(&request.subject, vec![right])?;
+
+    if name.len() > limits::NAME_BYTES_MAX {
+        return Err(ApiError::too_large("the name", limits::NAME_BYTES_MAX, "bytes"));
+    }
+    if !matches!(id.kind, ServiceKind::Service | ServiceKind::Address) {
+        return Err(ApiError::precondition_unmet(
+            "only a service with a service file or an address file can be unmanaged: write such a \
+             file, or stop the work with `quorumctl pause`",
+        ));
+    }
+    if !Feature::Unmanaged.is_in(context.node.view().machine.format()) {
+        return Err(ApiError::precondition_unmet("`unmanage` needs all members upgraded"));
+    }
+
+    let operation = Operation::Manage(ManageRequest {
+        name,
+        step,
+        if_revision: params.revision("if_revision")?,
+        by: request.subject.uid(),
+        note: note(&params.bytes("reason").unwrap_or_default())?,
+    });
+    context.accepted_outcome(context.node.submit(operation, None, params.timeout()?).await?)?;
+
+    let view = context.node.view();
+    let response = serde_json::json!({ "revision": view.machine.revision().get() });
+    Ok(json(StatusCode::OK, &response, StoreVersion::of(&view)))
+}
+
+fn note(reason: &[u8]) -> Result<String, ApiError> {
+    let reason = String::from_utf8_lossy(reason);
+    if reason.len() > REASON_BYTES_MAX {
+        return Err(ApiError::too_large("the reason", REASON_BYTES_MAX, "bytes"));
+    }
+
+    let now = time_text(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+    let separator = if reason.is_empty() { "" } else { ": " };
+    Ok(format!("since {now}{separator}{reason}"))
+}

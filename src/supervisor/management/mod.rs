@@ -1,0 +1,341 @@
+//! Suspends the supervision of a service between `quorumctl unmanage` and `quorumctl manage`.
+//!
+//! This is a layer around the rounds, which it drops and begins anew. `step.rs` decides when.
+//!
+//! At every moment, either the store pins the lease or this host enforces the lease deadline. So
+//! the holder pins before it disarms, and arms before it unpins.
+
+mod marker;
+mod parts;
+#[cfg(test)]
+mod script_test;
+mod step;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use self::marker::{LeftWork, Marker, MarkerFile};
+use self::parts::Parts;
+use self::step::{Action, Mode};
+use super::candidate::queue::watch_until;
+use super::exit::{Failure, SUCCESS};
+use super::fence::record::boot_id;
+use super::fence::requests::until_disarmed;
+use super::reporter::Reporter;
+use super::runner::{Runner, revoke};
+use super::service::file::ServiceOptions;
+use super::signals::asks_to_end;
+use super::unit::notes::RuntimeDir;
+use super::unit::systemctl;
+use super::watchdog::report;
+use crate::base::{LeaseId, Maintenance, ManageStep, UNMANAGED_DETAIL};
+use crate::client::{CandidateState, Client, HexId, Hold, ServiceId, Target};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a new supervisor waits for the record, before it stops units that should not run.
+const FIRST_READ_WITHIN: Duration = Duration::from_secs(1);
+
+/// The lease under which the rounds supervise work. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct HeldLease(watch::Sender<Option<Held>>);
+
+#[derive(Clone, Debug)]
+struct Held {
+    lease: HexId,
+    token: u64,
+    ttl: Duration,
+    keep_flag: Arc<AtomicBool>,
+}
+
+impl HeldLease {
+    pub(super) fn set(&self, hold: Option<&Hold>) {
+        let held = hold.map(|hold| {
+            let keep_flag = hold.keep_flag();
+            keep_flag.store(false, Ordering::Relaxed);
+            Held { lease: hold.lease(), token: hold.token(), ttl: hold.ttl(), keep_flag }
+        });
+        self.0.send_replace(held);
+    }
+
+    fn get(&self) -> Option<Held> {
+        self.0.borrow().clone()
+    }
+
+    fn mode(&self) -> Mode {
+        self.get().map_or(Mode::Waiting, |held| Mode::Running(LeaseId(held.lease.0)))
+    }
+}
+
+/// What ends the time without supervision.
+enum Return {
+    AsCandidate,
+    AsHolder(Hold),
+    Signalled,
+}
+
+/// The maintenance of one service, as its supervisor takes part in it.
+pub(super) struct Management<'a> {
+    client: &'a Client,
+    reporter: &'a Reporter,
+    id: &'a ServiceId,
+    notes: &'a RuntimeDir,
+    parts: Parts,
+    held: HeldLease,
+    file: MarkerFile,
+    marker: Marker,
+}
+
+impl<'a> Management<'a> {
+    pub(super) fn load(
+        runner: &Runner<'a>,
+        id: &'a ServiceId,
+        options: &ServiceOptions,
+        notes: &'a RuntimeDir,
+    ) -> Result<Self, Failure> {
+        let file = MarkerFile::of(id, notes.path());
+        Ok(Self {
+            client: runner.client,
+            reporter: runner.reporter,
+            id,
+            notes,
+            parts: Parts::of(options),
+            held: runner.held.clone(),
+            marker: file.read()?,
+            file,
+        })
+    }
+
+    /// Runs `supervise` whenever the service is managed, and returns its result.
+    pub(super) async fn run(
+        mut self,
+        runner: &mut Runner<'a>,
+        supervise: impl AsyncFn(&mut Runner<'a>) -> Result<u8, Failure>,
+    ) -> Result<u8, Failure> {
+        if !self.marker.is_hands_off
+            && let Ok(Ok(record)) =
+                timeout(FIRST_READ_WITHIN, self.client.maintenance(self.id)).await
+            && self.next(Mode::Waiting, record.as_ref()) == Action::Leave
+        {
+            self.leave().await?;
+        }
+
+        loop {
+            if self.marker.is_hands_off {
+                match self.keep_hands_off(runner).await? {
+                    Return::AsCandidate => {}
+                    Return::AsHolder(hold) => runner.resumed = Some(hold),
+                    Return::Signalled => return Ok(SUCCESS),
+                }
+            }
+
+            let ended = tokio::select! {
+                biased;
+                () = self.until_unmanaged() => None,
+                result = supervise(runner) => Some(result),
+            };
+            match (ended, runner.resumed.take()) {
+                (None, _) => {}
+                // The rounds have not taken the work over, so it stays unmanaged.
+                (Some(Err(failure)), Some(_)) => {
+                    self.disarm()?;
+                    self.pause_after(Err(failure)).await;
+                }
+                (Some(result), _) => return result,
+            }
+        }
+    }
+
+    /// Runs beside the rounds, and returns when they must be dropped.
+    async fn until_unmanaged(&mut self) {
+        let mut held = self.held.0.subscribe();
+        if self.marker.is_hands_off {
+            // The rounds take adopted work over only when it is armed.
+            held.changed().await.expect("this layer has the sender");
+        }
+
+        loop {
+            let record = until_record(self.client, self.id, |_| true).await;
+            held.mark_unchanged();
+            let result = match self.next(self.held.mode(), record.as_ref()) {
+                Action::Leave => match self.leave().await {
+                    Ok(()) => return,
+                    failed => failed,
+                },
+                Action::Own(lease) => self.mark_managed(lease.map(|it| HexId(it.get()))).await,
+                _ if self.marker.is_hands_off => self.mark_managed(self.marker.lease).await,
+                Action::Submit(step) => self.submit(step, record).await,
+                Action::Wait => tokio::select! {
+                    _ = until_record(self.client, self.id, |it| it != record.as_ref()) => Ok(()),
+                    _ = held.changed(), if record.is_some() => Ok(()),
+                },
+                Action::Adopt | Action::Clear => unreachable!("the rounds are running"),
+            };
+            self.pause_after(result).await;
+        }
+    }
+
+    /// Prepares for the end of the rounds, which the caller must not poll again.
+    async fn leave(&mut self) -> Result<(), Failure> {
+        let work = self.held.get().map(|Held { token, ttl, .. }| LeftWork {
+            boot: boot_id(),
+            token,
+            ttl,
+            parts: self.parts.clone(),
+        });
+        let mut marker = Marker { lease: self.marker.lease, is_hands_off: true, work };
+        let mode = self.held.mode();
+        if let Err(error) = self.file.write(&marker).await {
+            // A standby must keep its hands off even if its disk is full.
+            if marker.lease.is_some() {
+                return Err(error.into());
+            }
+            self.reporter.print_note(&format!("cannot record `unmanage`: {error}"));
+        }
+
+        // The write may have taken any time.
+        match self.held.get() {
+            None => marker.work = None,
+            Some(held) if self.held.mode() == mode => held.keep_flag.store(true, Ordering::Relaxed),
+            Some(_) => {
+                self.marker = marker;
+                return Err(std::io::Error::other("the service has started meanwhile").into());
+            }
+        }
+        self.marker = marker;
+        Ok(())
+    }
+
+    async fn keep_hands_off(&mut self, runner: &mut Runner<'_>) -> Result<Return, Failure> {
+        self.held.set(None);
+        self.disarm()?;
+        if let Some(watchdog) = &runner.watchdog {
+            watchdog.follow(None);
+        }
+
+        report(self.reporter, &format!("unmanaged, until `quorumctl manage {}`", self.id));
+        runner.listing.set(CandidateState::Standby, UNMANAGED_DETAIL);
+        runner.listing.set_impairment(None);
+        runner.listing.update(|report| report.conflict = None);
+        let publisher = runner.listing.publish(self.client, self.id.clone());
+
+        let signalled = async { while !asks_to_end(runner.signals.next().await) {} };
+        let end = tokio::select! {
+            biased;
+            () = signalled => Return::Signalled,
+            end = self.until_managed() => end,
+        };
+        match end {
+            Return::AsCandidate => runner.listing.set(CandidateState::Standby, ""),
+            Return::AsHolder(_) => runner.listing.set(CandidateState::Starting, ""),
+            Return::Signalled => {
+                // systemd would stop the units too, but only after it has removed their token.
+                if let Some(work) = &self.marker.work
+                    && systemctl::is_shutting_down().await
+                {
+                    work.parts.stop_units(self.notes).await;
+                }
+                publisher.finish().await;
+            }
+        }
+        Ok(end)
+    }
+
+    async fn until_managed(&mut self) -> Return {
+        let is_adoptable = self.marker.work.as_ref().is_some_and(|work| work.parts == self.parts);
+        let mode = if is_adoptable { Mode::LeftRunning } else { Mode::HandsOff };
+
+        loop {
+            let has_action = |record: Option<&Maintenance>| self.next(mode, record) != Action::Wait;
+            let record = until_record(self.client, self.id, has_action).await;
+            let result = match self.next(mode, record.as_ref()) {
+                Action::Submit(step) => self.submit(step, record).await.map(|()| None),
+                Action::Adopt => self.adopt().await.map(|hold| Some(Return::AsHolder(hold))),
+                Action::Clear => self.clear().await.map(|()| Some(Return::AsCandidate)),
+                other => unreachable!("{other:?} without rounds"),
+            };
+            match result {
+                Ok(Some(end)) => return end,
+                result => self.pause_after(result.map(drop)).await,
+            }
+        }
+    }
+
+    fn disarm(&self) -> std::io::Result<()> {
+        match (self.marker.lease, &self.marker.work) {
+            (Some(lease), Some(work)) => work.parts.disarm(self.notes, lease, work.token),
+            // The rounds may have been dropped between a stop and its cleanup.
+            _ => {
+                self.notes.remove();
+                Ok(())
+            }
+        }
+    }
+
+    async fn adopt(&self) -> Result<Hold, Failure> {
+        let left = self.marker.lease.zip(self.marker.work.as_ref());
+        let (lease, work) = left.expect("only work under an owned lease is left running");
+        Ok(self.client.adopt_pinned(self.id, lease, work.token, work.ttl).await?)
+    }
+
+    async fn clear(&mut self) -> Result<(), Failure> {
+        report(self.reporter, "managed again; stopping what runs on this host");
+        if let Some(work) = &self.marker.work {
+            work.parts.remove_addresses()?;
+            work.parts.stop_units(self.notes).await;
+        }
+        self.parts.stop_units(self.notes).await;
+        self.mark_managed(self.marker.lease).await
+    }
+
+    async fn submit(&self, step: ManageStep, record: Option<Maintenance>) -> Result<(), Failure> {
+        let record = record.expect("each step responds to a record");
+        if step == ManageStep::Confirm {
+            until_disarmed().await;
+        }
+        self.client.manage_step(self.id, step, &record).await?;
+
+        // Nothing runs under the lease, so the next host need not wait for its expiry.
+        if let (ManageStep::Resume, Mode::Waiting) = (step, self.held.mode())
+            && let Some(lease) = self.marker.lease
+        {
+            revoke(self.client, lease).await;
+        }
+        Ok(())
+    }
+
+    async fn mark_managed(&mut self, lease: Option<HexId>) -> Result<(), Failure> {
+        let marker = Marker { lease, ..Marker::default() };
+        self.file.write(&marker).await?;
+        self.marker = marker;
+        Ok(())
+    }
+
+    fn next(&self, mode: Mode, record: Option<&Maintenance>) -> Action {
+        step::next(mode, self.marker.lease.map(|lease| LeaseId(lease.0)), record)
+    }
+
+    async fn pause_after(&self, result: Result<(), Failure>) {
+        if let Err(Failure { message, .. }) = result {
+            self.reporter.print_note(&format!("cannot confirm `unmanage` or `manage`: {message}"));
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// Waits until the record of a service, or its absence, is wanted. Outlasts all errors.
+pub(crate) async fn until_record(
+    client: &Client,
+    id: &ServiceId,
+    is_wanted: impl Fn(Option<&Maintenance>) -> bool,
+) -> Option<Maintenance> {
+    let key = Target::Key(Maintenance::key(id.to_string().as_bytes()).into());
+    let check = async || {
+        let record = client.maintenance(id).await?;
+        Ok(is_wanted(record.as_ref()).then_some(record))
+    };
+    watch_until(client, key, check).await
+}

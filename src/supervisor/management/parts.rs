@@ -1,0 +1,79 @@
+//! Acts on the units and virtual IPs of a service while no task supervises them.
+
+use std::io;
+
+use nix::net::if_::if_nametoindex;
+use serde::{Deserialize, Serialize};
+
+use crate::client::HexId;
+use crate::supervisor::address::work::forget_leftovers;
+use crate::supervisor::address::{Address, Assignment, interface_with};
+use crate::supervisor::fence::Fence;
+use crate::supervisor::fence::deadlines::DeadlineLink;
+use crate::supervisor::service::file::ServiceOptions;
+use crate::supervisor::unit::group::Job;
+use crate::supervisor::unit::notes::RuntimeDir;
+use crate::supervisor::unit::stop_verified;
+
+/// The lifetime of an address that never expires (`INFINITY_LIFE_TIME`).
+const FOREVER: u32 = u32::MAX;
+
+/// The settings of a service file that cannot change under running work.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Parts {
+    units: Vec<String>,
+    fence: Fence,
+    addresses: Vec<Address>,
+    interface: Option<String>,
+}
+
+impl Parts {
+    pub(super) fn of(options: &ServiceOptions) -> Self {
+        Self {
+            units: options.units.clone(),
+            fence: options.fence,
+            addresses: options.addresses.clone(),
+            interface: options.interface.clone(),
+        }
+    }
+
+    /// Turns off all that would end the work without its supervisor. This can be repeated.
+    pub(super) fn disarm(&self, notes: &RuntimeDir, lease: HexId, token: u64) -> io::Result<()> {
+        DeadlineLink::of(lease).remove()?;
+        for mut assignment in self.present_addresses()? {
+            assignment.renew(FOREVER)?;
+        }
+
+        // Without its notes, the guard does nothing.
+        notes.path().map_or(Ok(()), forget_leftovers)?;
+        notes.dismiss_guard()?;
+
+        // The operator may restart the units.
+        if self.units.is_empty() { Ok(()) } else { notes.allow_starts(token, lease) }
+    }
+
+    pub(super) fn remove_addresses(&self) -> io::Result<()> {
+        self.present_addresses()?.into_iter().try_for_each(Assignment::remove_leftover)
+    }
+
+    /// Returns when the kernel confirms that nothing is left of the units.
+    pub(super) async fn stop_units(&self, notes: &RuntimeDir) {
+        if !self.units.is_empty() {
+            let job = Job::Service { units: self.units.clone(), fence: self.fence };
+            stop_verified(job, notes).await;
+        }
+    }
+
+    /// An address that the operator has removed stays so.
+    fn present_addresses(&self) -> io::Result<Vec<Assignment>> {
+        let mut present = Vec::new();
+        for address in &self.addresses {
+            if let Some(name) = interface_with(address.ip)?
+                && self.interface.as_ref() == Some(&name)
+            {
+                present.push(Assignment::new(*address, if_nametoindex(name.as_str())?)?);
+            }
+        }
+        Ok(present)
+    }
+}

@@ -1,0 +1,101 @@
+//! Tests `quorumctl unmanage` and `manage` with real supervisors.
+
+use std::fs;
+
+use super::Site;
+use crate::support::harness::{Process, wait_until};
+
+const FILE: &str = "units: [a]\nttl: 1m\nCHECK";
+
+/// Returns the supervisors of `db`, which runs on n1 and has n2 as its standby.
+fn running(site: &Site) -> [Process; 2] {
+    let holder = site.serve(0, FILE);
+    site.until("db", "running [n1] []");
+    let standby = site.serve(1, FILE);
+    site.until("db", "running [n1] [n2]");
+    [holder, standby]
+}
+
+fn unmanage(site: &Site) {
+    site.expect(0, "unmanage db --reason upgrade --wait 2m");
+    wait_until("both hosts have confirmed", || {
+        let hosts = &site.entry("db")["candidates"];
+        (hosts[0]["detail"] == "unmanaged" && hosts[1]["detail"] == "unmanaged").then_some(())
+    });
+}
+
+#[test]
+fn the_work_and_its_token_outlast_the_supervisor() {
+    let site = Site::start();
+    let [holder, _standby] = running(&site);
+    let leader = || site.cluster.nodes[2].get("/v1/elections/service/db").json()["leader"].take();
+    let token = leader()["token"].take();
+
+    unmanage(&site);
+    site.sicken("n1");
+    let takeover = format!("elect service/db --resign {token} --yes");
+    for refused in ["drain n1", "move db", "pause db", "reboot begin --wait 0s", &takeover] {
+        let output = site.run(0, refused);
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(4) && text.contains("unmanaged"), "{refused}: {text}");
+    }
+    assert!(String::from_utf8_lossy(&site.run(2, "doctor").stderr).contains("upgrade"));
+
+    drop(holder);
+    assert!(site.expect(4, "manage db --wait 0s").contains("until n1 has confirmed"));
+    fs::remove_file(site.path("n1.sick")).unwrap();
+    let _holder = site.serve(0, FILE);
+    site.until("db", "running [n1] [n2]");
+    assert_eq!(leader()["token"], token);
+    assert_eq!(site.log().replace("n1 +a, ", ""), "", "nothing was stopped or moved");
+
+    site.expect(3, "manage db");
+    site.sicken("n1");
+    site.until("db", "running [n2] [n1]");
+}
+
+#[test]
+fn a_host_that_returns_after_force_stops_its_units() {
+    let site = Site::start();
+    let [holder, _standby] = running(&site);
+    unmanage(&site);
+    drop(holder);
+
+    site.expect(0, "manage db --force");
+    wait_until("n2 takes over", || site.log().contains("n2 +a").then_some(()));
+    let _former = site.serve(0, FILE);
+    site.until("db", "running [n2] [n1]");
+    assert_eq!(site.log(), "n1 +a, n2 +a, n1 -a, ");
+}
+
+#[test]
+fn without_a_holder_no_host_starts_before_all_have_stopped() {
+    let site = Site::start();
+    let _supervisors = running(&site);
+    site.expect(0, "pause db");
+    unmanage(&site);
+    fs::write(site.path("n2.a.service"), "started by hand").unwrap();
+    fs::write(site.path("n2.stuck"), "").unwrap();
+
+    site.expect(0, "resume db");
+    assert!(site.expect(4, "manage db --wait 1s").contains("n2 has confirmed"));
+    assert_eq!(site.log(), "n1 +a, n1 -a, ");
+
+    fs::remove_file(site.path("n2.stuck")).unwrap();
+    site.expect(0, "manage db");
+    wait_until("db runs", || (site.entry("db")["state"] == "running").then_some(()));
+    assert!(site.log().starts_with("n1 +a, n1 -a, n2 -a, "), "{}", site.log());
+}
+
+#[test]
+fn a_holder_that_cannot_confirm_stays_managed() {
+    let site = Site::start();
+    let [holder, _standby] = running(&site);
+    drop(holder);
+    assert!(site.expect(4, "unmanage db --wait 0s").contains("stays managed"));
+    site.expect(3, "manage db");
+
+    let _command = site.spawn(0, "elect cron -- sleep 600");
+    site.until("cron", "running [n1] []");
+    assert!(site.expect(4, "unmanage cron").contains("service file"));
+}
