@@ -91,6 +91,16 @@ pub struct HoldNote {
     valid_until_us: u64,
 }
 
+impl HoldNote {
+    pub(crate) fn ttl(&self) -> Duration {
+        Duration::from_millis(self.ttl_ms)
+    }
+
+    pub(crate) fn valid_until(&self) -> BootInstant {
+        BootInstant::from_since_boot(Duration::from_micros(self.valid_until_us))
+    }
+}
+
 /// A lock that is held, or an election that is won. It is released when this guard is dropped, and
 /// when this process ends or calls `exec`.
 ///
@@ -114,10 +124,8 @@ impl Client {
     ///
     /// The new guard keeps the lease alive. It does not notice if only the queue entry is released.
     pub fn adopt_hold(&self, note: HoldNote) -> Hold {
-        let ttl = Duration::from_millis(note.ttl_ms);
-        let lease = OwnLease::adopt(self, note.lease, ttl);
-        let valid_until = Duration::from_micros(note.valid_until_us);
-        let valid_until = BootInstant::from_since_boot(valid_until);
+        let lease = OwnLease::adopt(self, note.lease, note.ttl());
+        let valid_until = note.valid_until();
         Hold::follow(self.clone(), note.name.0, note.token, lease, valid_until, None)
     }
 }
@@ -172,6 +180,12 @@ impl Hold {
     /// Returns until when nobody else can hold: see [`HoldState::valid_until`].
     pub fn valid_until(&self) -> BootInstant {
         self.state.borrow().valid_until
+    }
+
+    /// Returns a flag. While it is true, dropping this guard does not release the lock.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn keep_flag(&self) -> std::sync::Arc<std::sync::atomic::AtomicBool> {
+        self.lease.is_kept.clone()
     }
 
     /// Returns what another process needs to take over this lock.

@@ -1,12 +1,13 @@
 //! The lease under which this process holds a lock or an election, or waits for one.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::call::{Client, IdempotencyKey, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
@@ -14,6 +15,7 @@ use super::error::Error;
 use super::hold::StopCause;
 use super::messages::{Applied, Bind, Code, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
 use super::tether::Tether;
+use crate::base::limits;
 
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
 /// daemon keeps a lease over its own restart, so this is longer than any restart.
@@ -32,6 +34,8 @@ pub(super) struct OwnLease {
     lease: Lease,
     runtime: Handle,
     is_revoked: bool,
+    /// While this is true, dropping does not revoke the lease.
+    pub(super) is_kept: Arc<AtomicBool>,
     /// `None` if the lease is not bound to this process.
     tether: Option<Tether>,
 }
@@ -107,7 +111,13 @@ impl OwnLease {
     }
 
     fn new(lease: Lease) -> Self {
-        Self { lease, runtime: Handle::current(), is_revoked: false, tether: None }
+        Self {
+            lease,
+            runtime: Handle::current(),
+            is_revoked: false,
+            is_kept: Arc::default(),
+            tether: None,
+        }
     }
 
     pub(super) fn lease(&self) -> &Lease {
@@ -142,7 +152,7 @@ impl OwnLease {
 
 impl Drop for OwnLease {
     fn drop(&mut self) {
-        if self.is_revoked {
+        if self.is_revoked || self.is_kept.load(Ordering::Relaxed) {
             return;
         }
         let Lease { client, id, .. } = self.lease.clone();
@@ -213,6 +223,9 @@ impl Lease {
         let (mut open, mut reads) = (JoinSet::new(), JoinSet::new());
         let mut due = interval(self.confirm_every());
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let is_short = !self.is_bound && self.ttl < limits::SHORT_TTL.as_duration();
+        let mut sent_at = Instant::now();
+
         loop {
             let result = tokio::select! {
                 _ = due.tick(), if open.len() < OPEN_CONFIRMATIONS_MAX => {
@@ -224,6 +237,7 @@ impl Lease {
                     }
                     let lease = self.clone();
                     open.spawn(async move { lease.confirm().await });
+                    sent_at = Instant::now();
                     None
                 }
                 Some(ended) = open.join_next() => ended.ok(),
@@ -231,6 +245,12 @@ impl Lease {
             };
             if let Some(value) = result.and_then(&handle) {
                 return value;
+            }
+
+            // The time since the last renewal is missing during an election, which a virtual IP
+            // barely outlasts.
+            if is_short && open.is_empty() {
+                due.reset_at(sent_at + limits::SHORT_TTL_RENEWAL_INTERVAL.as_duration());
             }
         }
     }

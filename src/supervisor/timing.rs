@@ -29,7 +29,7 @@ pub(super) const COMMAND_TTL: Duration = Duration::from_secs(6);
 const COMMAND_STOP_TIME: Duration = Duration::from_secs(2);
 /// The same for units, which get three seconds. They get a longer lease if they need more time.
 pub(super) const UNITS_TTL_MIN: Duration = Duration::from_secs(8);
-const UNITS_TTL_MAX: Duration = Duration::from_secs(15);
+pub(super) const UNITS_TTL_MAX: Duration = Duration::from_secs(15);
 const UNITS_STOP_TIME: Duration = Duration::from_secs(3);
 
 /// Returns the time to live of units that want this much time to stop, in whole seconds.
@@ -105,6 +105,33 @@ impl Validity {
         self.until - self.ttl / 20
     }
 
+    /// Returns when work of this kind gets SIGTERM unless the lease is renewed.
+    pub fn terminate_at(self, kind: WorkKind) -> BootInstant {
+        self.kill_at() - kind.fence_after(self.ttl).unwrap_or_default() - kind.stop_time(self.ttl)
+    }
+
+    /// Returns for how long from `now` a supervisor may be silent before systemd kills it.
+    ///
+    /// A pause cannot be told from a hang, so the supervisor has until the work must begin to stop.
+    /// Near and after that time, it has the `configured` limit (`WatchdogSec=`) as far as the lease
+    /// allows, because a supervisor that works must not be killed while it waits for a renewal.
+    pub fn watchdog_limit(
+        self,
+        kind: WorkKind,
+        configured: Duration,
+        now: BootInstant,
+    ) -> Duration {
+        // Other work has a guard that does not depend on systemd.
+        let least = if kind.is_units() { self.units_limit(configured, now) } else { configured };
+        self.terminate_at(kind).since(now).max(least)
+    }
+
+    /// Lowers the `configured` limit of the watchdog to one that is safe for any units.
+    pub(super) fn units_limit(self, configured: Duration, now: BootInstant) -> Duration {
+        let limit = configured.min(self.ttl / 3);
+        self.hang_limit(now).map_or(limit, |latest| latest.min(limit))
+    }
+
     /// Returns when the guard of a command takes over if it hears of no renewal: shortly after a
     /// working supervisor has sent SIGTERM, and early enough to renew the lease.
     pub fn take_over_at(self) -> BootInstant {
@@ -121,5 +148,33 @@ impl Validity {
     /// hold the lock at once: half of the daemon's margin (`base::limits::promise_margin`).
     pub(super) fn time_after_loss(self) -> Duration {
         (self.ttl / 16).max(Duration::from_millis(50)) / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_watchdog_waits_until_the_work_must_stop_and_never_outlasts_the_lease() {
+        let ms = Duration::from_millis;
+        let units = WorkKind::Units(ms(10_000));
+        let now = BootInstant::from_since_boot(ms(100_000));
+
+        for (kind, ttl, left, limit) in [
+            (units, 30_000, 26_000, 14_500),
+            (WorkKind::FencedUnits(ms(10_000)), 30_000, 26_000, 10_750),
+            (WorkKind::Address, 30_000, 26_000, 23_000),
+            (WorkKind::Address, 2_800, 1_000, 3_000),
+            (units, 6_000, 5_000, 2_000),
+            // The lease is not renewed: SIGTERM is near, SIGKILL is near, and SIGKILL was sent.
+            (units, 30_000, 12_000, 3_000),
+            (units, 30_000, 2_500, 1_000),
+            (units, 30_000, 1_000, 750),
+        ] {
+            let validity = Validity { ttl: ms(ttl), until: now + ms(left) };
+            let found = validity.watchdog_limit(kind, ms(3_000), now);
+            assert_eq!(found, ms(limit), "{kind:?} with {left} of {ttl} ms left");
+        }
     }
 }

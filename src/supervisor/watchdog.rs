@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
+use rustix::process::Pid;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use super::reporter::Reporter;
-use super::timing::Validity;
+use super::timing::{UNITS_TTL_MAX, Validity, WorkKind};
+use super::unit::notes::RuntimeDir;
 use crate::client::BootInstant;
-use crate::support::systemd::{NotifyState, notify, watchdog_limit};
+use crate::support::systemd::{
+    NotifyState, feed_watchdog, notify, watchdog_limit, watchdog_limit_of,
+};
 
 /// Longest pause between two watchdog messages.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -23,29 +28,55 @@ pub(super) fn report(reporter: &Reporter, line: &str) {
 /// renews the lease, so that systemd kills a process that hangs while its lease is still valid.
 pub(super) struct Watchdog {
     task: JoinHandle<()>,
-    /// The lease of the units that run, whose guard systemd must start in time.
-    pub(super) lease: watch::Sender<Option<Validity>>,
+    limits: watch::Sender<Limits>,
+}
+
+/// What the limit of the watchdog depends on.
+#[derive(Clone, Copy)]
+struct Limits {
+    configured: Duration,
+    /// A standby that pauses keeps its queue entry for this long.
+    standby_ttl: Duration,
+    work: Option<(Validity, WorkKind)>,
+}
+
+impl Limits {
+    fn current(self) -> Duration {
+        match self.work {
+            Some((lease, kind)) => lease.watchdog_limit(kind, self.configured, BootInstant::now()),
+            None => self.standby_ttl.max(self.configured),
+        }
+    }
 }
 
 impl Watchdog {
-    /// Shortens a limit that would leave the guard too little of the time to live. Returns `None`
-    /// if systemd does not watch this process.
+    /// Returns `None` if systemd does not watch this process. `ttl` is `None` for the default.
     pub(super) fn start(ttl: Option<Duration>) -> Option<Self> {
-        let mut sent = watchdog_limit()?;
-        let longest = ttl.map_or(sent, |ttl| sent.min(ttl / 3));
-        let (lease, current) = watch::channel(None::<Validity>);
+        let (limits, mut changes) = watch::channel(Limits {
+            configured: watchdog_limit()?,
+            standby_ttl: ttl.unwrap_or(UNITS_TTL_MAX),
+            work: None,
+        });
+
         let task = tokio::spawn(async move {
             loop {
-                let by_lease = current.borrow().and_then(|it| it.hang_limit(BootInstant::now()));
-                let limit = by_lease.map_or(longest, |limit| limit.min(longest));
-                if std::mem::replace(&mut sent, limit) != limit {
-                    notify(&[NotifyState::Custom(&format!("WATCHDOG_USEC={}", limit.as_micros()))]);
+                let pause = (changes.borrow().current() / 3).min(PAUSE_MAX);
+                if timeout(pause, changes.changed()).await.is_err() {
+                    feed_watchdog(changes.borrow().current());
                 }
-                notify(&[NotifyState::Watchdog]);
-                tokio::time::sleep((limit / 3).min(PAUSE_MAX)).await;
             }
         });
-        Some(Self { task, lease })
+        feed_watchdog(limits.borrow().current());
+        Some(Self { task, limits })
+    }
+
+    /// Adapts the limit to the work that runs and its lease. systemd is notified at once, because
+    /// no work may start under the limit of a standby.
+    pub(super) fn follow(&self, work: Option<(Validity, WorkKind)>) {
+        if self.limits.send_if_modified(|limits| std::mem::replace(&mut limits.work, work) != work)
+        {
+            feed_watchdog(self.limits.borrow().current());
+        }
     }
 }
 
@@ -53,4 +84,18 @@ impl Drop for Watchdog {
     fn drop(&mut self) {
         self.task.abort();
     }
+}
+
+/// Turns the watchdog of another process on again, which systemd turns off when a stop begins.
+///
+/// The supervisor may have hung for most of its last limit, so that limit must not start over.
+pub(super) fn resume(supervisor: Pid, notes: &RuntimeDir) {
+    let Some(configured) = watchdog_limit_of(supervisor) else {
+        // A new limit would turn on a watchdog that the operator has turned off.
+        return notify(&[NotifyState::Watchdog]);
+    };
+    let Ok(Some(note)) = notes.read() else { return feed_watchdog(configured) };
+
+    let validity = Validity { ttl: note.hold.ttl(), until: note.hold.valid_until() };
+    feed_watchdog(validity.units_limit(configured, BootInstant::now()));
 }

@@ -9,19 +9,44 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use rustix::process::Pid;
 pub(crate) use sd_notify::NotifyState;
 
 /// Sends states to systemd. Does nothing outside systemd. A failure is only logged, because the
 /// process works without these notifications.
 pub(crate) fn notify(states: &[NotifyState<'_>]) {
-    if let Some(socket) = connect() {
-        send(&socket, states, &[]);
+    let Some(socket) = connect() else { return };
+
+    // The queue of a systemd that hangs with its disk fills up. Recurring messages are then
+    // dropped, because their senders have leases to renew.
+    let is_recurring =
+        |state: &NotifyState<'_>| matches!(state, NotifyState::Status(_) | NotifyState::Watchdog);
+    if states.first().is_some_and(is_recurring)
+        && let Err(error) = socket.set_nonblocking(true)
+    {
+        log(&error);
     }
+    send(&socket, states, &[]);
+}
+
+/// Makes systemd kill this process unless the next watchdog message arrives within `limit`.
+pub(crate) fn feed_watchdog(limit: Duration) {
+    // The variant of `sd-notify` ends at 71 minutes.
+    let limit = format!("WATCHDOG_USEC={}", limit.as_micros());
+    notify(&[NotifyState::Watchdog, NotifyState::Custom(&limit)]);
 }
 
 /// Returns the time within which systemd expects each watchdog message, if it does.
 pub(crate) fn watchdog_limit() -> Option<Duration> {
     sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero())
+}
+
+/// Returns the [`watchdog_limit`] of the main process of a unit, which its other processes lack.
+pub(crate) fn watchdog_limit_of(main: Pid) -> Option<Duration> {
+    let environment = std::fs::read(format!("/proc/{}/environ", main.as_raw_pid())).ok()?;
+    let environment = String::from_utf8_lossy(&environment);
+    let micros = environment.split('\0').find_map(|entry| entry.strip_prefix("WATCHDOG_USEC="))?;
+    micros.parse().ok().map(Duration::from_micros)
 }
 
 /// Connects to systemd. The crate `sd-notify` would not understand an abstract address.

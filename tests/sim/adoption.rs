@@ -1,28 +1,13 @@
-//! Simulates what a daemon does for leases around its restart. It announces the stop. After the
-//! start, as in `host/adopt.rs`, a lease that an earlier boot bound to a process is adopted if the
-//! process still runs, and ended otherwise.
+//! Simulates what a daemon does for leases after its restart. As in `host/adopt.rs`, a lease that
+//! an earlier boot bound to a process is adopted if the process still runs, and ended otherwise.
 
 use quorumd::base::LeaseId;
-use quorumd::engine::replica::{Event, RestartNotice, Ticket};
+use quorumd::engine::replica::{Event, Ticket};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::workload::read;
 
 impl Cluster {
-    /// Submits the announcement of a restart, if a lease needs it.
-    pub(crate) fn announce_restart(&mut self, node: usize) {
-        let host = &mut self.nodes[node];
-        let process = host.process.as_mut().expect("the process runs");
-        let notice = read(&process.view).restart_notice(host.id, host.clock.instant(self.now));
-        let Some(RestartNotice { operation, .. }) = notice else { return };
-        self.workload.last_number += 1;
-        let ticket = Ticket(self.workload.last_number);
-        process.waiting.insert(ticket);
-        let deadline = self.deadline(node);
-        let (idempotency, uid) = (None, None);
-        self.handle(node, Event::Submit { ticket, operation, idempotency, uid, deadline });
-    }
-
     /// Plans the search for leases of earlier boots.
     pub(crate) fn plan_adoption(&mut self, node: usize, after: u64) {
         let boot = self.nodes[node].boot;

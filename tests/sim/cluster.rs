@@ -69,7 +69,7 @@ pub enum SimEvent {
     Saved { node: usize, boot: u64 },
     /// A crashed process starts again.
     Start(usize),
-    /// A draining process ends.
+    /// A process that was asked to stop takes its next step.
     Stop { node: usize, boot: u64 },
     /// The supervisor of a host and its guard take a step.
     Supervise(usize),
@@ -158,7 +158,7 @@ impl Cluster {
             | Lean::Members
             | Lean::Snapshots
             | Lean::Supervisors => voters.max(3),
-            Lean::Damage | Lean::Failover => voters.max(3) | 1,
+            Lean::Damage | Lean::Failover | Lean::Services => voters.max(3) | 1,
             Lean::Nothing | Lean::Sizes | Lean::Steps => voters,
             // An even number of voters: half of them is no majority.
             Lean::Restarts => 2 * (1 + voters % 2),
@@ -345,7 +345,7 @@ impl Cluster {
             SimEvent::Start(node) => self.start(node),
             SimEvent::Stop { node, boot } => {
                 if self.lives(node, boot) {
-                    self.stop(node);
+                    self.continue_stop(node);
                 }
             }
             SimEvent::Supervise(host) => self.supervise(host),
@@ -438,7 +438,7 @@ impl Cluster {
         self.fail_requests(node, false);
         self.nodes[node].stop();
         self.take_links_down(node);
-        let after = 1_000 + self.rng.below(500_000);
+        let after = self.nodes[node].downtime_min + self.rng.below(500_000);
         self.plan(after, SimEvent::Start(node));
     }
 
@@ -641,6 +641,7 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
         Lean::Failover
         | Lean::Nothing
         | Lean::Restarts
+        | Lean::Services
         | Lean::Sizes
         | Lean::Snapshots
         | Lean::Steps => rng.between(150, longest),

@@ -143,7 +143,7 @@ impl Faults {
                     .chain([Kind::Isolate, Kind::Night, Kind::Shutdown])
                     .collect()
             }
-            Lean::Failover | Lean::Nothing | Lean::Sizes | Lean::Steps => drawn,
+            Lean::Failover | Lean::Nothing | Lean::Services | Lean::Sizes | Lean::Steps => drawn,
             Lean::Restarts => vec![
                 Kind::Crash,
                 Kind::CrashAll,
@@ -330,19 +330,6 @@ impl Cluster {
         if self.nodes[node].full {
             self.set_full(node, false);
         }
-    }
-
-    fn shut_down(&mut self, node: usize) {
-        let Some(process) = &mut self.nodes[node].process else { return };
-        if std::mem::replace(&mut process.draining, true) {
-            return;
-        }
-        self.announce_restart(node);
-        self.handle(node, Event::Drain);
-        self.drain_lock_requests(node);
-        let after = self.rng.below(1_000_000);
-        let boot = self.nodes[node].boot;
-        self.plan(after, SimEvent::Stop { node, boot });
     }
 
     /// Returns the leader of the newest term, as far as the nodes know.

@@ -41,6 +41,7 @@ mod node;
 mod operator;
 mod oracle;
 mod placement;
+mod restart;
 mod restorer;
 mod run;
 mod shrink;

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, RwLock};
 use quorumd::base::{ClusterId, Index, Instant, NodeId, Rng};
 use quorumd::engine::raft::{Membership, PersistToken};
 use quorumd::engine::replica::{
-    Event, KnownPeers, LastMember, OpenSnapshots, Options, Recovery, Replica, Steps, Ticket, View,
+    Event, KnownPeers, LastMember, OpenSnapshots, Options, Polls, Recovery, Replica, Steps, Ticket,
+    View,
 };
 use quorumd::engine::state::{EpochStart, RestoreError, Row, StateMachine};
 use quorumd::engine::storage::{
@@ -19,6 +20,7 @@ use crate::disk::Disk;
 use crate::disks::StateWork;
 use crate::diverged::StateHealth;
 use crate::expected_log::ExpectedLog;
+use crate::restart::Stopping;
 
 /// The name of every simulated cluster.
 pub const CLUSTER: &str = "sim";
@@ -53,6 +55,8 @@ pub struct Node {
     pub slowness: u64,
     /// True time before which no new write to the log ends.
     pub hangs_until: u64,
+    /// Shortest time between a clean stop and the next start.
+    pub downtime_min: u64,
     /// True from the moment a disk error is planned until it ends the process.
     pub faulty_disk: bool,
     /// A byte that is wrong at the next start. The flag is true for `state.redb` and false for
@@ -103,8 +107,10 @@ pub struct Process {
     pub wake: Option<u64>,
     /// Number of polls in a row after which the next deadline had already passed.
     pub stuck: u32,
-    /// True once the process was asked to stop.
-    pub draining: bool,
+    /// The lease deadlines that holders have fetched.
+    pub polls: Polls,
+    /// Set once the process was asked to stop.
+    pub stopping: Option<Stopping>,
     /// Requests without a response. Each must get exactly one response.
     pub waiting: BTreeSet<Ticket>,
 }
@@ -137,6 +143,7 @@ impl Node {
             full: false,
             slowness: 1,
             hangs_until: 0,
+            downtime_min: 1_000,
             faulty_disk: false,
             rot: None,
             state: StateHealth::default(),
@@ -216,7 +223,8 @@ impl Node {
             poll_planned: false,
             wake: None,
             stuck: 0,
-            draining: false,
+            polls: Polls::default(),
+            stopping: None,
             waiting: BTreeSet::new(),
         });
         Ok(())

@@ -56,14 +56,18 @@ mod grace;
 mod handover;
 #[cfg(test)]
 mod handover_test;
+mod lag;
 mod leases;
 mod log_clock;
 mod members;
 mod options;
 mod output;
+mod pings;
 mod recover;
 mod requests;
 mod retention;
+#[cfg(test)]
+mod slow_network_test;
 mod snapshots;
 mod status;
 #[cfg(test)]
@@ -76,7 +80,7 @@ pub use divergence::Divergence;
 pub use event::{Event, Now, Ticket};
 pub use leases::guards::{Creates, Guarded, Guards, RequestEnd};
 pub use leases::promises::{Promise, PromiseState, Promises};
-pub use leases::restart::RestartNotice;
+pub use leases::restart::{PlannedRestart, Polls, RestartNotice, RestartStep, StopReason};
 pub use leases::steps::{Handover, StepAction, StepRequest, Steps, ttl_for_step};
 pub use leases::waiter::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
 pub use members::bootstrap::{Bootstrap, BootstrapStep, Seed};

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -20,7 +21,7 @@ use super::descriptors::Descriptors;
 use super::exit::{ExitCode, Failure, report_result};
 use super::reload::Reloader;
 use super::signals::StopSignals;
-use super::watchdog::WatchdogTask;
+use super::watchdog::Watchdog;
 use super::{check, dev_files, parent, services, sockets};
 use crate::engine::raft::Role;
 use crate::server::api::{self, ReloadRequest, Services};
@@ -43,7 +44,9 @@ const STOP_MARGIN: Duration = Duration::from_secs(1);
 /// also ends when the process with this id ends.
 pub fn run(config: &Path, parent: Option<u32>) -> ExitCode {
     crate::base::mutation::switch_on_for_process(std::env::var("QUORUMD_MUTATION").ok());
-    report_result(start(config, parent))
+    let result = start(config, parent);
+    telemetry::flush_log();
+    report_result(result)
 }
 
 fn start(path: &Path, parent: Option<u32>) -> Result<(), Failure> {
@@ -156,7 +159,7 @@ async fn serve(
     let status = "starting; at the first boot all members must run at the same time";
     notify(&[NotifyState::Ready]);
     notify(&[NotifyState::Status(status)]);
-    let watchdog_task = WatchdogTask::while_starting();
+    let watchdog = Watchdog::start().context("cannot start the thread of the watchdog")?;
     let enroll = reloader.enroll_options().borrow().clone();
     let starting = Starting::new(&config.name, &config.cluster).with_past(enroll::past(&enroll));
     let (joins, mut join_requests) = peer::join_queue();
@@ -174,8 +177,7 @@ async fn serve(
     };
     let outcome = match node {
         Ok(node) => {
-            drop(watchdog_task);
-            let _watchdog_task = WatchdogTask::of(&node);
+            watchdog.watch(&node);
             let (services, reloads) = services::start(node, &reloader, join_requests);
             let adopting = services.host.clone();
             tokio::spawn(async move { adopting.bindings().adopt(descriptors.processes).await });
@@ -262,24 +264,25 @@ async fn stop_in_order(node: &Node, config: &Config, stop_server: impl Future<Ou
     let election = config.election_timeout.times(2);
     node.announce_restart(election).await;
     let deadline = Instant::now() + config.shutdown_grace.as_duration();
-    // The cluster should have another leader before any part of this node stops.
-    tokio::select! {
-        () = node.transfer_leadership(election) => {}
-        () = node.until_stop_is_urgent() => {}
-    }
-    node.drain();
-    let fail_requests = async {
-        node.until_stop_is_urgent().await;
-        tracing::info!("no majority is reachable: ending open requests, to restart in time");
-        node.stop().await;
-        std::future::pending::<Infallible>().await
+
+    let mut stop_server = pin!(timeout_at(deadline, stop_server));
+    let with_majority = async {
+        // The cluster should have another leader before any part of this node stops.
+        node.transfer_leadership(election.times(2)).await;
+        node.drain();
+        stop_server.as_mut().await
     };
-    tokio::select! {
-        biased;
-        stopped = timeout_at(deadline, stop_server) => if stopped.is_err() {
-            tracing::warn!("shutdown_grace has passed: closing connections with open requests");
-        },
-        never = fail_requests => match never {},
+    let served = tokio::select! {
+        served = with_majority => served,
+        () = node.until_stop_is_urgent() => {
+            tracing::info!("no majority is reachable: ending open requests, to restart in time");
+            node.drain();
+            tokio::join!(stop_server, timeout_at(deadline, node.stop())).0
+        }
+    };
+
+    if served.is_err() {
+        tracing::warn!("shutdown_grace has passed: closing connections with open requests");
     }
     if timeout_at(deadline + STOP_MARGIN, node.stop()).await.is_err() {
         tracing::warn!("the node's threads did not end in time");

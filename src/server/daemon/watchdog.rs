@@ -1,85 +1,81 @@
-//! Sends the regular notifications that systemd's watchdog expects (`WatchdogSec=`).
+//! Makes systemd's watchdog (`WatchdogSec=`) kill a daemon that hangs, but not one that was paused.
 //!
-//! They stop when the replica thread or the writer thread hangs. systemd then kills the daemon and
-//! starts it again.
+//! systemd cannot tell the two apart, and a restart would cost the leases that have survived the
+//! pause. So a thread of its own checks the runtime and the node's threads, and counts only the
+//! time in which it runs itself. systemd gets a longer limit, for a process that stays stopped.
 
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use std::{io, thread};
 
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::runtime::Handle;
 
 use crate::server::node::Node;
-use crate::support::systemd::{NotifyState, notify, watchdog_limit};
+use crate::support::systemd::{feed_watchdog, watchdog_limit};
 
-/// A task that notifies the watchdog until this is dropped. Does nothing if the unit has no
-/// watchdog.
-pub(super) struct WatchdogTask(Option<JoinHandle<()>>);
+/// Number of checks within the configured limit.
+const CHECKS_PER_LIMIT: u32 = 10;
+/// The whole process may stand still for this many times the configured limit.
+const PAUSE_FACTOR: u32 = 6;
 
-impl Drop for WatchdogTask {
-    fn drop(&mut self) {
-        if let Some(task) = &self.0 {
-            task.abort();
+/// Feeds the watchdog until it is dropped. Does nothing if the unit has no watchdog.
+pub(super) struct Watchdog {
+    node: Arc<OnceLock<Node>>,
+    /// The thread ends when this is dropped.
+    _running: Sender<Infallible>,
+}
+
+impl Watchdog {
+    /// Begins without checking the node, because loading a large state takes long, and a restart
+    /// would only repeat it. Needs a running tokio runtime.
+    pub fn start() -> io::Result<Self> {
+        let (running, ended) = mpsc::channel();
+        let watchdog = Self { node: Arc::default(), _running: running };
+
+        if let Some(limit) = watchdog_limit() {
+            let node = Arc::clone(&watchdog.node);
+            let runtime = Handle::current();
+            let thread = thread::Builder::new().name("watchdog".to_owned());
+            thread.spawn(move || run(limit, &runtime, &node, &ended))?;
         }
+        Ok(watchdog)
+    }
+
+    /// Checks the threads of `node` from now on.
+    pub fn watch(&self, node: &Node) {
+        self.node.get_or_init(|| node.clone());
     }
 }
 
-impl WatchdogTask {
-    /// Notifies the watchdog while the node starts, without checking its threads. Loading a large
-    /// state takes long, and a restart would only repeat it. Needs a running tokio runtime.
-    pub fn while_starting() -> Self {
-        Self(
-            notify_interval()
-                .map(|notify_interval| tokio::spawn(notify_at_intervals(notify_interval))),
-        )
-    }
+fn run(limit: Duration, runtime: &Handle, node: &OnceLock<Node>, ended: &Receiver<Infallible>) {
+    let unanswered = Arc::new(AtomicU32::new(0));
 
-    /// Notifies the watchdog for as long as the threads of `node` respond. Needs a running tokio
-    /// runtime.
-    pub fn of(node: &Node) -> Self {
-        let node = node.clone();
-        Self(notify_interval().map(|notify_interval| {
-            tokio::spawn(notify_while_threads_respond(notify_interval, node))
-        }))
-    }
-}
-
-/// Returns the time between two notifications: a third of the watchdog's limit, so that one late
-/// response does not end the process. `None` if the unit has no watchdog.
-fn notify_interval() -> Option<Duration> {
-    Some(watchdog_limit()? / 3)
-}
-
-async fn notify_at_intervals(notify_interval: Duration) {
-    let mut ticks = interval(notify_interval);
-    loop {
-        ticks.tick().await;
-        notify(&[NotifyState::Watchdog]);
-    }
-}
-
-async fn notify_while_threads_respond(notify_interval: Duration, node: Node) {
-    let mut ticks = interval(notify_interval);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        let asked = Instant::now();
-        let mut check_threads = std::pin::pin!(node.check_threads());
-        let is_running = tokio::select! {
-            is_running = &mut check_threads => is_running,
-            () = sleep(notify_interval) => {
-                tracing::warn!(
-                    waited = ?notify_interval,
-                    "the replica thread or the writer thread does not respond to the watchdog"
-                );
-                let is_running = check_threads.await;
-                tracing::warn!(after = ?asked.elapsed(), "the threads are responding again");
-                is_running
-            }
-        };
-        if !is_running {
-            // The node has stopped, and the process is about to end.
-            return;
+    while ended.recv_timeout(limit / CHECKS_PER_LIMIT) == Err(RecvTimeoutError::Timeout) {
+        let missed = unanswered.fetch_add(1, Ordering::Relaxed);
+        if missed < CHECKS_PER_LIMIT / 2 {
+            feed_watchdog(limit.saturating_mul(PAUSE_FACTOR));
+        } else if missed == CHECKS_PER_LIMIT / 2 {
+            // systemd counts the other half of the limit.
+            feed_watchdog(limit / 2);
+            tracing::warn!(waited = ?(limit / 2), "a thread does not respond to the watchdog");
         }
-        notify(&[NotifyState::Watchdog]);
+
+        // An earlier check may be queued behind a write that waits for the disk.
+        runtime.spawn(check(node.get().cloned(), Arc::clone(&unanswered)));
+    }
+}
+
+async fn check(node: Option<Node>, unanswered: Arc<AtomicU32>) {
+    if let Some(node) = node
+        && !node.check_threads().await
+    {
+        // The node has stopped, and the process is about to end.
+        return;
+    }
+    if unanswered.swap(0, Ordering::Relaxed) > CHECKS_PER_LIMIT / 2 {
+        tracing::warn!("the threads are responding again");
     }
 }

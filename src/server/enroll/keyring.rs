@@ -65,9 +65,13 @@ impl Keyring {
     /// Reads the key that the configuration names, if it names one.
     pub(super) fn load(&self) -> Result<Option<Signer>, PkiError> {
         let Ok((options, next)) = self.directories() else { return Ok(None) };
-        let _reading = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_active = next.join("active").exists();
-        signer(&options, if is_active { &next } else { &options.directory }).map(Some)
+
+        // The other tasks of this thread must renew leases even while the disk stalls.
+        tokio::task::block_in_place(|| {
+            let _reading = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+            let is_active = next.join("active").exists();
+            signer(&options, if is_active { &next } else { &options.directory }).map(Some)
+        })
     }
 
     /// Returns true if this host has a key.

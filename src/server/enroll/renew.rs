@@ -71,7 +71,8 @@ async fn renew_if_due(
     if !is_early && let Ok(left) = due(&credentials, status.replica.node.get()).duration_since(now)
     {
         // An obstacle is reported at once, because the renewal may be two months away.
-        return (replace_obstacle(own).map_or(Renewal::Automatic, Renewal::Failed), left);
+        let obstacle = block_in_place(|| replace_obstacle(own));
+        return (obstacle.map_or(Renewal::Automatic, Renewal::Failed), left);
     }
     match renew(node, keyring, own, roots).await {
         Ok(()) => (Renewal::Automatic, CHECK_INTERVAL_MIN),
@@ -100,7 +101,7 @@ pub(super) async fn renew(
     own: &Path,
     roots: &Path,
 ) -> Result<(), String> {
-    if let Some(obstacle) = replace_obstacle(own) {
+    if let Some(obstacle) = block_in_place(|| replace_obstacle(own)) {
         return Err(obstacle);
     }
     let key = KeyRequest::create().map_err(|error| error.to_string())?;

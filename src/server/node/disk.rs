@@ -74,7 +74,6 @@ pub(super) async fn run(
     let mut full = Threshold { bytes: reserve / 2, reached: false };
     let spare_max = if is_copy_on_write(&data_dir) { 0 } else { SPARE_BYTES_MAX };
     let (log_path, spare_wanted) = (data_dir.join("raft.log"), spare_max.min(reserve / 4));
-    let state_path = data_dir.join("state.redb");
     let (mut allocate_from, mut shrink_from) = (Instant::now(), Instant::now() + SHRINK_INTERVAL);
     let mut pause = Duration::ZERO;
     loop {
@@ -83,16 +82,17 @@ pub(super) async fn run(
             // An error means that the last handle and all threads of the node are gone.
             _ = stopped.wait_for(|&stopped| stopped) => return,
         }
-        let free = free_bytes(&data_dir);
-        let is_ample = free.as_ref().is_ok_and(|bytes| *bytes > reserve + AMPLE_BYTES);
+        // Even statvfs(3) can wait for the disk, which the callers' tasks on this thread must not.
+        let measured = {
+            let data_dir = data_dir.clone();
+            let gauges = gauges.clone();
+            spawn_blocking(move || measure(&data_dir, &gauges)).await.ok().flatten()
+        };
+        let is_ample = measured.is_some_and(|(bytes, _)| bytes > reserve + AMPLE_BYTES);
         pause = if is_ample { AMPLE_INTERVAL } else { INTERVAL };
-        let Ok(bytes) = free else { continue };
-        gauges.free_bytes.store(bytes, Ordering::Relaxed);
-        let (log_bytes, spare) = length_and_spare(&log_path);
+        let Some((bytes, spare)) = measured else { continue };
         // An earlier version may have allocated space that cannot be relied on.
         let spare = if spare_max == 0 { 0 } else { spare };
-        gauges.raft_bytes.store(log_bytes, Ordering::Relaxed);
-        gauges.state_bytes.store(length_and_spare(&state_path).0, Ordering::Relaxed);
         // The spare space is a part of the reserve.
         let (is_low, tell_low) = low.compare(bytes + spare.min(spare_wanted));
         if is_low != low.reached {
@@ -108,9 +108,10 @@ pub(super) async fn run(
         {
             // Without it, the node only stops earlier on a full disk.
             let path = log_path.clone();
-            // It waits for the disk, which the callers' tasks on this thread must not.
-            let allocated = spawn_blocking(move || allocate_ahead(&path, spare_wanted)).await;
-            if !matches!(allocated, Ok(Ok(()))) || length_and_spare(&log_path).1 <= spare {
+            let has_grown = spawn_blocking(move || {
+                allocate_ahead(&path, spare_wanted).is_ok() && length_and_spare(&path).1 > spare
+            });
+            if !has_grown.await.unwrap_or(false) {
                 allocate_from = Instant::now() + ALLOCATE_RETRY;
             }
         } else if Instant::now() >= shrink_from {
@@ -126,6 +127,18 @@ pub(super) async fn run(
             full.reached = is_full;
         }
     }
+}
+
+/// Updates the gauges. Returns the free bytes, and those that are preallocated for the log.
+fn measure(data_dir: &Path, gauges: &Gauges) -> Option<(u64, u64)> {
+    let free = free_bytes(data_dir).ok()?;
+    let (log_bytes, spare) = length_and_spare(&data_dir.join("raft.log"));
+    let (state_bytes, _) = length_and_spare(&data_dir.join("state.redb"));
+
+    gauges.free_bytes.store(free, Ordering::Relaxed);
+    gauges.raft_bytes.store(log_bytes, Ordering::Relaxed);
+    gauges.state_bytes.store(state_bytes, Ordering::Relaxed);
+    Some((free, spare))
 }
 
 fn is_copy_on_write(path: &Path) -> bool {

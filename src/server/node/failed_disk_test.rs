@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc;
 
+use super::disk_wait::DiskWait;
 use super::duration_histogram;
 use super::error::Ended;
 use super::mailbox::{Inbox, Mail, Mailbox};
@@ -59,7 +60,7 @@ fn write_once(nth: u64) -> (Result<(), Ended>, Vec<Event>, usize) {
     writes.send(Write::Batch(PersistToken(2), Box::new(batch(2)))).unwrap();
     drop(writes);
     disk.fail_after(nth);
-    let end = writer.run();
+    let end = writer.run(&DiskWait::default());
     let (_, found) = RaftStore::create_or_open(disk, identity).unwrap();
     (end, events(&mut inbox), found.entries.len())
 }

@@ -9,13 +9,13 @@ use tokio::sync::{oneshot, watch};
 use super::error::Ended;
 use super::introduce::Introducer;
 use super::mailbox::{Mail, Mailbox, RequestResult};
-use super::polls::Polls;
 use super::timings::{Timings, observe};
 use super::wakeups::Wakeups;
 use super::{Clock, NodeStatus, Subscription, Topic, Watcher};
 use crate::base::{Index, Instant, LeaseId, Revision, Span, Token, limits};
-use crate::engine::raft::Role;
-use crate::engine::replica::{Event, Promise, RequestError, Ticket, UnavailableReason, View};
+use crate::engine::replica::{
+    Event, Polls, Promise, RequestError, Ticket, UnavailableReason, View,
+};
 use crate::engine::state::{IdempotencyKey, Operation, Outcome, QueueName, Refusal};
 use crate::engine::watch::{Cursor, MessageCache, WatchError, WatchRequest};
 use crate::engine::wire::{MembersAction, MembersReply};
@@ -205,12 +205,8 @@ impl Node {
 
     /// Like [`promise`](Self::promise), for a holder that polls. A planned stop waits for it.
     pub(crate) fn promise_for_holder(&self, lease: LeaseId) -> Option<Promise> {
-        let (view, now) = (self.view(), Clock.instant());
-        let promise = view.promises.promise(lease, now)?;
-        if view.machine.lease(lease).is_some_and(|it| it.waits_for_restart()) {
-            self.polls().note(lease, now + promise.valid_for, now);
-        }
-        Some(promise)
+        let view = self.view();
+        self.polls().fetch(&view, lease, Clock.instant())
     }
 
     pub(super) fn polls(&self) -> MutexGuard<'_, Polls> {
@@ -312,18 +308,13 @@ impl Node {
         self.shared.draining.load(Ordering::Relaxed)
     }
 
-    /// Transfers leadership, if this node leads and another voter can lead. Resolves when this node
-    /// no longer leads, or when `within` has passed. Cancel-safe.
+    /// Transfers leadership, if this node leads and another voter can lead. Resolves when the next
+    /// leader no longer needs this node, or when `within` has passed. Cancel-safe.
     pub async fn transfer_leadership(&self, within: Span) {
         self.send_reliably(Event::TransferLeadership);
         let mut changes = self.follow(Topic::Status);
         let gone = async {
-            loop {
-                let status = self.status();
-                let voters = status.replica.members.iter().filter(|member| member.voter).count();
-                if status.replica.role != Role::Leader || voters < 2 {
-                    return;
-                }
+            while self.status().replica.is_handing_over {
                 changes.changed().await;
             }
         };
@@ -333,9 +324,9 @@ impl Node {
 
     /// Checks that the replica thread and the writer thread respond. Resolves with true once both
     /// have handled this call, and with false if the node has stopped. While a thread hangs, this
-    /// call waits.
+    /// call waits. A writer that already waits for the disk is not checked.
     ///
-    /// Only one call may wait at a time. Dropping the future has no effect.
+    /// Dropping the future has no effect.
     pub async fn check_threads(&self) -> bool {
         let (answer, answered) = oneshot::channel();
         self.shared.mailbox.check_threads(answer);

@@ -91,7 +91,7 @@ impl Mailbox {
         self.send(Mail::OneWay(event))
     }
 
-    /// Sends the watchdog's check even if the mailbox is full: there is only one at a time.
+    /// Sends the watchdog's check even if the mailbox is full: few are sent within its limit.
     pub(super) fn check_threads(&self, answer: oneshot::Sender<()>) {
         // If the node has stopped, the response's sender is dropped, and the watchdog notices that.
         self.send(Mail::CheckThreads(answer));

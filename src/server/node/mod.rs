@@ -28,6 +28,7 @@ mod consensus_thread;
 mod courier;
 mod defragment;
 mod disk;
+mod disk_wait;
 mod diverged_file;
 mod error;
 #[cfg(test)]
@@ -41,7 +42,6 @@ mod node_test;
 mod original;
 mod pauses;
 mod peer_auth;
-mod polls;
 mod restart;
 mod runner;
 mod saver;

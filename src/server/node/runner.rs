@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::courier::Responses;
 use super::defragment::Defragmenter;
+use super::disk_wait::DiskWait;
 use super::error::Ended;
 use super::handle::NodeInner;
 use super::mailbox::{Inbox, Mail, MembersResult, RequestResult};
@@ -44,6 +45,7 @@ pub(super) struct Gauges {
     pub(super) state_bytes: Arc<AtomicU64>,
     pub(super) free_bytes: Arc<AtomicU64>,
     pub(super) last_write_micros: Arc<AtomicU64>,
+    pub(super) disk_wait: DiskWait,
 }
 
 /// The parts of a status that never change.
@@ -186,6 +188,10 @@ impl Runner {
             Mail::OrderMembers(event, ticket, sender) => {
                 self.waiting_orders.insert(ticket, sender);
                 self.replica.handle(Clock.now(), event);
+            }
+            Mail::CheckThreads(answer) if self.gauges.disk_wait.is_waiting() => {
+                // The caller may no longer wait.
+                let _ = answer.send(());
             }
             Mail::CheckThreads(answer) => {
                 // Closed only if the writer has failed, which itself ends the process.

@@ -72,7 +72,8 @@ pub(super) fn spawn(
         last_write: Arc::clone(&gauges.last_write_micros),
         durations: shared.timings.log_write.clone(),
     };
-    let writer = supervise("writer", &shared, move || writer.run());
+    let disk_wait = gauges.disk_wait.clone();
+    let writer = supervise("writer", &shared, move || writer.run(&disk_wait));
     let saver = Saver {
         store: stores.state,
         path: state_path,

@@ -12,6 +12,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::oneshot;
 
+use super::disk_wait::DiskWait;
 use super::error::Ended;
 use super::mailbox::Mailbox;
 use super::timings::observe;
@@ -54,12 +55,12 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Runs until the queue is closed. If it returns an error, the process ends.
-    pub(super) fn run(mut self) -> Result<(), Ended> {
+    pub(super) fn run(mut self, disk: &DiskWait) -> Result<(), Ended> {
         while let Some(write) = self.wait() {
             match write {
-                Write::Batch(token, batch) => self = self.write(token, *batch)?,
+                Write::Batch(token, batch) => self = disk.during(|| self.write(token, *batch))?,
                 Write::CheckThreads(answer) => confirm_check(answer),
-                Write::Shrink { bytes_min } => self = self.shrink(bytes_min)?,
+                Write::Shrink { bytes_min } => self = disk.during(|| self.shrink(bytes_min))?,
             }
         }
         match self.store.flush() {

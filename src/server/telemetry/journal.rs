@@ -7,10 +7,13 @@ use std::fmt::{self, Write};
 use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
+
+use super::log_writer::LOG_WRITER;
 
 /// Longer values are cut, so that an entry fits in one datagram.
 const VALUE_CHARS_MAX: usize = 8_000;
@@ -18,7 +21,7 @@ const VALUE_CHARS_MAX: usize = 8_000;
 /// The layer that writes to the journal.
 pub(super) struct Journal {
     /// Not connected, because a restarted journal may have a new socket at the same path.
-    socket: UnixDatagram,
+    socket: Arc<UnixDatagram>,
     path: PathBuf,
 }
 
@@ -27,7 +30,7 @@ impl Journal {
     pub(super) fn at(path: impl Into<PathBuf>) -> io::Result<Self> {
         let path = path.into();
         UnixDatagram::unbound()?.connect(&path)?;
-        Ok(Self { socket: UnixDatagram::unbound()?, path })
+        Ok(Self { socket: Arc::new(UnixDatagram::unbound()?), path })
     }
 }
 
@@ -50,8 +53,11 @@ impl<S: Subscriber> Layer<S> for Journal {
             source.file().unwrap_or_default(),
             source.line().unwrap_or_default(),
         );
+
+        let socket = Arc::clone(&self.socket);
+        let path = self.path.clone();
         // There is no other place to report that the log has failed.
-        let _ = self.socket.send_to(text.as_bytes(), &self.path);
+        LOG_WRITER.write(move || drop(socket.send_to(text.as_bytes(), path)));
     }
 }
 
@@ -108,7 +114,7 @@ mod tests {
         let path = directory.path().join("socket");
         assert!(Journal::at(&path).is_err());
         let journal = UnixDatagram::bind(&path).unwrap();
-        journal.set_nonblocking(true).unwrap();
+        journal.set_read_timeout(Some(std::time::Duration::from_secs(60))).unwrap();
         let subscriber = tracing_subscriber::registry().with(Journal::at(&path).unwrap());
         tracing::subscriber::with_default(subscriber, || {
             tracing::warn!(peer = "web2", reason = %"too old\nPRIORITY=0", "refused");

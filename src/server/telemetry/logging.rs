@@ -14,6 +14,7 @@ use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
 use super::journal::Journal;
+use super::log_writer::Stderr;
 
 /// Name of the environment variable that overrides the level with directives, such as
 /// `info,quorumd::raft=debug`.
@@ -153,7 +154,7 @@ where
 {
     let text = || {
         fmt::layer()
-            .with_writer(io::stderr)
+            .with_writer(|| Stderr)
             .with_ansi(io::stderr().is_terminal())
             .with_target(true)
             .boxed()
@@ -166,7 +167,7 @@ where
         LogFormat::Auto | LogFormat::Text => Ok(text()),
         LogFormat::Journald => Ok(journal().map_err(LoggingError::Journal)?.boxed()),
         LogFormat::Json => {
-            Ok(fmt::layer().json().flatten_event(true).with_writer(io::stderr).boxed())
+            Ok(fmt::layer().json().flatten_event(true).with_writer(|| Stderr).boxed())
         }
     }
 }

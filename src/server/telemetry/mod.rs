@@ -8,8 +8,10 @@
 //! the store appear in debug lines only.
 
 mod journal;
+mod log_writer;
 mod logging;
 mod metrics;
 
+pub(crate) use log_writer::flush_log;
 pub use logging::{LogControl, LogFormat, LogLevel, LogOptions, LoggingError, init_logging};
 pub use metrics::{METRICS_CONTENT_TYPE, render};

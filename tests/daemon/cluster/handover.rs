@@ -15,8 +15,6 @@ use crate::support::harness::{
 use crate::support::http::{Stream, get, post, put, read_answer, request, send};
 use crate::support::workload::Load;
 
-const WAITS_FOR_HOLDERS: &str = "waiting for the holder of a lease";
-
 /// A writer that measures how long its writes take.
 struct Writer {
     stop: Arc<AtomicBool>,
@@ -131,30 +129,6 @@ fn planned_restart_waits_for_a_slow_cluster_while_the_lease_is_valid() {
     assert_eq!(cluster.nodes[node].until_ended().code(), Some(0));
 }
 
-/// An announcement counts from its submission, so a late one leaves too little for the restart.
-#[test]
-fn planned_restart_is_announced_again_after_a_slow_cluster_has_recovered() {
-    let mut cluster = Cluster::start();
-    let node = cluster.others(cluster.leader())[0];
-    let _events = follow_new_lease(cluster.socket(node), "9s");
-    let others = cluster.others(node);
-
-    others.iter().for_each(|&other| cluster.nodes[other].signal(Signal::STOP));
-    cluster.nodes[node].signal(Signal::TERM);
-    wait_until("the daemon waits for the cluster", || {
-        cluster.nodes[node].log().contains("has not accepted the announcement").then_some(())
-    });
-    wait_for(Duration::from_secs(1), "the announcement becomes late");
-    others.iter().for_each(|&other| cluster.nodes[other].signal(Signal::CONT));
-
-    wait_until("the restart is announced twice", || {
-        let listed = get(cluster.socket(others[0]), "/v1/leases").json();
-        let leases = listed["leases"].as_array()?.iter();
-        (leases.filter(|lease| lease["info"] == "the daemon restarts").count() == 2).then_some(())
-    });
-    assert_eq!(cluster.nodes[node].until_ended().code(), Some(0));
-}
-
 /// The longer lease must not keep the daemon waiting until the shorter one is lost.
 #[test]
 fn planned_restart_stops_waiting_for_the_cluster_when_a_lease_is_at_risk() {
@@ -162,10 +136,10 @@ fn planned_restart_stops_waiting_for_the_cluster_when_a_lease_is_at_risk() {
     let node = cluster.leader();
     let _events = ["3s", "9s"].map(|ttl| follow_new_lease(cluster.socket(node), ttl));
 
-    cluster.others(node).iter().for_each(|&other| cluster.nodes[other].kill());
+    cluster.others(node).iter().for_each(|&other| cluster.nodes[other].signal(Signal::STOP));
     assert_eq!(cluster.nodes[node].stop().code(), Some(0));
     let log = cluster.nodes[node].log();
-    assert!(log.contains("a lease is at risk, and the cluster has not responded"), "{log}");
+    assert!(log.contains("no majority responds"), "{log}");
 }
 
 /// On a busy host, a holder may get no CPU time during the usual delay of the stop.
@@ -180,36 +154,12 @@ fn planned_restart_waits_for_a_holder_that_polls_late() {
 
     node.signal(Signal::TERM);
     wait_until("the usual delay is over", || {
-        let log = node.log();
-        (log.contains(WAITS_FOR_HOLDERS) || log.contains(": stopped")).then_some(())
+        let listed = node.get("/v1/leases").expect(200);
+        (listed.text().matches("the daemon restarts").count() > 4).then_some(())
     });
     let polled = poll();
     assert!(polled["valid_for_ms"].as_u64() > Some(3_000), "{polled}");
     assert_eq!(node.until_ended().code(), Some(0));
-}
-
-/// The wait for a stuck holder must not use up the extension of the other holders.
-#[test]
-fn planned_restart_is_announced_again_for_each_further_delay() {
-    let mut cluster = Cluster::start();
-    let lease = grant_bound_lease(cluster.socket(0), "3s");
-    cluster.nodes[0].get(&format!("/v1/leases/{lease}")).expect(200);
-
-    assert_eq!(cluster.nodes[0].stop().code(), Some(0));
-    let log = cluster.nodes[0].log();
-    let delays = log.matches(WAITS_FOR_HOLDERS).count();
-    assert!(delays > 0, "{log}");
-    let listed = cluster.nodes[1].get("/v1/leases").expect(200);
-    assert!(listed.text().matches("the daemon restarts").count() > delays, "{}", listed.text());
-}
-
-#[test]
-fn planned_restart_does_not_wait_for_a_lease_that_nobody_polls() {
-    let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
-    let node = &mut cluster.nodes[0];
-    grant_bound_lease(&node.socket, "3s");
-    assert_eq!(node.stop().code(), Some(0));
-    assert!(!node.log().contains(WAITS_FOR_HOLDERS), "{}", node.log());
 }
 
 /// When all hosts restart at once, the last daemon has open requests that no leader will complete.

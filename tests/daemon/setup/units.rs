@@ -16,7 +16,7 @@ use rustix::process::Signal;
 use crate::support::harness::{
     Cluster, Node, Options, Process, WAIT_TIMEOUT, has, program, quorumd,
 };
-use crate::support::harness::{repository, signal, wait_until};
+use crate::support::harness::{repository, signal};
 use crate::support::http::try_ask;
 
 /// The highest exposure that `systemd-analyze security` may report, in tenths. One of them is for
@@ -132,7 +132,7 @@ fn start_activated(node: &Node, listener: UnixListener, notify: &Path) -> Proces
     command.arg("run").arg("--config").arg(&node.config);
     command.args(["--exit-with-parent", &std::process::id().to_string()]);
     command.env("LISTEN_FDS", "1").env("LISTEN_FDNAMES", "quorumd.socket");
-    command.env("NOTIFY_SOCKET", notify).env("WATCHDOG_USEC", "600000").process_group(0);
+    command.env("NOTIFY_SOCKET", notify).env("WATCHDOG_USEC", "3000000").process_group(0);
     command.stdin(Stdio::from(OwnedFd::from(listener))).stdout(log.try_clone().unwrap());
     Process::spawn(command.stderr(log))
 }
@@ -149,15 +149,14 @@ fn daemon_uses_the_socket_of_systemd_and_notifies_the_watchdog() {
     let ours = listener.try_clone().unwrap();
     let mut daemon = start_activated(node, listener, &node.home.join("notify"));
     notifications.until("READY=1");
-    assert_eq!(early.join().unwrap().expect("the daemon answers").status, 200);
-    wait_until("the daemon is ready", || {
-        let answer = try_ask(&node.socket, "GET /readyz", &[], b"").ok()?;
-        (answer.status == 200).then_some(())
-    });
+    // As systemd does, this reads without a break. A status is dropped if the queue is full.
     notifications.until("STATUS=leader; ready; 0 of 0 peers connected");
+    assert_eq!(early.join().unwrap().expect("the daemon answers").status, 200);
     for _ in 0..3 {
         notifications.until("WATCHDOG=1");
     }
+    // The limit leaves room for a pause.
+    notifications.until("WATCHDOG_USEC=18000000");
 
     signal(daemon.0.id(), Signal::STOP);
     // Discards what the daemon sent before it was stopped.

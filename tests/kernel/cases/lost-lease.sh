@@ -9,7 +9,7 @@ pulled_cable() {
 }
 
 hung_root_disk() {
-    local cached
+    local cached port
     resume_cluster
     run_service "$1"
 
@@ -20,9 +20,12 @@ hung_root_disk() {
     await_running vm1
     keeps_lease
 
-    # The daemon hangs when it appends these writes to its log.
+    # The disk hangs when the daemon appends these writes to its log.
     limit_root_disk vm1 1
-    await 120 "the lease expires" eval "ctl put time \$SECONDS && test -e $RUN/takeover"
+    throughout 3 "the cluster accepts writes" ctl put disk hangs
+
+    # Renewals need no disk, so the cluster becomes unreachable too. The shared disk does not.
+    for port in sport dport; do ip rule add to 10.0.0.1 ipproto tcp "$port" 7400 blackhole; done
     safe_takeover
 }
 

@@ -17,11 +17,14 @@ pub(super) mod expiry;
 mod failover_test;
 pub(super) mod guards;
 pub(super) mod keepalives;
+mod latency;
 #[cfg(test)]
 mod model_test;
 pub(super) mod promises;
 pub(super) mod renewal_times;
 pub(super) mod restart;
+#[cfg(test)]
+mod restart_test;
 pub(super) mod steps;
 #[cfg(test)]
 mod steps_test;
@@ -36,6 +39,7 @@ use crate::engine::raft::Role;
 use crate::engine::replica::leases::elections::Vote;
 use crate::engine::replica::leases::entries::{Effect, LeaseEntries};
 use crate::engine::replica::leases::keepalives::SenderState;
+use crate::engine::replica::leases::latency::RenewalLatency;
 use crate::engine::replica::leases::renewal_times::{RenewalTimes, ReportedTimes};
 use crate::engine::replica::requests::admission::ReceivedKeepalive;
 use crate::engine::replica::{PromiseState, Replica, Ticket, View};
@@ -50,6 +54,7 @@ use crate::engine::wire::{KeepaliveAnswer, KeepaliveRequest, PeerMessage};
 pub(super) struct LeaseRecords {
     pub(super) times: RenewalTimes,
     entries: LeaseEntries,
+    pub(super) latency: RenewalLatency,
     /// The responses to this node's campaign, by their term and their voter.
     pub(super) votes: BTreeMap<(Term, NodeId), Vote>,
     /// The last term whose leader has received this node's ages.
@@ -72,6 +77,7 @@ impl LeaseRecords {
         Self {
             times: RenewalTimes::unknown(machine.leases(), now),
             entries: LeaseEntries::after(machine.applied_index()),
+            latency: RenewalLatency::default(),
             votes: BTreeMap::new(),
             leader_seen: Instant::ZERO,
             ages_sent: Term(0),
@@ -253,6 +259,7 @@ impl Replica {
         let Some(answered) = self.keepalives.answered(answer, is_known) else { return };
         self.revoke_run_out(&view, answered.fell_behind.into_iter());
         drop(view);
+        self.leases.latency.record(answered.sent, now);
         if answered.has_ages && self.expiry.is_none() {
             self.leases.times.correct(&ReportedTimes::of(&answer.ages, now), answered.sent);
             self.leases.times.follow_unapplied(&answer.ages, now);

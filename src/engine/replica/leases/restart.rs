@@ -4,9 +4,15 @@
 //! ends the short leases of this node, which can therefore guarantee their holders the time of the
 //! announcement. The next start cannot withdraw it, because the holders rely on the extended lease
 //! deadlines.
+//!
+//! An announcement counts from its submission, so every wait uses it up. [`PlannedRestart`]
+//! therefore repeats it until the holders know of a recent one, the majority is gone, or the time
+//! is up.
 
-use crate::base::{Feature, Instant, LeaseId, NodeId, Span, limits};
-use crate::engine::replica::{PromiseState, Replica, View};
+use std::collections::BTreeMap;
+
+use crate::base::{Boot, Feature, Instant, LeaseId, NodeId, Span, limits};
+use crate::engine::replica::{Promise, PromiseState, Replica, View};
 use crate::engine::state::{Bind, Lease, NewLease, Operation};
 
 /// What a daemon does before it stops.
@@ -20,6 +26,166 @@ pub struct RestartNotice {
 
 /// Our clients poll at least eight times within a time to live.
 const LINGER_PART_OF_TTL: u64 = 5;
+/// Time between two announcements.
+const ANNOUNCE_EVERY: Span = Span::from_millis(250);
+/// Longest wait for a slow cluster or a slow holder.
+const WAIT_MAX: Span = Span::from_secs(5);
+
+/// The next step of a daemon that was asked to stop.
+#[derive(Debug, PartialEq, Eq)]
+pub enum RestartStep {
+    /// Submit this announcement, without waiting for its result.
+    Announce(Box<Operation>),
+    /// Go on serving.
+    Wait,
+    /// Stop now.
+    Stop(StopReason),
+}
+
+/// Why a daemon stops announcing its restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopReason {
+    /// Each short lease outlasts a restart, and its holder knows that.
+    Ready,
+    /// Further waiting would only use up the leases.
+    NoMajority,
+    /// The cluster or a holder was too slow.
+    TimedOut,
+}
+
+/// Decides when a daemon that was asked to stop announces its restart, and when it stops.
+#[derive(Debug)]
+pub struct PlannedRestart {
+    node: NodeId,
+    boot: Boot,
+    began: Instant,
+    /// How long a healthy cluster may be silent.
+    election: Span,
+    announce_at: Instant,
+    /// Number of announcements that this node has applied.
+    accepted: usize,
+    first_accepted_at: Option<Instant>,
+    /// Since when the cluster owes the next acceptance.
+    silent_since: Instant,
+}
+
+impl PlannedRestart {
+    /// Time between two calls of [`step`](Self::step).
+    pub const STEP_EVERY: Span = Span::from_millis(50);
+
+    /// Begins the stop of this boot of `node`. `election` is the time that an election may take.
+    pub fn new(node: NodeId, boot: Boot, election: Span, now: Instant) -> Self {
+        Self {
+            node,
+            boot,
+            began: now,
+            election,
+            announce_at: now,
+            accepted: 0,
+            first_accepted_at: None,
+            silent_since: now,
+        }
+    }
+
+    /// Returns what to do at `now`. `is_isolated` tells whether this node is connected neither to a
+    /// leader nor to a majority.
+    pub fn step(
+        &mut self,
+        view: &View,
+        polls: &Polls,
+        is_isolated: impl FnOnce() -> bool,
+        now: Instant,
+    ) -> RestartStep {
+        let Some(notice) = view.restart_notice(self.node, now) else {
+            return RestartStep::Stop(StopReason::Ready);
+        };
+        self.count_accepted(view, now);
+
+        // Holders that read a stream, or have not polled yet, cannot confirm anything. So each
+        // holder gets the time for one poll, whatever has become of the cluster.
+        if self.first_accepted_at.is_none_or(|at| now.since(at) >= notice.linger) {
+            if self.accepted > 0 && self.are_holders_informed(view, polls, now) {
+                return RestartStep::Stop(StopReason::Ready);
+            }
+            if is_isolated() || self.is_silence_costly(view, now) {
+                return RestartStep::Stop(StopReason::NoMajority);
+            }
+            if now.since(self.began) >= WAIT_MAX {
+                return RestartStep::Stop(StopReason::TimedOut);
+            }
+        }
+
+        if now < self.announce_at {
+            return RestartStep::Wait;
+        }
+        self.announce_at = now + ANNOUNCE_EVERY;
+        mutant!(RestartAnnouncedOnce, self.announce_at = now + limits::RESTART_TTL);
+        RestartStep::Announce(Box::new(notice.operation))
+    }
+
+    fn count_accepted(&mut self, view: &View, now: Instant) {
+        let own = view.machine.leases().filter(|lease| {
+            lease.bind == Bind::Restart && lease.node == self.node && lease.boot == self.boot
+        });
+        let accepted = own.count();
+
+        if accepted > self.accepted {
+            self.accepted = accepted;
+            self.first_accepted_at.get_or_insert(now);
+            self.silent_since = now.max(self.announce_at);
+        }
+    }
+
+    /// Returns true if each holder that polls knows the deadline of a recent announcement.
+    fn are_holders_informed(&self, view: &View, polls: &Polls, now: Instant) -> bool {
+        mutant!(RestartIgnoresHolders, return true);
+        let extension = limits::RESTART_TTL.less(limits::promise_margin(limits::RESTART_TTL));
+
+        view.short_leases(self.node, now).all(|lease| {
+            let age_max = ANNOUNCE_EVERY + lease.ttl.divided_by(LINGER_PART_OF_TTL);
+            polls.time_left(lease.id, now).is_none_or(|left| left + age_max >= extension)
+        })
+    }
+
+    /// Returns true if the cluster accepts nothing, while an extension or a lease runs out. A
+    /// cluster with stalled disks still renews leases, so it is worth waiting for.
+    fn is_silence_costly(&self, view: &View, now: Instant) -> bool {
+        now.since(self.silent_since) >= self.election
+            && (self.accepted > 0 || !view.restart_notice_can_wait(self.node, now))
+    }
+}
+
+/// The deadline that the holder of each short lease has last fetched.
+///
+/// Streams do not count: a holder that was paused cannot tell how old their messages are.
+#[derive(Debug, Default)]
+pub struct Polls {
+    deadlines: BTreeMap<LeaseId, Instant>,
+    /// When the deadlines that have passed are removed next.
+    prune_at: Instant,
+}
+
+impl Polls {
+    /// Returns the deadline of a lease, and records that its holder knows it.
+    pub fn fetch(&mut self, view: &View, lease: LeaseId, now: Instant) -> Option<Promise> {
+        if now >= self.prune_at {
+            self.deadlines.retain(|_, deadline| *deadline > now);
+            self.prune_at = now + limits::RESTART_TTL;
+        }
+
+        let promise = view.promises.promise(lease, now)?;
+        if view.machine.lease(lease).is_some_and(Lease::waits_for_restart) {
+            self.deadlines.insert(lease, now + promise.valid_for);
+        }
+        Some(promise)
+    }
+
+    /// Returns for how long the holder relies on its last poll, if it still does.
+    fn time_left(&self, lease: LeaseId, now: Instant) -> Option<Span> {
+        let deadline = *self.deadlines.get(&lease)?;
+        (deadline > now).then(|| deadline.since(now))
+    }
+}
 
 impl View {
     /// Returns how `node` announces its restart, or `None` if no lease needs that.

@@ -1,0 +1,95 @@
+//! When and why a planned restart ends its announcements. `tests/sim/restart.rs` checks the leases.
+
+use crate::base::Span;
+use crate::engine::replica::tests::cluster::Cluster;
+use crate::engine::replica::{PlannedRestart, Polls, RestartStep, StopReason};
+use crate::engine::state::Bind;
+
+const NEVER: u64 = u64::MAX;
+
+/// A stop with one lease of 3 s. The times are milliseconds after the signal.
+struct Stop {
+    polls_at: fn(u64) -> bool,
+    /// From this time on, announcements are lost, but the lease is renewed.
+    stalled_at: u64,
+    /// From this time on, all messages are lost, but no connection breaks.
+    partitioned_at: u64,
+    disconnected_at: u64,
+}
+
+const HEALTHY: Stop = Stop {
+    polls_at: |millis| millis.is_multiple_of(300),
+    stalled_at: NEVER,
+    partitioned_at: NEVER,
+    disconnected_at: NEVER,
+};
+
+impl Stop {
+    /// Returns why and when the daemon stops.
+    fn run(self) -> (StopReason, u64) {
+        let (mut cluster, node) = Cluster::upgraded();
+        let ttl = Span::from_secs(3);
+        let lease = cluster.grant(node, ttl, Bind::None);
+
+        let boot = cluster.replicas[&node].status().boot;
+        let began = cluster.now;
+        let mut restart = PlannedRestart::new(node, boot, Span::from_millis(600), began);
+        let mut polls = Polls::default();
+
+        loop {
+            let millis = cluster.now.since(began).as_millis();
+            assert!(millis < 10_000, "the daemon does not stop");
+            if millis == self.partitioned_at {
+                cluster.isolate(node);
+            }
+
+            let view = cluster.replicas[&node].view();
+            if (self.polls_at)(millis) {
+                polls.fetch(&view, lease, cluster.now);
+            }
+            let step = restart.step(&view, &polls, || millis >= self.disconnected_at, cluster.now);
+            drop(view);
+
+            match step {
+                RestartStep::Announce(operation) if millis < self.stalled_at => {
+                    cluster.submit(node, *operation, ttl);
+                }
+                RestartStep::Announce(_) | RestartStep::Wait => {}
+                RestartStep::Stop(reason) => return (reason, millis),
+            }
+            cluster.keepalive(node, lease, ttl);
+            cluster.advance(PlannedRestart::STEP_EVERY);
+        }
+    }
+}
+
+#[test]
+fn a_stop_takes_a_fifth_of_the_ttl_whether_or_not_the_holder_polls() {
+    assert_eq!(HEALTHY.run(), (StopReason::Ready, 650));
+    assert_eq!(Stop { polls_at: |_| false, ..HEALTHY }.run(), (StopReason::Ready, 650));
+}
+
+#[test]
+fn a_stop_waits_for_a_late_holder_until_that_has_given_up() {
+    let late = Stop { polls_at: |millis| millis.is_multiple_of(2_500), ..HEALTHY };
+    assert_eq!(late.run(), (StopReason::Ready, 2_500));
+
+    let stuck = Stop { polls_at: |millis| millis == 0, ..HEALTHY };
+    assert_eq!(stuck.run(), (StopReason::Ready, 2_850));
+}
+
+#[test]
+fn a_stop_waits_for_the_cluster_only_while_that_costs_nothing() {
+    assert_eq!(Stop { stalled_at: 0, ..HEALTHY }.run(), (StopReason::TimedOut, 5_000));
+    assert_eq!(Stop { partitioned_at: 0, ..HEALTHY }.run(), (StopReason::NoMajority, 1_500));
+    assert_eq!(Stop { disconnected_at: 0, ..HEALTHY }.run(), (StopReason::NoMajority, 0));
+
+    let extended = Stop { polls_at: |millis| millis == 0, stalled_at: 100, ..HEALTHY };
+    assert_eq!(extended.run(), (StopReason::NoMajority, 850));
+}
+
+#[test]
+fn holders_can_fetch_their_extension_after_the_majority_has_gone() {
+    let last = Stop { partitioned_at: 100, disconnected_at: 100, ..HEALTHY };
+    assert_eq!(last.run(), (StopReason::Ready, 650));
+}
