@@ -37,7 +37,7 @@ macro_rules! roots {
 const REQUESTS: &[Root] = roots! {
     AccessCheckRequest AcquireRequest BarrierRequest CaFinishRequest CampaignRequest CompactRequest
     Compare DurationText GrantLeaseRequest HexId LeaderRequest MembersRequest Reservation
-    ServiceReport TokenRequest TxnOperation TxnRequest WantedMember
+    FullReport TokenRequest TxnOperation TxnRequest WantedMember
 };
 
 const ANSWERS: &[Root] = roots! {
@@ -48,7 +48,7 @@ const ANSWERS: &[Root] = roots! {
     LeaseView LeasesAnswer ListAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
-    ForgetAnswer ReportAnswer ServicesAnswer
+    ForgetAnswer FullReportAnswer ServicesAnswer
 };
 
 #[test]

@@ -30,3 +30,15 @@
   serial: 1
   roles:
     - quorumd
+
+- name: Roll out the service files
+  hosts: "{{ groups.quorumd_voters + groups.quorumd_learners | default([]) }}"
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  tags: [services]
+  tasks:
+    - name: Roll out the service files
+      ansible.builtin.import_role:
+        name: quorumd
+        tasks_from: services

@@ -117,6 +117,17 @@ groups:
           summary: "{{ $labels.kind }}/{{ $labels.service }} has no host that could take over"
           runbook: docs/troubleshooting.md#quorumdservicenostandby
 
+      - alert: QuorumdServiceFlapping
+        expr: >-
+          max by (job, kind, service) (quorumd_service_recent_failovers
+          and on (job, instance) quorumd_ready == 1) >= 4
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: >-
+            {{ $labels.kind }}/{{ $labels.service }} has failed over {{ $value }} times in an hour
+          runbook: docs/troubleshooting.md#quorumdserviceflapping
+
       - alert: QuorumdAddressConflict
         expr: >-
           max by (job, kind, service) (quorumd_service_problem{problem="address_conflict"}
@@ -135,7 +146,7 @@ groups:
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.kind }}/{{ $labels.service }} has failed"
+          summary: "{{ $labels.kind }}/{{ $labels.service }} has failed or is out of date"
           runbook: docs/troubleshooting.md#quorumdservicefailed
 
       - alert: QuorumdJobInterrupted

@@ -4,7 +4,9 @@ use hyper::Method;
 
 use super::call::{Call, Client, ReadOptions};
 use super::error::Error;
-use super::messages::{ReportAnswer, ServiceId, ServiceReport, ServicesAnswer};
+use super::messages::{
+    FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceReport, ServicesAnswer,
+};
 
 impl Client {
     /// Returns all services, virtual IPs, jobs and file sets.
@@ -23,6 +25,14 @@ impl Client {
         id: &ServiceId,
         report: &ServiceReport,
     ) -> Result<ReportAnswer, Error> {
+        Ok(self.put_full_report(id, &report.clone().into()).await?.answer)
+    }
+
+    pub(crate) async fn put_full_report(
+        &self,
+        id: &ServiceId,
+        report: &FullReport,
+    ) -> Result<FullReportAnswer, Error> {
         self.json(&call(Method::PUT, "/v1/reports/", id).json(report)?).await
     }
 

@@ -1,8 +1,8 @@
 //! Reports the state of a service on this host to the cluster, for `quorumctl services`.
 //!
-//! Reports are sent in the background, and no decision waits for them or depends on them. Only the
+//! Reports are sent in the background, and no work waits for them or depends on them. Only the
 //! newest one matters. It is repeated regularly, which costs no write unless it was lost or
-//! removed.
+//! removed. From the response, a supervisor without work learns that it should yield.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -11,11 +11,18 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use super::needed_ttl::needed_ttl;
+use super::timing::WorkKind;
 use super::unit::systemctl;
-use crate::client::{CandidateState, Client, ServiceFailure, ServiceId, ServiceReport};
+use crate::client::messages::{FileReport, FullReport};
+use crate::client::{
+    CandidateState, Client, DurationText, Error, ServiceFailure, ServiceId, ServiceReport,
+};
 use crate::support::os::millis_since_1970;
 
 const REPEAT_EVERY: Duration = Duration::from_secs(10);
+/// How soon a supervisor without work learns that another host has some.
+const COMPARE_EVERY: Duration = Duration::from_secs(2);
 /// Pause before a report is sent again while the cluster does not respond.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long the last report may delay the exit of this process.
@@ -25,7 +32,21 @@ const TEXT_BYTES_MAX: usize = 500;
 
 /// The report of this process. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Listing(Arc<watch::Sender<Option<ServiceReport>>>);
+pub(crate) struct Listing(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    report: watch::Sender<Option<ServiceReport>>,
+    file: watch::Sender<Option<FileReport>>,
+    /// Since when and why the work is out of service, although this host still has it.
+    impairment: watch::Sender<Option<ServiceFailure>>,
+    /// The time to live of the lease, and what runs under it.
+    timing: watch::Sender<Option<(Duration, WorkKind)>>,
+    /// How long an election would delay a renewal, according to the last response.
+    renewal_delay: watch::Sender<Option<Duration>>,
+    /// Why the file makes this host unfit.
+    file_verdict: watch::Sender<Option<String>>,
+}
 
 /// Sends the reports of a [`Listing`].
 pub(crate) struct Publisher {
@@ -55,7 +76,7 @@ impl Listing {
     }
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut ServiceReport)) {
-        self.0.send_if_modified(|report| {
+        self.0.report.send_if_modified(|report| {
             let before = report.clone();
             change(report.get_or_insert_with(|| ServiceReport {
                 state: CandidateState::Standby,
@@ -70,10 +91,79 @@ impl Listing {
         });
     }
 
+    /// While there is a reason, running work is reported as starting.
+    pub(crate) fn set_impairment(&self, reason: Option<&str>) {
+        let began_ms = self.0.impairment.borrow().as_ref().map(|impairment| impairment.at_ms);
+        let at_ms = began_ms.unwrap_or_else(|| millis_since_1970(SystemTime::now()));
+        let impairment = reason.map(|reason| ServiceFailure { at_ms, detail: clipped(reason) });
+        replace(&self.0.impairment, impairment);
+    }
+
+    /// Lets the reports say if `ttl` is too short for the link of this host.
+    pub(crate) fn set_timing(&self, ttl: Option<Duration>, kind: WorkKind) {
+        replace(&self.0.timing, ttl.map(|ttl| (ttl, kind)));
+    }
+
+    /// Describes the service file in all further reports.
+    pub(crate) fn set_file(&self, file: FileReport) {
+        replace(&self.0.file, Some(file));
+    }
+
+    /// Returns why the file makes this host unfit, now and after each further report. The host
+    /// counts as fit until the cluster responds.
+    pub(crate) async fn compare_file(
+        &self,
+        client: &Client,
+        id: &ServiceId,
+    ) -> watch::Receiver<Option<String>> {
+        self.set(CandidateState::Standby, "");
+        let _ = timeout(COMPARE_EVERY, self.send_once(client, id)).await;
+        self.0.file_verdict.subscribe()
+    }
+
+    fn full_report(&self) -> Option<FullReport> {
+        let mut report = self.0.report.borrow().clone()?;
+        if let Some(impairment) = self.0.impairment.borrow().clone()
+            && matches!(report.state, CandidateState::Running | CandidateState::Starting)
+            && !report.detail.starts_with(ServiceReport::NOT_WORKING)
+        {
+            report.state = CandidateState::Starting;
+            report.since_ms = impairment.at_ms;
+            report.detail = impairment.detail;
+        }
+
+        let measured = self.0.timing.borrow().zip(*self.0.renewal_delay.borrow());
+        let needed = measured.and_then(|((ttl, kind), delay)| needed_ttl(ttl, kind, delay));
+        let file = self.0.file.borrow().clone();
+        Some(FullReport { report, file, needed_ttl: needed.map(DurationText) })
+    }
+
+    async fn send_once(&self, client: &Client, id: &ServiceId) -> Result<(), Error> {
+        let Some(full) = self.full_report() else { return Ok(()) };
+        let basic = FullReport::from(full.report.clone());
+        let response = match client.put_full_report(id, &full).await {
+            // An older daemon refuses the fields that it does not know.
+            Err(error) if full != basic && !error.is_transient() => {
+                client.put_full_report(id, &basic).await?
+            }
+            response => response?,
+        };
+
+        // This only affects the next report, so that a wavering measurement causes few writes.
+        replace(&self.0.renewal_delay, response.renewal_delay_ms.map(Duration::from_millis));
+
+        // The verdict stays when the other hosts have left, which does not make this file right.
+        if let Some(others_have_work) = response.others_have_work {
+            let verdict = others_have_work.then(|| FileReport::LACKS_WORK.to_owned());
+            replace(&self.0.file_verdict, verdict);
+        }
+        Ok(())
+    }
+
     /// Sends each change from now on.
     pub(crate) fn publish(&self, client: &Client, id: ServiceId) -> Publisher {
         let (end, ended) = oneshot::channel();
-        let task = tokio::spawn(send(client.clone(), id, self.0.subscribe(), ended));
+        let task = tokio::spawn(send(client.clone(), id, self.clone(), ended));
         Publisher { listing: self.clone(), end, task }
     }
 }
@@ -109,6 +199,11 @@ pub(crate) async fn report_invalid(client: &Client, id: ServiceId, error: &str) 
     }
 }
 
+/// Wakes the receivers only if the value is new.
+fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|current| std::mem::replace(current, value) != *current);
+}
+
 fn is_under_systemd() -> bool {
     std::env::var_os("INVOCATION_ID").is_some()
 }
@@ -121,21 +216,18 @@ pub(crate) fn clipped(text: &str) -> String {
 }
 
 /// Sends one request at a time, so that no report can overtake the removal.
-async fn send(
-    client: Client,
-    id: ServiceId,
-    mut reports: watch::Receiver<Option<ServiceReport>>,
-    mut end: oneshot::Receiver<bool>,
-) {
+async fn send(client: Client, id: ServiceId, listing: Listing, mut end: oneshot::Receiver<bool>) {
     let mut is_last = false;
     loop {
-        let report = reports.borrow_and_update().clone();
-        let pause = match &report {
-            Some(report) => match client.put_report(&id, report).await {
-                Err(error) if error.is_transient() => RETRY_PAUSE,
-                _ => REPEAT_EVERY,
-            },
-            None => REPEAT_EVERY,
+        let mut reports = listing.0.report.subscribe();
+        let mut impairments = listing.0.impairment.subscribe();
+        let mut files = listing.0.file.subscribe();
+        let lacks_work = files.borrow().as_ref().is_some_and(|file| !file.has_work);
+
+        let pause = match listing.send_once(&client, &id).await {
+            Err(error) if error.is_transient() => RETRY_PAUSE,
+            Ok(()) if lacks_work => COMPARE_EVERY,
+            _ => REPEAT_EVERY,
         };
         if is_last {
             return;
@@ -149,7 +241,31 @@ async fn send(
                 Err(_) => return,
             },
             Ok(()) = reports.changed() => {}
+            Ok(()) = impairments.changed() => {}
+            Ok(()) = files.changed() => {}
             () = sleep(pause) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::{Reply, ScriptedDaemon};
+
+    #[tokio::test]
+    async fn an_older_daemon_gets_a_report_that_it_can_read() {
+        let daemon = ScriptedDaemon::start(|seen| match serde_json::from_str(&seen.body) {
+            Ok(ServiceReport { .. }) => Reply::json(200, r#"{"hosts": ["a"]}"#),
+            Err(_) => Reply::problem(400, "invalid", "no"),
+        });
+        let file = r#"{"settings": {}, "since_ms": 0, "has_work": true}"#;
+        let listing = Listing::default();
+        listing.set_file(serde_json::from_str(file).unwrap());
+        listing.set(CandidateState::Running, "");
+
+        let id = ServiceId::parse("service/db").unwrap();
+        listing.send_once(&Client::new(&daemon.socket), &id).await.unwrap();
+        assert_eq!(daemon.seen().len(), 2);
     }
 }

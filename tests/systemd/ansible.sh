@@ -44,7 +44,7 @@ play_fails() {
 play_changes_nothing() {
     local before
     before=$(daemons_and_files)
-    play_succeeds
+    play_succeeds "$@"
     is "$(wc -w <<<"$MACHINES")" "recap | grep -c ' changed=0 '" || failed "changes: $(recap)"
     is "$before" daemons_and_files || failed "a daemon was restarted, or a file was written"
 }
@@ -291,4 +291,40 @@ ansible_reinstall() {
     play_succeeds
     role_replaces_first_host
     role_keeps_secrets
+}
+
+# wants_service SETTINGS: makes these the settings of the service `rolled` in the inventory.
+wants_service() {
+    mkdir -p "$RUN/ansible/group_vars"
+    echo "quorumd_services: {rolled: {units: [rolled], $1}}" >"$RUN/ansible/group_vars/all.yml"
+}
+supervisor_ids() { on_all systemctl show --property=InvocationID quorumd-service@rolled; }
+
+ansible_services() {
+    local name before
+    for name in $MACHINES; do blank_machine "$name"; done
+    worker_unit rolled
+    wants_service 'ttl: 30s, priority: "{{ 2 + 3 }}"'
+    play_succeeds
+    until_so 10 "rolled works" works rolled
+    has_standbys rolled 2
+    before=$(supervisor_ids)
+    play_changes_nothing --tags services
+    shown "the role starts a service with two standbys, and a second run changes nothing"
+
+    wants_service 'ttl: soon'
+    play_fails 'failed to validate' --tags services
+    lacks soon cat "$RUN"/web?/etc/services/rolled.yaml
+    is "$before" supervisor_ids
+    shown "an invalid service file is installed nowhere"
+
+    inside web3 tee /etc/quorumd/services/rolled.yaml <<<'units: [' >/dev/null
+    wants_service 'ttl: 30s, check: {command: [test, -d, /], timeout: 1m}'
+    play_succeeds --tags services
+    until_so 10 "rolled works" works rolled
+    is 2 "starts rolled"
+    is "None None" "json_of web1 'it[\"note\"], it[\"problem\"]' services rolled"
+    end_service rolled
+    no_overlap rolled
+    shown "a changed service file reaches all hosts with a single move"
 }

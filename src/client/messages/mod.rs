@@ -26,6 +26,7 @@ mod problem;
 mod queue;
 #[cfg(feature = "daemon")]
 mod reboots;
+mod service_reports;
 mod services;
 mod text;
 mod tokens;
@@ -71,6 +72,7 @@ pub use queue::{
 };
 #[cfg(feature = "daemon")]
 pub(crate) use reboots::{Reboot, Reboots};
+pub use service_reports::{FileReport, FullReport, FullReportAnswer};
 pub use services::{
     CandidateState, CandidateView, ReportAnswer, ServiceFailure, ServiceId, ServiceKind,
     ServiceProblem, ServiceProblemCode, ServiceReport, ServiceState, ServiceView, ServicesAnswer,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::PastHolder;
+use super::{EndReason, PastHolder};
 
 /// Everything that should run in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ pub enum ServiceState {
     Stopping,
     /// It runs on no host.
     Down,
-    /// It runs on no host because it is paused.
+    /// It runs on no host because it is paused, or it is unmanaged, as its `note` then says.
     Paused,
     /// The last run of a job has succeeded, or all files are up to date.
     Ok,
@@ -117,7 +117,8 @@ pub enum ServiceProblemCode {
     NoStandby,
     /// Another machine answers for a virtual IP of a service.
     AddressConflict,
-    /// A job has failed, or a file cannot be rendered.
+    /// A job has failed, a file cannot be rendered, the rollout of a service file is incomplete,
+    /// or the host of a service receives no changes.
     Failed,
     /// A job was interrupted.
     Interrupted,
@@ -276,6 +277,8 @@ impl ServiceId {
 impl ServiceReport {
     /// Begins the `detail` of a host whose stop has failed. The obstacle follows.
     pub const CANNOT_STOP: &str = "cannot stop: ";
+    /// Begins the `detail` of a holder whose start or stop is an outage. The reason follows.
+    pub const NOT_WORKING: &str = "not working: ";
     /// Begins the `detail` of a host whose candidates use `POST /v1/lead`.
     pub const APPLICATION: &str = "an application";
 
@@ -288,6 +291,8 @@ impl ServiceReport {
 impl ServiceView {
     /// The cause in the history of a lock that a supervisor has released without starting anything.
     pub const NOT_STARTED: &str = "nothing was started";
+    /// The cause in the history of a lock that a supervisor has released after a late renewal.
+    pub(crate) const RENEWED_LATE: &str = "the lease was lost, or was not renewed in time";
 
     /// Returns its kind and its name.
     pub fn id(&self) -> ServiceId {
@@ -299,6 +304,28 @@ impl ServiceView {
         let leader =
             self.candidates.iter().find(|candidate| self.hosts.contains(&candidate.host))?;
         leader.detail.starts_with(ServiceReport::APPLICATION).then_some(leader)
+    }
+
+    /// Returns true if its state is `paused` because of `quorumctl unmanage`, so that it may run.
+    pub fn is_unmanaged(&self) -> bool {
+        self.state == ServiceState::Paused
+            && self.note.as_ref().is_some_and(|note| note.starts_with("unmanaged"))
+    }
+
+    /// Returns how often a failure has ended it on its host in the hour before `now_ms`, as far as
+    /// the history goes. Moves, drains, pauses, preemption and orderly stops do not count.
+    pub fn failovers_in_last_hour(&self, now_ms: u64) -> usize {
+        if !self.kind.fails_over() {
+            return 0;
+        }
+
+        let is_recent = |past: &&PastHolder| now_ms.saturating_sub(past.until_ms) < 3_600_000;
+        let is_failure = |past: &&PastHolder| match past.end {
+            EndReason::Released => past.cause.as_deref() == Some(Self::RENEWED_LATE),
+            EndReason::Revoked => false,
+            _ => true,
+        };
+        self.history.iter().filter(is_recent).filter(is_failure).count()
     }
 
     /// Returns the newest failure on any host, and that host.

@@ -1,7 +1,7 @@
 //! Reads the file of a service, or the few keys of it that an address file has. Every error is
 //! reported with its line.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::base::{Span, limits};
@@ -20,6 +20,8 @@ const UNIT_TYPES: [&str; 8] =
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServiceOptions {
+    /// Where the file was read.
+    pub(crate) path: PathBuf,
     /// In the order of their start.
     pub(crate) units: Vec<String>,
     pub(crate) addresses: Vec<Address>,
@@ -35,6 +37,13 @@ pub(crate) struct ServiceOptions {
     pub(crate) ttl: Option<Duration>,
     pub(crate) priority: u16,
     pub(crate) preempts: bool,
+}
+
+impl ServiceOptions {
+    /// Returns false if the service consists only of its election.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.units.is_empty() || !self.addresses.is_empty()
+    }
 }
 
 /// A health check.
@@ -67,7 +76,9 @@ pub(crate) fn load(
     path: &Path,
     kind: ServiceKind,
 ) -> Result<(ServiceOptions, Vec<Finding>), ConfigError> {
-    yaml::load(path, |root, _, report| Some(read(root, kind, report)))
+    yaml::load(path, |root, _, report| {
+        Some(ServiceOptions { path: path.to_owned(), ..read(root, kind, report) })
+    })
 }
 
 /// Returns the units of a service file, as far as they can be read.

@@ -7,9 +7,9 @@ use serde_json::Value;
 
 use crate::ctl::cli::expect_success;
 use crate::support::harness::{
-    Cluster, Options, Port, Process, has, repository, test_directory, wait_until,
+    Cluster, Options, Port, Process, has, program, repository, test_directory, wait_until,
 };
-use crate::support::http::{Stream, get};
+use crate::support::http::{Stream, get, put};
 
 /// Starts a cluster whose nodes serve their metrics on these ports.
 fn cluster_with_metrics() -> (Cluster, Vec<Port>) {
@@ -168,6 +168,16 @@ fn prometheus_reads_the_examples() {
     let written = fs::read_to_string(&rules).unwrap();
     assert_eq!(loaded.len(), written.matches("- alert:").count());
     assert!(loaded.iter().all(|rule| rule["health"] == "ok"), "{loaded:#?}");
+
+    for _ in 0..4 {
+        let mut failing = Command::new(program("quorumctl"));
+        failing.env("QUORUMD_SOCKET", &socket).args(["elect", "web", "--", "false"]);
+        assert_eq!(failing.output().unwrap().status.code(), Some(1));
+    }
+    put(&socket, "/v1/reports/election/web", r#"{"state": "standby", "since_ms": 1}"#).expect(200);
+    wait_until("the alert about the failovers fires", || {
+        prometheus.alerts()?.into_iter().find(|(name, _)| name == "QuorumdServiceFlapping")
+    });
 
     let [killed, _] = cluster.others(leader);
     expect_success(cluster.socket(killed), &["reboot", "begin", "--alert-after=1ms"]);

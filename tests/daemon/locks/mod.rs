@@ -11,5 +11,6 @@ pub mod once;
 pub mod process_bound;
 pub mod running;
 pub mod rust_client;
+pub mod service_reports;
 pub mod services;
 pub mod unit_hold;

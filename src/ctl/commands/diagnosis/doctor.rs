@@ -13,6 +13,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::findings::{Check, Facts, Finding, findings};
+use super::notes;
 use crate::client::{
     Client, ClusterAnswer, ClusterMemberView, Code, Error, MemberRole, NodeState, ReadOptions,
     StatusAnswer,
@@ -47,8 +48,10 @@ pub struct ConfigArgs {
 }
 
 #[derive(Serialize)]
-struct Report {
+struct Report<'a> {
     findings: Vec<Finding>,
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    notes: &'a [String],
 }
 
 impl Doctor {
@@ -57,7 +60,12 @@ impl Doctor {
         let findings = findings(&facts);
         let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
         let text = page(&findings);
-        session.output.print(&Report { findings }, text)?;
+        let notes = notes::collect(&session.client, &facts.services).await;
+        session.output.print(&Report { findings, notes: &notes }, text)?;
+        for note in &notes {
+            print_note(note);
+        }
+
         // This is no problem yet, and is how `quorumd init` leaves a cluster.
         if facts.cluster.is_ok_and(|cluster| cluster.members.len() > 1)
             && let Ok(ca) = session.client.ca().await

@@ -108,6 +108,8 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
         RunOn::There, "quorumd check"),
     ("access_unknown", "the programs that the rule was meant for have no access",
         RunOn::There, "quorumd check"),
+    ("behind", "its watches, files and local reads are out of date, and it is no standby",
+        RunOn::There, "journalctl -u quorumd -n 50"),
     ("ca_expires", "without a valid CA, no member can connect to another",
         RunOn::Any, "quorumctl ca rotate"),
     ("ca_missing", "no host can join, and the cluster stops when its certificates expire",
@@ -255,6 +257,9 @@ fn services(facts: &Facts) -> Vec<Finding> {
             ServiceProblemCode::Down => "this is an outage",
             ServiceProblemCode::AddressConflict => "clients may reach the wrong machine",
             ServiceProblemCode::NoStandby => "if its host fails, it will run nowhere",
+            ServiceProblemCode::Failed if view.kind.fails_over() => {
+                "a host may act on outdated settings or data"
+            }
             _ => "its work is not being done",
         };
         let is_plain = id.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_./@".contains(&it));

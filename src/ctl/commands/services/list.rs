@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::{find, read};
-use crate::client::{CandidateState, ReadOptions, ServiceState, ServiceView, ServicesAnswer};
+use crate::client::{CandidateState, ReadOptions, ServiceView, ServicesAnswer};
 use crate::ctl::commands::history::{host_of, reason};
 use crate::ctl::output::table;
 use crate::ctl::session::Session;
@@ -52,7 +52,7 @@ enum Remove {
 pub(crate) struct ServiceRow {
     pub(crate) name: String,
     pub(crate) kind: String,
-    pub(crate) state: ServiceState,
+    pub(crate) state: String,
     pub(crate) hosts: String,
     pub(crate) since: String,
     pub(crate) standbys: String,
@@ -77,7 +77,7 @@ impl ServiceRow {
         Self {
             name: text(&view.name),
             kind: view.kind.to_string(),
-            state: view.state,
+            state: if view.is_unmanaged() { "unmanaged".into() } else { view.state.to_string() },
             hosts: hosts(&view.hosts),
             since: view.since_ms.map(time).unwrap_or_default(),
             standbys: hosts(&view.standbys),
@@ -93,7 +93,7 @@ impl ServiceRow {
             remark.push_str("...");
         }
         let Self { name, kind, state, hosts, since, standbys, .. } = self;
-        [name, kind, &state.to_string(), hosts, since, standbys, &remark].map(Clone::clone).to_vec()
+        [name, kind, state, hosts, since, standbys, &remark].map(Clone::clone).to_vec()
     }
 }
 

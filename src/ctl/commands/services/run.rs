@@ -14,7 +14,7 @@ use crate::supervisor::address::Interface;
 use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
 use crate::supervisor::fence::Fence;
 use crate::supervisor::listing::report_invalid;
-use crate::supervisor::service::check::Check;
+use crate::supervisor::service::check::{Check, unusable_units};
 use crate::supervisor::service::claimed::{Claims, FILES};
 use crate::supervisor::service::file::{Followed, ServiceOptions, load};
 use crate::supervisor::service::run_service;
@@ -91,23 +91,20 @@ pub(crate) async fn run_file(
 pub(crate) fn check_file(session: &Session, kind: ServiceKind, path: &Path) -> Result<u8, Failure> {
     let options = read_file(kind, path)?;
     let interface = options.interface.as_deref().and_then(|it| Interface::working(it).err());
-    let user = options.check.as_ref().and_then(|check| Check::new(check).err());
-    let program = options.check.as_ref().and_then(|check| missing_program(&check.command[0]));
-    let is_empty = options.units.is_empty() && options.addresses.is_empty();
+    let check = options.check.as_ref().and_then(|check| match Check::new(check) {
+        Ok(check) => check.obstacle(),
+        Err(error) => Some(error),
+    });
+    let is_empty = !options.has_work();
     let empty = is_empty.then(|| "this host would lead without units or addresses".to_owned());
-    for warning in [interface, user, program, empty].into_iter().flatten() {
+    let units = unusable_units(&options.units);
+
+    for warning in [interface, check, empty].into_iter().flatten().chain(units) {
         print_note(&format!("{warning} (warning)"));
     }
     let line = summary(&options);
     session.output.print(&line, &line)?;
     Ok(SUCCESS)
-}
-
-/// Says that the program of a check is not there, as when its arguments are part of its name.
-fn missing_program(program: &str) -> Option<String> {
-    let paths = if program.contains('/') { ".".into() } else { std::env::var_os("PATH")? };
-    let exists = std::env::split_paths(&paths).any(|folder| folder.join(program).is_file());
-    (!exists).then(|| format!("there is no program {program:?}: write [PROGRAM, ARGUMENT, ...]"))
 }
 
 fn read_file(kind: ServiceKind, path: &Path) -> Result<ServiceOptions, Failure> {

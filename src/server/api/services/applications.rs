@@ -63,7 +63,7 @@ pub(crate) async fn list(node: &Node, id: &ServiceId, timeout: Span) -> Result<(
         return Ok(());
     }
 
-    let report = super::put(&node.status().name, id, &standby_report(), Condition::Absent);
+    let report = super::put(&node.status().name, id, standby_report(), Condition::Absent);
     match node.submit(report, None, timeout).await {
         // Elections must go on when the store is full. The next request tries again.
         Ok(_) | Err(RequestError::QuotaExceeded) => Ok(()),
@@ -85,7 +85,7 @@ pub(crate) async fn unlist_if_last(
     };
 
     let report = report_of(&node.view().machine, &status.name, id);
-    if has_candidates() || report.is_none_or(|report| !report.is_of_application()) {
+    if has_candidates() || report.is_none_or(|full| !full.report.is_of_application()) {
         return Ok(());
     }
     node.submit(super::delete(&status.name, id), None, timeout).await?;
@@ -115,7 +115,7 @@ pub(crate) fn report_step_end(
 
     // The condition keeps this from restoring a report that a `DELETE` has just removed.
     let report = ServiceReport { overdue_at_ms: Some(end_ms), ..report };
-    Some(super::put(host, id, &report, Condition::ModRevision(record.mod_revision)))
+    Some(super::put(host, id, report, Condition::ModRevision(record.mod_revision)))
 }
 
 /// Completes the report of the host whose candidate is first in the queue, with this lease.

@@ -6,9 +6,12 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::applications;
-use crate::base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX};
-use crate::client::messages::{Drained, Move, PastHolder, ServiceId, ServiceReport, ServiceView};
+use super::{applications, behind};
+use crate::base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage};
+use crate::client::messages::{
+    Drained, FileReport, FullReport, Move, PastHolder, ServiceId, ServiceKind, ServiceReport,
+    ServiceView,
+};
 use crate::engine::replica::View;
 use crate::engine::state::{
     Lease, QueueEntry, QueueKind, QueueName, Record, Selection, StateMachine,
@@ -25,6 +28,8 @@ pub(super) struct Hosts {
     pub(super) members: BTreeSet<String>,
     pub(super) drained: BTreeSet<String>,
     pub(super) rebooting: BTreeSet<String>,
+    /// The hosts that have stopped applying changes, and why.
+    pub(super) behind: BTreeMap<String, String>,
 }
 
 /// What is known about one service.
@@ -39,6 +44,8 @@ pub(super) struct Entry {
     /// Since when and why it is paused.
     pub(super) pause: Option<String>,
     pub(super) moves_to: Option<String>,
+    /// Says since when and why it is unmanaged.
+    pub(super) unmanaged: Option<String>,
 }
 
 #[derive(Debug)]
@@ -47,17 +54,35 @@ pub(super) struct HostReport {
     /// Orders the reports of different hosts, whose clocks may differ.
     pub(super) revision: u64,
     pub(super) report: ServiceReport,
+    pub(super) file: Option<FileReport>,
 }
 
 impl Entry {
     /// Returns the entry of a service whose queue is empty.
     pub(super) fn new(id: ServiceId, reports: Vec<HostReport>) -> Self {
         let (holders, waiters, history) = Default::default();
-        Self { id, reports, holders, waiters, history, pause: None, moves_to: None }
+        Self {
+            id,
+            reports,
+            holders,
+            waiters,
+            history,
+            pause: None,
+            moves_to: None,
+            unmanaged: None,
+        }
     }
 
     pub(super) fn is_held_by(&self, host: &str) -> bool {
         self.holders.iter().any(|(holder, _)| holder == host)
+    }
+
+    pub(super) fn report(&self, host: &str) -> Option<&ServiceReport> {
+        self.reports.iter().find(|own| own.host == host).map(|own| &own.report)
+    }
+
+    pub(super) fn held_since(&self, host: &str) -> Option<u64> {
+        self.holders.iter().find(|(holder, _)| holder == host)?.1
     }
 
     pub(super) fn is_in_queue(&self, host: &str) -> bool {
@@ -74,6 +99,11 @@ impl Entry {
         entry.moves_to = moves_to(machine, &entry.id);
 
         let Some(name) = queue_of(&entry.id) else { return entry };
+        if matches!(entry.id.kind, ServiceKind::Service | ServiceKind::Address) {
+            let maintenance = machine.maintenance(&name.name);
+            let in_effect = maintenance.filter(|it| it.stage != Stage::Requested);
+            entry.unmanaged = in_effect.map(|maintenance| maintenance.to_string());
+        }
         entry.history = past_holders(view, status, &name);
         entry.history.retain(|past| past.cause.as_deref() != Some(ServiceView::NOT_STARTED));
         let Some(queue) = machine.queue(&name) else { return entry };
@@ -105,7 +135,7 @@ impl Entry {
             let mut report = applications::standby_report();
             applications::describe_leader(&mut report, lease, Some(&host));
             self.holders.push((host.clone(), None));
-            self.reports.push(HostReport { host, revision: 0, report });
+            self.reports.push(HostReport { host, revision: 0, report, file: None });
         }
     }
 }
@@ -126,6 +156,7 @@ pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
         members: status.replica.members.iter().map(|member| member.name.clone()).collect(),
         drained: drained.hosts.into_keys().collect(),
         rebooting,
+        behind: behind::hosts(&records),
     };
     let entry = |(id, reports)| Entry::read(id, reports, &node.view(), &status);
     (hosts, reports.into_iter().map(entry).collect())
@@ -140,17 +171,21 @@ pub(super) fn report_key(host: &str, id: &ServiceId) -> Bytes {
     format!("{SERVICE_REPORT_PREFIX}{host}/{id}").into()
 }
 
-pub(super) fn report_of(
-    machine: &StateMachine,
-    host: &str,
-    id: &ServiceId,
-) -> Option<ServiceReport> {
+pub(super) fn report_of(machine: &StateMachine, host: &str, id: &ServiceId) -> Option<FullReport> {
     serde_json::from_slice(&machine.get(&report_key(host, id), None).ok()??.value).ok()
 }
 
 pub(super) fn reports_of_host(node: &Node, host: &str) -> impl Iterator<Item = ServiceReport> {
     let records = records(&node.view().machine, format!("{SERVICE_REPORT_PREFIX}{host}/").into());
-    records.into_iter().filter_map(|record| serde_json::from_slice(&record.value).ok())
+    records.into_iter().filter_map(|record| Some(parse(&record)?.1.report))
+}
+
+/// Returns whether the file of another member has work, or `None` if none of them reports a file.
+pub(super) fn others_have_work(node: &Node, id: &ServiceId) -> Option<bool> {
+    let status = node.status();
+    let others = status.replica.members.iter().filter(|member| member.name != status.name);
+    let files = others.filter_map(|member| report_of(&node.view().machine, &member.name, id)?.file);
+    files.map(|file| file.has_work).max()
 }
 
 /// Returns since when and why a name is paused.
@@ -171,9 +206,9 @@ pub(super) fn drained(machine: &StateMachine) -> Drained {
 fn parse(record: &Record) -> Option<(ServiceId, HostReport)> {
     let key = str::from_utf8(&record.key).ok()?.strip_prefix(SERVICE_REPORT_PREFIX)?;
     let (host, id) = key.split_once('/')?;
-    let (revision, report) =
-        (record.mod_revision.get(), serde_json::from_slice(&record.value).ok()?);
-    Some((ServiceId::parse(id)?, HostReport { host: host.to_owned(), revision, report }))
+    let revision = record.mod_revision.get();
+    let FullReport { report, file, .. } = serde_json::from_slice(&record.value).ok()?;
+    Some((ServiceId::parse(id)?, HostReport { host: host.to_owned(), revision, report, file }))
 }
 
 fn value(machine: &StateMachine, key: &str) -> Option<Bytes> {

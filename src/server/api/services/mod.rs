@@ -4,7 +4,9 @@
 //! while all its hosts are down. They only explain: who runs a service and who waits for it is read
 //! from its queue. `facts.rs` collects both from the store, and `verdict.rs` judges them.
 
+mod agreement;
 pub(super) mod applications;
+pub(super) mod behind;
 mod facts;
 mod verdict;
 #[cfg(test)]
@@ -16,6 +18,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use self::behind::write;
 use self::facts::{queue_of, report_key, report_of, reports_of_host};
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
@@ -26,7 +29,8 @@ use super::shared::context::Context;
 use super::shared::permit::{read_key, read_prefix, read_queues, use_queue};
 use crate::base::{DRAINED_KEY, Feature, Span, limits};
 use crate::client::messages::{
-    ReportAnswer, ServiceId, ServiceKind, ServiceReport, ServicesAnswer,
+    FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceKind, ServiceReport,
+    ServicesAnswer,
 };
 use crate::engine::state::{Condition, Operation, QueueKind, Selection};
 use crate::server::host::RequiredRight;
@@ -68,18 +72,60 @@ pub(super) async fn remove(context: &Context, request: ApiRequest) -> ApiResult 
 /// `PUT /v1/reports/{kind}/{name}`
 pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiResult {
     let (id, timeout) = permitted_report(context, &request)?;
-    let mut report: ServiceReport =
-        body::json(request.body, limits::SERVICE_REPORT_BYTES_MAX).await?;
+    let mut full: FullReport = body::json(request.body, limits::SERVICE_REPORT_BYTES_MAX).await?;
+    // An older member would ignore the whole report.
+    if !Feature::FullReports.is_in(context.node.view().machine.format()) {
+        full = full.report.into();
+    }
+
+    let lacks_work = full.file.as_ref().is_some_and(|file| !file.has_work);
+    let hosts = store_report(context, &id, full, timeout).await?;
+    let others_have_work =
+        if lacks_work { facts::others_have_work(&context.node, &id) } else { None };
+    let response = FullReportAnswer {
+        answer: ReportAnswer { hosts },
+        others_have_work,
+        renewal_delay_ms: renewal_delay_ms(&context.node),
+    };
+    Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
+}
+
+/// Returns how long an election that succeeds in its first round delays a renewal on this host.
+fn renewal_delay_ms(node: &Node) -> Option<u64> {
+    /// The head start that a witness gives the other voters, and three fsyncs.
+    const FIXED_MS: u64 = 60 + 3 * 50;
+
+    // A renewal takes two round trips. With the election, there are eight.
+    let replica = &node.status().replica;
+    let round_trips_ms = 4 * replica.renewal_time?.as_millis();
+    Some(replica.election_timeout.as_millis() * 3 / 2 + FIXED_MS + round_trips_ms)
+}
+
+/// Returns this host if its report has changed.
+async fn store_report(
+    context: &Context,
+    id: &ServiceId,
+    mut full: FullReport,
+    timeout: Span,
+) -> Result<Vec<String>, ApiError> {
     let host = context.node.status().name.clone();
-    let before = report_of(&context.node.view().machine, &host, &id);
+    let before = report_of(&context.node.view().machine, &host, id);
     let max = limits::SERVICES_OF_HOST_MAX;
-    let is_of_application = report.is_of_application();
+    let is_of_application = full.report.is_of_application();
     let shares_limit = |other: &ServiceReport| other.is_of_application() == is_of_application;
-    match before.filter(shares_limit) {
+
+    match before.filter(|before| shares_limit(&before.report)) {
         Some(before) => {
-            report.failure = report.failure.or(before.failure.clone());
-            if report == before {
-                return Ok(changed(context, Vec::new()));
+            full.report.failure = full.report.failure.or(before.report.failure.clone());
+            // A crash or a reboot does not begin a new rollout.
+            if let (Some(file), Some(earlier)) = (&mut full.file, &before.file)
+                && file.settings == earlier.settings
+            {
+                file.since_ms = earlier.since_ms;
+            }
+            // A host that is behind does not know its latest report.
+            if full == before && context.node.status().replica.why_behind().is_none() {
+                return Ok(Vec::new());
             }
         }
         None if reports_of_host(&context.node, &host).filter(shares_limit).count() >= max => {
@@ -88,8 +134,8 @@ pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiRes
         }
         None => {}
     }
-    write(context, put(&host, &id, &report, Condition::None), timeout).await?;
-    Ok(changed(context, vec![host]))
+    write(context, put(&host, id, full, Condition::None), timeout).await?;
+    Ok(vec![host])
 }
 
 /// `DELETE /v1/reports/{kind}/{name}`
@@ -100,14 +146,19 @@ pub(super) async fn delete_report(context: &Context, request: ApiRequest) -> Api
     Ok(changed(context, vec![host]))
 }
 
-/// Adds the number of services in each state, and a series for each service that has a problem.
+/// Adds the number of services in each state, and a series for each service that has a problem or
+/// has recently failed over.
 pub(super) fn register_metrics(node: &Node, registry: &mut Registry) {
     let states = Family::<[(&str, String); 2], Gauge>::default();
     let problems = Family::<[(&str, String); 3], Gauge>::default();
+    let failovers = Family::<[(&str, String); 2], Gauge>::default();
     let (hosts, entries) = facts::collect(node);
     for view in entries.into_iter().map(|entry| verdict::judge(entry, &hosts)) {
         let kind = ("kind", view.kind.to_string());
         states.get_or_create(&[kind.clone(), ("state", view.state.to_string())]).inc();
+        if let Ok(count @ 1..) = i64::try_from(view.failovers_in_last_hour(hosts.now_ms)) {
+            failovers.get_or_create(&[kind.clone(), ("service", view.name.clone())]).set(count);
+        }
         if let Some(problem) = view.problem {
             let labels = [kind, ("service", view.name), ("problem", problem.code.to_string())];
             problems.get_or_create(&labels).set(1);
@@ -115,6 +166,7 @@ pub(super) fn register_metrics(node: &Node, registry: &mut Registry) {
     }
     registry.register("services", "Services, jobs and file sets in each state", states);
     registry.register("service_problem", "1 for each service that has a problem", problems);
+    registry.register("service_recent_failovers", "Failovers in the last hour", failovers);
 }
 
 /// Returns a right that everybody has who may read, lock or campaign for any name.
@@ -122,7 +174,7 @@ fn any_right() -> RequiredRight {
     read_key(&Bytes::from_static(DRAINED_KEY.as_bytes()))
 }
 
-fn id_of(request: &ApiRequest) -> Result<ServiceId, ApiError> {
+pub(super) fn id_of(request: &ApiRequest) -> Result<ServiceId, ApiError> {
     let bytes = path_bytes(&request.rest, "name")?;
     let id = str::from_utf8(&bytes).ok().and_then(ServiceId::parse);
     id.ok_or_else(|| ApiError::invalid("a service is named by KIND/NAME, such as service/db"))
@@ -149,8 +201,14 @@ fn permitted_report(
     Ok((id, timeout))
 }
 
-fn put(host: &str, id: &ServiceId, report: &ServiceReport, condition: Condition) -> Operation {
-    let value = serde_json::to_vec(report).expect("the types of the API can be serialized").into();
+fn put(
+    host: &str,
+    id: &ServiceId,
+    report: impl Into<FullReport>,
+    condition: Condition,
+) -> Operation {
+    let report: FullReport = report.into();
+    let value = serde_json::to_vec(&report).expect("the types of the API can be serialized").into();
     Operation::Put { key: report_key(host, id), value, lease: None, condition }
 }
 
@@ -159,10 +217,6 @@ fn delete(host: &str, id: &ServiceId) -> Operation {
         selection: Selection::Key(report_key(host, id)),
         condition: Condition::None,
     }
-}
-
-async fn write(context: &Context, operation: Operation, timeout: Span) -> Result<(), ApiError> {
-    context.accepted_outcome(context.node.submit(operation, None, timeout).await?).map(drop)
 }
 
 fn changed(context: &Context, hosts: Vec<String>) -> http::Response<super::http::stream::Body> {

@@ -1,8 +1,9 @@
 //! Decides from the facts about a service which state it has, and whether that is a problem.
 
+use super::agreement::Files;
 use super::facts::{Entry, HostReport, Hosts};
 use crate::client::messages::{
-    CandidateState, CandidateView, EndReason, ServiceKind, ServiceProblem,
+    CandidateState, CandidateView, EndReason, FileReport, ServiceKind, ServiceProblem,
     ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
 };
 
@@ -14,6 +15,8 @@ const RECENT_FAILURE_MS: u64 = 5 * 60_000;
 const STABLE_MS: u64 = 10_000;
 /// A start or stop that takes longer than this is an outage. systemd gives a service 90 s.
 const STUCK_MS: u64 = 2 * 60_000;
+/// A holder that has not reported its start after this time hangs, or cannot report.
+const SILENT_MS: u64 = 10_000;
 /// An application is down if this many candidates in a row have expired within a minute.
 const MISSED_TURNS_MAX: usize = 3;
 /// Maximum number of hosts whose reasons one sentence lists.
@@ -35,6 +38,7 @@ pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
     match entry.id.kind {
         ServiceKind::Files => judge_files(&mut view, &entry, hosts),
         ServiceKind::Job | ServiceKind::Backup => judge_job(&mut view, &entry, hosts.now_ms),
+        _ if entry.unmanaged.is_some() => describe_unmanaged(&mut view, &entry, hosts),
         _ => judge_service(&mut view, &entry, hosts),
     }
     ServiceView { history: entry.history, ..view }
@@ -49,6 +53,14 @@ fn judge_files(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     view.candidates.retain(|it| hosts.members.contains(&it.host));
     view.hosts = view.candidates.iter().map(|it| it.host.clone()).collect();
     view.since_ms = entry.reports.iter().map(|it| it.report.since_ms).max();
+
+    for candidate in &mut view.candidates {
+        if let Some(reason) = hosts.behind.get(&candidate.host) {
+            candidate.state = CandidateState::Unfit;
+            candidate.detail.clone_from(reason);
+        }
+    }
+
     let failed = in_states(view, &[CandidateState::Unfit]);
     if !failed.is_empty() {
         (view.state, view.problem) =
@@ -89,18 +101,48 @@ fn judge_job(view: &mut ServiceView, entry: &Entry, now_ms: u64) {
     };
 }
 
+/// Nobody observes an unmanaged service, so it neither counts as running nor has problems.
+fn describe_unmanaged(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
+    view.state = ServiceState::Paused;
+    view.hosts = entry.holders.iter().map(|(host, _)| host.clone()).collect();
+    view.candidates.retain(|candidate| hosts.members.contains(&candidate.host));
+    view.note = entry.unmanaged.as_ref().map(|unmanaged| {
+        format!("{unmanaged}; it does not fail over until `quorumctl manage {}`", entry.id)
+    });
+}
+
 fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
-    view.candidates = candidates(entry, hosts);
+    let files = Files::of(entry, hosts);
+    view.candidates = candidates(entry, hosts, &files);
     view.hosts = entry.holders.iter().map(|(host, _)| host.clone()).collect();
     let ready = in_states(view, &[CandidateState::Standby, CandidateState::Following]);
     view.standbys = ready.iter().map(|it| it.host.clone()).collect();
     let last_end = entry.history.first().map(|past| past.until_ms);
     view.since_ms = entry.holders.first().map_or(last_end, |&(_, since)| since);
+    view.state = state(view, entry, hosts.now_ms);
+
+    // An outage matters more than a risk.
+    if view.state != ServiceState::Paused {
+        view.problem = match outage(view, entry, hosts.now_ms) {
+            Some(text) => problem(Code::Down, text),
+            None => risk(view, entry, hosts),
+        };
+    }
+
+    // The files may explain another problem, so they are mentioned beside it.
+    let mut notes = notes(view, entry);
+    match files.discrepancy() {
+        Some(found) if found.is_problem && view.problem.is_none() && entry.pause.is_none() => {
+            view.problem = problem(Code::Failed, found.text);
+        }
+        found => notes.extend(found.map(|found| found.text)),
+    }
+    view.note = (!notes.is_empty()).then(|| notes.join("; "));
+}
+
+fn state(view: &ServiceView, entry: &Entry, now_ms: u64) -> ServiceState {
     let has = |state| view.candidates.iter().any(|it| it.state == state);
-    // A holder that was moved or stopped has shown that the earlier failures are over.
-    let has_worked = entry.history.first().is_some_and(|past| past.end == EndReason::Released);
-    let is_failing = !has_worked && fails_everywhere(view, hosts.now_ms);
-    view.state = if has(CandidateState::Running) && !is_failing {
+    if has(CandidateState::Running) && !fails_everywhere(view, entry, now_ms) {
         ServiceState::Running
     } else if has(CandidateState::Running) || has(CandidateState::Starting) {
         ServiceState::Starting
@@ -112,53 +154,77 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
         ServiceState::Starting
     } else {
         ServiceState::Down
-    };
-    let holders = || entry.reports.iter().filter(|it| entry.is_held_by(&it.host));
-    let stuck = holders().find_map(|holder| stuck(holder, hosts.now_ms));
-    let stuck = stuck.or_else(|| turns_are_missed(view, entry, hosts.now_ms));
+    }
+}
+
+/// Says why the service neither works nor is about to.
+fn outage(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<String> {
     let all: Vec<&CandidateView> = view.candidates.iter().collect();
-    let away = in_states(view, &[CandidateState::Drained, CandidateState::Rebooting]);
+    if view.state == ServiceState::Down {
+        return Some(format!("it runs on no host: {}", reasons(&all)));
+    }
+
+    let in_transition = in_states(view, &[CandidateState::Starting, CandidateState::Stopping]);
+    let stuck = in_transition.iter().find_map(|holder| stuck(&holder.host, entry, now_ms));
+    stuck.or_else(|| turns_are_missed(view, entry, now_ms)).or_else(|| {
+        fails_everywhere(view, entry, now_ms)
+            .then(|| format!("it fails on all hosts: {}", reasons(&all)))
+    })
+}
+
+/// Returns what endangers a service that has no outage.
+fn risk(view: &ServiceView, entry: &Entry, hosts: &Hosts) -> Option<ServiceProblem> {
+    if let Some(conflict) = view.hosts.iter().find_map(|it| entry.report(it)?.conflict.clone()) {
+        return problem(Code::AddressConflict, conflict);
+    }
+    if let Some((host, reason)) = view.hosts.iter().find_map(|it| hosts.behind.get_key_value(it)) {
+        return problem(Code::Failed, format!("{host} runs it, but receives no changes: {reason}"));
+    }
+
     let lost = in_states(view, &[CandidateState::Absent, CandidateState::Unfit]);
-    let conflict = holders().find_map(|it| it.report.conflict.clone());
-    let found = match (view.state, stuck) {
-        (ServiceState::Paused, _) => None,
-        (ServiceState::Down, _) => {
-            problem(Code::Down, format!("it runs on no host: {}", reasons(&all)))
-        }
-        (_, Some(text)) => problem(Code::Down, text),
-        _ if is_failing => problem(Code::Down, format!("it fails on all hosts: {}", reasons(&all))),
-        _ if conflict.is_some() => conflict.and_then(|it| problem(Code::AddressConflict, it)),
-        _ if view.standbys.is_empty() && !lost.is_empty() => {
-            problem(Code::NoStandby, format!("no other host can take over: {}", reasons(&lost)))
-        }
-        _ => None,
-    };
-    let moving = entry.moves_to.as_ref().map(|host| format!("moving to {host}"));
-    let missing = [away, lost].concat();
-    let missing = (found.is_none() && !missing.is_empty()).then(|| reasons(&missing));
+    if lost.is_empty() || !view.standbys.is_empty() {
+        return None;
+    }
+    problem(Code::NoStandby, format!("no other host can take over: {}", reasons(&lost)))
+}
+
+/// Returns what the service waits for, and its pause, its move or its missing hosts.
+fn notes(view: &ServiceView, entry: &Entry) -> Vec<String> {
     let stopping = view.leading_application().filter(|it| it.state == CandidateState::Stopping);
     let last_step = stopping.map(|leader| format!("waiting for {}", leader.detail));
-    let cause = view.note.take().or(moving).or(missing);
-    view.note = last_step.into_iter().chain(cause).reduce(|step, cause| format!("{step}; {cause}"));
-    view.problem = found;
+    let moving = entry.moves_to.as_ref().map(|host| format!("moving to {host}"));
+
+    let away = in_states(view, &[CandidateState::Drained, CandidateState::Rebooting]);
+    let lost = in_states(view, &[CandidateState::Absent, CandidateState::Unfit]);
+    let missing = [away, lost].concat();
+    let missing = (view.problem.is_none() && !missing.is_empty()).then(|| reasons(&missing));
+
+    last_step.into_iter().chain(view.note.clone().or(moving).or(missing)).collect()
 }
 
 /// Describes the start or stop of a holder, if it has failed or takes too long.
-fn stuck(HostReport { host, report, .. }: &HostReport, now_ms: u64) -> Option<String> {
-    let is_late = now_ms.saturating_sub(report.since_ms) > STUCK_MS;
-    let obstacle = report.detail.strip_prefix(ServiceReport::CANNOT_STOP);
-    match (report.state, obstacle) {
-        (CandidateState::Stopping, Some(obstacle)) => {
-            Some(format!("it cannot stop on {host}: {obstacle}"))
-        }
-        (CandidateState::Stopping, None) if is_late => {
-            Some(format!("it does not stop on {host}, so no other host can start it"))
-        }
-        (CandidateState::Starting, _) if is_late => {
-            Some(format!("its start on {host} has not completed"))
-        }
-        _ => None,
+fn stuck(host: &str, entry: &Entry, now_ms: u64) -> Option<String> {
+    let report = entry.report(host);
+    let detail = report.map_or("", |report| &report.detail);
+    if let Some(obstacle) = detail.strip_prefix(ServiceReport::CANNOT_STOP) {
+        return Some(format!("it cannot stop on {host}: {obstacle}"));
     }
+    if let Some(reason) = detail.strip_prefix(ServiceReport::NOT_WORKING) {
+        return Some(format!("it does not work on {host}: {reason}"));
+    }
+
+    // The report may be from before the host has acquired the service.
+    let since_ms = report.map(|report| report.since_ms).max(entry.held_since(host))?;
+    let (limit_ms, text) = match report.map(|report| report.state) {
+        Some(CandidateState::Stopping) => {
+            (STUCK_MS, format!("it does not stop on {host}, so no other host can start it"))
+        }
+        Some(CandidateState::Starting) => {
+            (STUCK_MS, format!("its start on {host} has not completed"))
+        }
+        _ => (SILENT_MS, format!("{host} has acquired it, but does not report that it runs")),
+    };
+    (now_ms.saturating_sub(since_ms) > limit_ms).then_some(text)
 }
 
 /// Describes an application whose candidates are gone by the time they are first in the queue.
@@ -174,44 +240,62 @@ fn turns_are_missed(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<St
 }
 
 /// Returns the holders, then the waiters in their order, then the other members that report.
-fn candidates(entry: &Entry, hosts: &Hosts) -> Vec<CandidateView> {
-    use CandidateState::*;
+fn candidates(entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Vec<CandidateView> {
     let queued = entry.holders.iter().map(|(host, _)| host).chain(&entry.waiters);
     let reporting =
         entry.reports.iter().map(|it| &it.host).filter(|it| hosts.members.contains(*it));
+
     let mut all: Vec<CandidateView> = Vec::new();
     for host in queued.chain(reporting) {
-        if all.iter().any(|known| known.host == *host) {
-            continue;
+        if all.iter().all(|known| known.host != *host) {
+            all.push(candidate(host, entry, hosts, files));
         }
-        let report = entry.reports.iter().find(|it| it.host == *host).map(|it| &it.report);
-        let age_ms = report.map_or(0, |it| hosts.now_ms.saturating_sub(it.since_ms));
-        let state = match report.map(|it| it.state) {
-            Some(state @ (Running | Stopping)) if entry.is_held_by(host) => state,
-            // A program on the API, or a supervisor of an older version.
-            None if entry.is_held_by(host) => Running,
-            _ if entry.is_held_by(host) => Starting,
-            _ if hosts.drained.contains(host) => Drained,
-            _ if entry.is_in_queue(host) => Standby,
-            _ if hosts.rebooting.contains(host) => Rebooting,
-            Some(Rebooting) if age_ms < REBOOT_MS => Rebooting,
-            Some(state @ (Following | Unfit)) => state,
-            Some(Standby) if entry.pause.is_some() || entry.moves_to.is_some() => Standby,
-            _ => Absent,
-        };
-        let current = report.filter(|report| report.state == state || report.is_of_application());
-        let detail = current.map(|report| report.detail.clone());
-        let failure = report.and_then(|it| it.failure.clone());
-        let detail = detail.unwrap_or_default();
-        all.push(CandidateView { host: host.clone(), state, detail, failure });
     }
     all
 }
 
+fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> CandidateView {
+    use CandidateState::*;
+    let report = entry.report(host);
+    let age_ms = report.map_or(0, |it| hosts.now_ms.saturating_sub(it.since_ms));
+    let state = match report.map(|it| it.state) {
+        Some(state @ (Running | Stopping)) if entry.is_held_by(host) => state,
+        // A program on the API, or a supervisor from before there were service files.
+        None if entry.is_held_by(host) && entry.id.kind != ServiceKind::Service => Running,
+        _ if entry.is_held_by(host) => Starting,
+        _ if hosts.drained.contains(host) => Drained,
+        _ if entry.is_in_queue(host) => Standby,
+        _ if hosts.rebooting.contains(host) => Rebooting,
+        Some(Rebooting) if age_ms < REBOOT_MS => Rebooting,
+        Some(state @ (Following | Unfit)) => state,
+        Some(Standby) if entry.pause.is_some() || entry.moves_to.is_some() => Standby,
+        _ => Absent,
+    };
+
+    // The supervisor may not know yet that its host is unfit.
+    let current = report.filter(|report| report.state == state || report.is_of_application());
+    let (state, detail) = match (state, hosts.behind.get(host)) {
+        (Standby | Following | Absent, Some(reason)) => (Unfit, reason.as_str()),
+        (Running | Starting | Standby | Following, _) if files.lacks_work(host) => {
+            (Unfit, FileReport::LACKS_WORK)
+        }
+        _ => (state, current.map_or("", |report| &report.detail)),
+    };
+
+    let failure = report.and_then(|it| it.failure.clone());
+    CandidateView { host: host.to_owned(), state, detail: detail.to_owned(), failure }
+}
+
 /// Returns true if each host that could run the service has tried in vain. One of them may be in
 /// the middle of its next attempt, which must not hide the outage.
-fn fails_everywhere(view: &ServiceView, now_ms: u64) -> bool {
+fn fails_everywhere(view: &ServiceView, entry: &Entry, now_ms: u64) -> bool {
     use CandidateState::*;
+
+    // A holder that was moved or stopped has shown that the earlier failures are over.
+    if entry.history.first().is_some_and(|past| past.end == EndReason::Released) {
+        return false;
+    }
+
     let has_failed = |host: &&CandidateView| {
         host.failure.as_ref().is_some_and(|it| now_ms.saturating_sub(it.at_ms) < RECENT_FAILURE_MS)
     };

@@ -2,7 +2,7 @@
 
 use super::facts::{Entry, HostReport, Hosts};
 use super::verdict::judge;
-use crate::client::messages::{ServiceFailure, ServiceId, ServiceReport};
+use crate::client::messages::{FileReport, ServiceFailure, ServiceId, ServiceReport, ServiceView};
 
 const NOW_MS: u64 = 100_000_000;
 
@@ -10,7 +10,8 @@ const NOW_MS: u64 = 100_000_000;
 ///
 /// `reports` has each host's state, followed by its marks: `holds`, `waits`, `drained`, `slot` (to
 /// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`,
-/// `stuck` (in a stop).
+/// `stuck` (in a stop), `broken`, `behind`, `silent` (without a report), `new` (as a holder),
+/// `edited`, and `=UNITS` for its file.
 fn verdict(id: &str, reports: &str) -> String {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
     let mut hosts = Hosts { now_ms: NOW_MS, ..Hosts::default() };
@@ -22,15 +23,29 @@ fn verdict(id: &str, reports: &str) -> String {
         let report = ServiceReport {
             state: serde_json::from_value(words[0].into()).unwrap(),
             since_ms,
-            detail: if words.contains(&"stuck") { "cannot stop: why" } else { "why" }.to_owned(),
+            detail: match words.last() {
+                Some(&"stuck") => "cannot stop: why".to_owned(),
+                Some(&"broken") => "not working: why".to_owned(),
+                _ => "why".to_owned(),
+            },
             failure: host_if("failed")
                 .map(|detail| ServiceFailure { at_ms: NOW_MS - 60_000, detail }),
             conflict: host_if("conflict"),
             follows: None,
             overdue_at_ms: host_if("late").map(|_| NOW_MS - 1),
         };
-        entry.reports.push(HostReport { host: host.to_owned(), revision, report });
-        entry.holders.extend(host_if("holds").map(|host| (host, Some(since_ms))));
+        let file = words.iter().find_map(|word| word.strip_prefix('=')).map(|units| FileReport {
+            settings: [("units".to_owned(), units.to_owned())].into(),
+            since_ms,
+            has_work: !units.is_empty(),
+            edit: host_if("edited").map(|detail| ServiceFailure { at_ms: since_ms, detail }),
+        });
+        if !words.contains(&"silent") {
+            entry.reports.push(HostReport { host: host.to_owned(), revision, report, file });
+        }
+
+        let held_ms = if words.contains(&"new") { NOW_MS } else { since_ms };
+        entry.holders.extend(host_if("holds").map(|host| (host, Some(held_ms))));
         entry.history.extend(host_if("released").map(|node| {
             let past = serde_json::json!({"token": 1, "node": node, "uid": 0, "info": "",
                 "since_ms": 0, "until_ms": since_ms, "end": "released"});
@@ -39,6 +54,8 @@ fn verdict(id: &str, reports: &str) -> String {
         entry.waiters.extend(host_if("waits"));
         entry.pause = entry.pause.or(host_if("paused"));
         entry.moves_to = entry.moves_to.or(host_if("target"));
+        entry.unmanaged = entry.unmanaged.or(host_if("unmanaged"));
+        hosts.behind.extend(host_if("behind").map(|host| (host, "why".to_owned())));
         hosts.drained.extend(host_if("drained"));
         hosts.rebooting.extend(host_if("slot"));
         hosts.members.extend(host_if("removed").is_none().then(|| host.to_owned()));
@@ -73,7 +90,7 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
         ("starting holds old, standby waits", "starting down!"),
         ("stopping holds, standby waits", "stopping"),
         ("stopping holds stuck, standby waits", "stopping down!"),
-        ("stopping holds stuck paused, standby", "stopping down!"),
+        ("stopping holds paused stuck, standby", "stopping down!"),
         ("stopping holds old, standby waits", "stopping down!"),
         ("running holds, unfit failed, standby waits failed", "running"),
         ("starting holds failed, unfit failed, standby waits", "starting"),
@@ -82,6 +99,74 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
         ("running holds failed, standby waits failed released", "running"),
     ] {
         assert_eq!(verdict("service/db", reports), wanted, "{reports}");
+    }
+}
+
+#[test]
+fn a_host_counts_only_as_what_it_is_known_to_be() {
+    for (reports, wanted) in [
+        ("standby holds old, standby waits", "starting down!"),
+        ("unfit holds old, standby waits", "starting down!"),
+        ("standby holds old new, standby waits", "starting"),
+        ("running holds silent, standby waits", "starting"),
+        ("running holds silent old, standby waits", "starting down!"),
+        ("starting holds broken, standby waits", "starting down!"),
+        ("stopping holds broken, standby waits", "stopping down!"),
+        ("running holds behind, standby waits", "running failed!"),
+        ("running holds, standby waits behind", "running no_standby!"),
+        ("running holds, following behind", "running no_standby!"),
+        ("running holds, standby drained behind", "running"),
+        ("standby holds old unmanaged, standby", "paused"),
+    ] {
+        assert_eq!(verdict("service/db", reports), wanted, "{reports}");
+    }
+    assert_eq!(verdict("election/db", "running holds silent old, standby waits"), "running");
+    assert_eq!(verdict("files/files", "standby behind, standby"), "failed failed!");
+}
+
+#[test]
+fn service_files_may_differ_only_during_a_rollout() {
+    for (reports, wanted) in [
+        // The steps of a rollout.
+        ("running holds =x edited, standby waits =x edited", "running"),
+        ("running holds =x old, standby waits =y, standby waits =x old", "running"),
+        ("running holds =x old, standby waits =y, standby waits =y", "running"),
+        ("standby waits =x old, running holds new =y, standby waits =y", "running"),
+        ("standby waits =x old, running holds new =y", "running"),
+        // A rollout that was left unfinished.
+        ("running holds =x edited old", "running failed!"),
+        ("running holds =x old, standby waits =y old, standby waits =y", "running failed!"),
+        ("running holds new =x old, standby waits =y, standby waits =y", "running failed!"),
+        ("running holds =x old, standby =y old removed", "running"),
+        ("standby =x old paused, standby =y old", "paused"),
+        // An older supervisor reports no file.
+        ("running holds =x old, standby waits old", "running"),
+        // A file without work.
+        ("running holds = old, standby waits = old", "running"),
+        ("running holds =x, standby waits =", "running no_standby!"),
+        ("running holds =, standby waits =x", "down down!"),
+        ("running holds =, running =x", "down down!"),
+    ] {
+        assert_eq!(verdict("service/db", reports), wanted, "{reports}");
+    }
+}
+
+#[test]
+fn only_recent_failures_count_as_failovers() {
+    for (end, cause, minutes_ago, wanted) in [
+        ("failed", "", 59, 1),
+        ("failed", "", 61, 0),
+        ("node_lost", "", 1, 1),
+        ("released", ServiceView::RENEWED_LATE, 1, 1),
+        ("released", "a is drained", 1, 0),
+    ] {
+        let past = serde_json::json!({"token": 1, "uid": 0, "info": "", "since_ms": 0,
+            "until_ms": NOW_MS - minutes_ago * 60_000, "end": end, "cause": cause});
+        let mut entry = Entry::new(ServiceId::parse("service/db").unwrap(), Vec::new());
+        entry.history.push(serde_json::from_value(past).unwrap());
+
+        let view = judge(entry, &Hosts::default());
+        assert_eq!(view.failovers_in_last_hour(NOW_MS), wanted, "{end} {cause}");
     }
 }
 

@@ -12,5 +12,8 @@ quorumd_cluster: main
 quorumd_listen: ":7400"
 quorumd_advertise: "{{ ansible_host | default(inventory_hostname) }}:7400"
 
-# How long a node may take to catch up.
+# The services of this host: the content of each service file, by the name of the service.
+quorumd_services: {}
+
+# How long a node may take to catch up, and a service to start or move.
 quorumd_wait_seconds: 120

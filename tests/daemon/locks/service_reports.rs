@@ -1,0 +1,94 @@
+//! Tests what hosts report about their service files and their timings.
+
+use std::fs;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::services::Site;
+use crate::support::harness::{signal, wait_until};
+use crate::support::http::put;
+
+#[track_caller]
+fn until_doctor_notes(site: &Site, text: &str) {
+    wait_until(text, || String::from_utf8(site.run(2, "doctor").stderr).unwrap().find(text));
+}
+
+#[test]
+fn a_host_with_an_empty_file_leaves_the_service_to_the_others() {
+    let site = Site::start();
+    let _empty = site.serve(1, "");
+    site.until("db", "running [n2] []");
+    let mut first = site.serve(0, "units: [a]");
+    site.until("db", "running [n1] [] no_standby");
+    let mut third = site.serve(2, "units: [a]");
+    site.until("db", "running [n1] [n3]");
+
+    signal(first.0.id(), Signal::TERM);
+    first.until_ended();
+    site.until("db", "running [n3] [] no_standby");
+    signal(third.0.id(), Signal::TERM);
+    third.until_ended();
+    let entry = site.until("db", "down [] [] down");
+    assert!(entry["problem"].to_string().contains("no units or addresses"), "{entry}");
+}
+
+#[test]
+fn a_rollout_is_reported_and_costs_one_move() {
+    let site = Site::start();
+    let mut first = site.serve(0, "units: [a]");
+    site.until("db", "running [n1] []");
+    site.configure(0, "units: [b]");
+    until_doctor_notes(&site, "n1: n1.yaml was edited");
+
+    let _second = site.serve(1, "units: [b]");
+    until_doctor_notes(&site, "differ in `units`: [a.service] on n1, but [b.service] on n2");
+    site.until("db", "running [n1] [n2]");
+
+    signal(first.0.id(), Signal::TERM);
+    first.until_ended();
+    let _first = site.serve(0, "units: [b]");
+    assert_eq!(site.until("db", "running [n2] [n1]")["note"], Value::Null);
+    assert_eq!(site.log(), "n1 +a, n1 -a, n2 +b, ");
+}
+
+#[test]
+fn a_supervisor_that_has_crashed_does_not_begin_a_new_rollout() {
+    let site = Site::start();
+    let send =
+        |body: Value| put(site.cluster.socket(0), "/v1/reports/service/db", &body.to_string());
+    let is_written = |units: &str, since_ms: u64| {
+        let file = json!({"settings": {"units": units}, "since_ms": since_ms, "has_work": true});
+        send(json!({"state": "standby", "since_ms": 1, "file": file})).json()["hosts"][0] == "n1"
+    };
+
+    assert!(is_written("[a]", 1));
+    assert!(!is_written("[a]", 2));
+    assert!(is_written("[b]", 2));
+    send(json!({"state": "standby", "since_ms": 1, "fiel": {}})).expect(400);
+}
+
+#[test]
+fn doctor_says_which_ttl_outlasts_an_election() {
+    let mut site = Site::start();
+    let node = &mut site.cluster.nodes[0];
+    node.stop();
+    let config = fs::read_to_string(&node.config).unwrap();
+    let mut config: serde_yaml::Value = serde_yaml::from_str(&config).unwrap();
+    config["raft"]["election_timeout"] = "5s".into();
+    fs::write(&node.config, serde_yaml::to_string(&config).unwrap()).unwrap();
+    site.cluster.restart_node(0);
+
+    let _supervisor = site.serve(0, "");
+    until_doctor_notes(&site, "service/db: it needs `ttl: ");
+}
+
+#[test]
+fn doctor_mentions_a_service_that_keeps_moving() {
+    let site = Site::start();
+    for _ in 0..4 {
+        site.expect(1, "elect web -- false");
+    }
+    let _running = site.spawn(0, "elect web -- sleep 1d");
+    until_doctor_notes(&site, "election/web: it has failed over ");
+}
