@@ -29,7 +29,7 @@ pub struct WatchOptions {
     pub initial: bool,
     /// Receive the previous value of each changed key too.
     pub prev: bool,
-    /// Reconnect when the node loses its leader.
+    /// Reconnect when the node loses its leader or stops applying changes.
     pub require_leader: bool,
 }
 

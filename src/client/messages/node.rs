@@ -49,17 +49,33 @@ pub enum NodeState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HealthNote {
-    /// The kind of the problem: `access_empty`, `access_unknown`, `ca_expires`, `ca_missing`,
-    /// `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`,
-    /// `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`,
-    /// `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`,
+    /// The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`,
+    /// `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`,
+    /// `certificate_expires`, `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`,
+    /// `etcd_alarm`, `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`,
     /// `peer_unreachable`, `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`,
     /// `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or
-    /// `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `join_waits`,
-    /// `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.
+    /// `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`,
+    /// `handover_wanted`, `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later
+    /// versions may add more.
     pub code: String,
     /// A description for people, often with the command that helps.
     pub detail: String,
+}
+
+#[cfg(feature = "daemon")]
+impl HealthNote {
+    /// The problem of a node that has stopped applying changes.
+    pub(crate) const BEHIND: &str = "behind";
+    /// A note of such a node: one of its services was paused, drained or moved.
+    pub(crate) const HANDOVER_ORDERED: &str = "handover_ordered";
+    /// A note of such a node: another host waits for one of its services.
+    pub(crate) const HANDOVER_WANTED: &str = "handover_wanted";
+
+    /// Returns how the detail of a note about this service begins.
+    pub(crate) fn prefix_of(service: &super::ServiceId) -> String {
+        format!("{:?}: ", service.to_string())
+    }
 }
 
 /// The disk space and the memory that this node uses.

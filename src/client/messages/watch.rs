@@ -18,9 +18,9 @@ pub enum WatchMessage {
     },
     /// The stream ends for this reason. This is the last message.
     Error(Problem),
-    /// This node has lost its leader, or has one again. Without a leader, changes may arrive late.
+    /// This node has lost its leader or is behind, so changes may arrive late; or that is over.
     Leader {
-        /// True if there is a leader.
+        /// True if there is a leader, and this node applies its changes.
         present: bool,
     },
     /// Nothing has changed for a while. The message shows that the stream is alive.

@@ -8,10 +8,11 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::disk::Disk;
+use super::disk::{Disk, needs_no_outcome};
 use super::divergence::Digests;
 use super::grace::Grace;
 use super::handover::LeadershipTransfer;
+use super::lag::Lag;
 use super::leases::LeaseRecords;
 use super::leases::expiry::ExpiryTable;
 use super::leases::keepalives::Keepalives;
@@ -101,6 +102,7 @@ pub struct Replica {
     pub(super) resend_at: Option<Instant>,
     pub(super) caught_up: bool,
     pub(super) disk: Disk,
+    pub(super) lag: Lag,
     pub(super) digests: Digests,
     pub(super) transfer: LeadershipTransfer,
     pub(super) draining: bool,
@@ -197,6 +199,7 @@ impl Replica {
         self.raft_timeout(at);
         self.expire_overdue(at);
         self.notice_hang(at);
+        self.ping_voters(at);
         loop {
             self.notice_leadership(at);
             self.notice_members(at);
@@ -211,6 +214,7 @@ impl Replica {
             self.route_keepalives(at);
             self.route_lease_times(at);
             self.request_read_index(at);
+            self.probe_lag(at);
             self.advance_snapshots(at);
             if !self.raft.has_ready() {
                 break;
@@ -222,6 +226,7 @@ impl Replica {
         self.follow_format(format);
         self.stop_if_diverged(at);
         self.serve_reads();
+        self.publish_handover();
         self.update_contacts();
         self.publish_own_membership();
         self.save_and_cut(now);
@@ -249,6 +254,7 @@ impl Replica {
             self.snapshot_deadline(),
             self.save_deadline(),
             self.group_deadline(),
+            self.transfer.pings.next_deadline(),
             self.grace.map(|grace| grace.ends),
             self.resend_at,
             self.forwarding_paused_until,
@@ -304,10 +310,12 @@ impl Replica {
             change: self.change_report(self.now),
             ready: self.caught_up
                 && status.leader.is_some()
+                && self.behind().is_none()
                 && self.falls_behind().is_none()
                 && !self.disk.hangs
                 && !self.needs_snapshot()
                 && self.own_membership.removal().is_none(),
+            behind: self.behind(),
             disk_full: self.disk.refuses_writes(),
             falls_behind: self.falls_behind().is_some(),
             disk_hangs: self.disk.hangs,
@@ -317,6 +325,9 @@ impl Replica {
             snapshots: self.receiver.status().into_iter().chain(self.sender.status()).collect(),
             removed: self.own_membership.removal(),
             digests_agreed: self.digests.agreed(),
+            election_timeout: self.options.raft.election_timeout,
+            is_handing_over: self.is_handing_over(),
+            renewal_time: self.leases.latency.median(self.now),
         }
     }
 
@@ -373,15 +384,10 @@ impl Replica {
         now: Instant,
     ) {
         let uid = uid.filter(|_| Feature::Authors.is_in(self.format.current));
-        // The others would apply the write, and this node would not learn its outcome. A holder
-        // may release all the same, because its successor waits for that.
-        let submitted = match (self.falls_behind(), &operation) {
-            (None, _)
-            | (_, Operation::Release { .. } | Operation::RevokeLeases { .. })
-            | (_, Operation::RevokeWithCause { .. }) => {
-                self.requests.submit(ticket, operation, idempotency, uid, now)
-            }
-            (Some(reason), _) => Err(RequestError::Unavailable(reason)),
+        // The others would apply the write, and this node would not learn its outcome.
+        let submitted = match self.falls_behind() {
+            Some(reason) if !needs_no_outcome(&operation) => Err(RequestError::Unavailable(reason)),
+            _ => self.requests.submit(ticket, operation, idempotency, uid, now),
         };
         if let Err(error) = submitted {
             self.answer(ticket, Err(error));
@@ -451,6 +457,8 @@ impl Replica {
             PeerMessage::MembersAnswer(answer) => {
                 self.receive_change_reply(answer.context, answer.reply);
             }
+            PeerMessage::Ping { context } => self.receive_ping(now, from, context),
+            PeerMessage::Pong { context, latency } => self.receive_pong(from, context, latency),
             PeerMessage::Snapshot(message) => self.snapshot_message(now, from, message),
             PeerMessage::Heartbeat { message, keepalives } => {
                 self.receive_heartbeat(now, &keepalives);
@@ -470,6 +478,9 @@ impl Replica {
     fn raft_message(&mut self, now: Instant, from: NodeId, message: Message) {
         if let Body::AppendAccepted { matched } = message.body {
             self.mark_promise(from, message.term, matched);
+        }
+        if matches!(message.body, Body::HeartbeatResponse { .. }) {
+            self.heartbeat_acknowledged(now, from);
         }
         if let (Body::Heartbeat { .. }, Role::Learner) = (&message.body, self.raft.role()) {
             self.keepalives.heartbeat_arrived(now);

@@ -4,8 +4,9 @@
 //! leader, `admission.rs` refuses writes and `handover.rs` finds a better one.
 
 use super::{Replica, UnavailableReason};
-use crate::base::{Index, Instant, Span};
+use crate::base::{Index, Instant, SERVICE_REPORT_PREFIX, Span};
 use crate::engine::raft::{Body, Message};
+use crate::engine::state::{Operation, Selection};
 use crate::engine::wire::SnapshotOffer;
 
 /// A write that takes this long counts as hanging.
@@ -48,6 +49,20 @@ impl Disk {
     }
 }
 
+/// Returns true for releases and service reports. Other hosts wait for them, so they are worth
+/// sending even if this node cannot apply them.
+pub(super) fn needs_no_outcome(operation: &Operation) -> bool {
+    match operation {
+        Operation::Release { .. }
+        | Operation::RevokeLeases { .. }
+        | Operation::RevokeWithCause { .. } => true,
+        Operation::Put { key, .. } | Operation::Delete { selection: Selection::Key(key), .. } => {
+            key.starts_with(SERVICE_REPORT_PREFIX.as_bytes())
+        }
+        _ => false,
+    }
+}
+
 impl Replica {
     /// Notices that a write hangs, or has returned.
     pub(super) fn notice_hang(&mut self, now: Instant) {
@@ -60,7 +75,7 @@ impl Replica {
         self.disk.offered > self.raft.commit()
     }
 
-    /// Returns why the cluster goes on without this node, if its disk is the cause.
+    /// Returns why this follower cannot store entries. `lag.rs` observes whether it misses any.
     pub(super) fn falls_behind(&self) -> Option<UnavailableReason> {
         if self.leadership.leads {
             None

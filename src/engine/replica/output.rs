@@ -47,10 +47,12 @@ impl Replica {
         self.apply(now, ready.committed);
         for read in ready.reads {
             self.reads.confirmed(read.context, read.index);
+            self.probe_confirmed(read.context, read.index, now);
             self.keepalives_confirmed(read.context, read.index);
         }
         for context in ready.reads_aborted {
             self.reads.aborted(context);
+            self.lag.read_aborted(context);
             self.admission.keepalives_confirmed(context);
         }
     }

@@ -7,6 +7,7 @@ use super::core::Leadership;
 use super::disk::Disk;
 use super::divergence::Digests;
 use super::handover::LeadershipTransfer;
+use super::lag::Lag;
 use super::leases::LeaseRecords;
 use super::leases::keepalives::Keepalives;
 use super::leases::time_left::LeaseTimes;
@@ -132,6 +133,7 @@ impl Replica {
             resend_at: None,
             caught_up: false,
             disk: Disk::default(),
+            lag: Lag::default(),
             digests: Digests::default(),
             transfer: LeadershipTransfer::default(),
             sender: Sender::of_boot(boot),

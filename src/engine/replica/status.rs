@@ -2,7 +2,7 @@
 
 use super::SnapshotStatus;
 use crate::base::limits::{LEASES_MAX, QUEUE_LENGTH_MAX};
-use crate::base::{Boot, ClusterId, Index, NodeId, Term};
+use crate::base::{Boot, ClusterId, Index, NodeId, Span, Term};
 use crate::engine::raft::{Membership, Progress, Role};
 use crate::engine::wire::ChangeReport;
 
@@ -49,6 +49,8 @@ pub struct ReplicaStatus {
     /// True if a leader is known and this node has applied everything that was committed at its
     /// start, and can keep up.
     pub ready: bool,
+    /// Why this node has not applied for seconds what the cluster has committed, if that is so.
+    pub behind: Option<UnavailableReason>,
     /// True if the disk is too full for writes.
     pub disk_full: bool,
     /// True if the disk takes no more entries from the leader.
@@ -57,6 +59,12 @@ pub struct ReplicaStatus {
     pub disk_hangs: bool,
     /// On the leader: the voters that have reported a full or hanging disk.
     pub cannot_write: Vec<NodeId>,
+    /// See [`Replica::is_handing_over`](crate::engine::replica::Replica::is_handing_over).
+    pub is_handing_over: bool,
+    /// The median time that the leader has lately taken to confirm a keepalive of this node.
+    pub renewal_time: Option<Span>,
+    /// The configured election timeout.
+    pub election_timeout: Span,
     /// The format in which the members write.
     pub format: u32,
     /// Number of requests that wait for their outcome.
@@ -70,13 +78,21 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    /// Returns why this node receives no changes, if its disk is the cause.
+    /// Returns why this node is not current, so that its streams may lack changes.
+    pub fn why_outdated(&self) -> Option<RequestError> {
+        match self.removed.map(UnavailableReason::Removed) {
+            None if self.leader.is_none() => Some(RequestError::NoLeader),
+            removed => removed.or(self.behind).map(RequestError::Unavailable),
+        }
+    }
+
+    /// Returns why this node is behind, or why its disk would not take the next change.
     pub fn why_behind(&self) -> Option<RequestError> {
         let reason = match self.disk_hangs && !self.disk_full {
             true => UnavailableReason::OwnDiskHangs,
             false => UnavailableReason::OwnDiskFull,
         };
-        self.falls_behind.then_some(RequestError::Unavailable(reason))
+        self.falls_behind.then_some(reason).or(self.behind).map(RequestError::Unavailable)
     }
 }
 
@@ -160,6 +176,9 @@ pub enum RequestError {
 /// The reason why a request was rejected before anything was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum UnavailableReason {
+    /// This node has not applied for seconds what the cluster has committed.
+    #[error("this host has stopped applying changes: check its log, or use another host")]
+    Behind,
     /// The leader's disk has less free space than its reserve.
     #[error("the leader's disk is full: free space on it")]
     DiskFull,

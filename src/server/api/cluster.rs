@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::StatusCode;
+use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -13,7 +14,9 @@ use tokio::time::timeout;
 use super::http::answer::{StoreVersion, json};
 use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
+use super::services::behind;
 use super::shared::context::Context;
+use super::shared::handovers::Handover;
 use super::shared::services::Services;
 use super::shared::views::member_views;
 use super::status::status_of;
@@ -23,6 +26,9 @@ use crate::client::messages::{
 };
 use crate::server::enroll::Enrolment;
 use crate::support::os::millis_since_1970;
+
+/// Leaves room for the frame around a status.
+const STATUS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 1024;
 
 /// `GET /v1/cluster`. The members are queried at the same time. If the caller disconnects, the
 /// remaining ones are not queried.
@@ -108,8 +114,24 @@ fn view(member: MemberView, answer: Result<(StatusAnswer, i64), String>) -> Clus
 
 /// Returns the status of this node as JSON, for another member that requests it.
 pub fn status_for_member(services: &Services) -> Bytes {
-    let status = shorten(status_of(services));
-    Bytes::from(serde_json::to_vec(&status).expect("the types of the API can be serialized"))
+    #[derive(Serialize)]
+    struct Response {
+        #[serde(flatten)]
+        status: StatusAnswer,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        handovers: Vec<Handover>,
+    }
+
+    let handovers = behind::handovers(services.host.node());
+    let mut response = Response { status: shorten(status_of(services)), handovers };
+    loop {
+        let json = serde_json::to_vec(&response).expect("the types of the API can be serialized");
+        if json.len() <= STATUS_BYTES_MAX || response.handovers.is_empty() {
+            return json.into();
+        }
+        // The others follow when these are done.
+        response.handovers.truncate(response.handovers.len() / 2);
+    }
 }
 
 /// Removes what is the same on all members, and limits the length of the rest. With 1,000 members,

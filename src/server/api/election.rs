@@ -178,12 +178,14 @@ impl LeaderStream {
         let silence = limits::PROGRESS_INTERVAL.as_duration();
         let context = self.context.clone();
         let stopped = context.must_end(permit);
-        tokio::pin!(stopped);
+        let outdated = context.outdated();
+        tokio::pin!(stopped, outdated);
         loop {
             let alive = Instant::now() + silence;
             let message = tokio::select! {
                 biased;
                 () = &mut stopped => Err(context.ending(permit).0),
+                error = &mut outdated => Err(error.into()),
                 delivery = self.watcher.next(limits::PAGE_BYTES_MAX) => self.on_delivery(delivery),
                 () = tokio::time::sleep_until(alive) => {
                     let revision = self.watcher.cursor().progress().unwrap_or(self.revision);

@@ -18,6 +18,7 @@ use super::shared::context::Context;
 use super::shared::new_lease::{bind, follow_process, new_lease, target};
 use super::shared::page::limit;
 use super::shared::permit::{AccessPermit, Requester};
+use super::shared::queue::release_entries;
 use super::shared::validity::{ENDED, LeaseReport, report_due, valid_for, wait_for_deadline};
 use super::shared::views::node_name;
 use crate::base::{Feature, LeaseId, Revision, Span, limits};
@@ -25,7 +26,7 @@ use crate::client::messages::{
     Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, KeyName, LeaseAnswer,
     LeaseMessage, LeaseState, LeaseView, LeasesAnswer, RevokeAnswer,
 };
-use crate::engine::replica::{Promise, PromiseState, RequestEnd};
+use crate::engine::replica::{Promise, PromiseState, RequestEnd, RequestError};
 use crate::engine::state::{Bind, Lease, Operation, Outcome};
 use crate::server::host::RequiredRight;
 use crate::server::node::{Clock, Node, NodeStatus};
@@ -135,6 +136,16 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
+
+    // A host that is behind cannot check the rights for all keys of the lease. It can still release
+    // the locks, for which other hosts wait.
+    if context.node.status().replica.behind.is_some()
+        && !context.may_use_all_leases(&request.subject)
+        && release_entries(context, &requester, lease).await?
+    {
+        return Err(RequestError::OutcomeUnknown.into());
+    }
+
     context.check_revocation(&requester, lease).await?;
     let bind = context.node.view().machine.lease(lease).map(|lease| lease.bind);
     if bind.is_some_and(Bind::is_of_daemon) {

@@ -11,6 +11,7 @@ use super::http::answer::{StoreVersion, json};
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::members::change_waits;
+use super::services::behind;
 use super::shared::context::Context;
 use super::shared::permit::read_prefix;
 use super::shared::reboots::RebootReport;
@@ -30,6 +31,7 @@ use crate::support::os::millis_since_1970;
 pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let mut view = status_of(&context.services);
+    view.notes.extend(behind::notes(context, &request.subject));
     // Digests from before and after a write would confirm a guess of the written value.
     if !context.may(&request.subject, read_prefix(&Bytes::new())) {
         view.digest = HexId(0);
@@ -259,8 +261,11 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
         note("not_ready", "this node is not ready without a leader".to_owned());
     } else if status.replica.disk_hangs {
         note("not_ready", format!("a write to the disk of {} hangs", storage.data_dir));
-    } else if !status.replica.ready && !status.replica.falls_behind {
+    } else if !status.replica.ready && status.replica.why_behind().is_none() {
         note("not_ready", "this node has not caught up with the leader".to_owned());
+    }
+    if let Some(reason) = status.replica.behind {
+        note(HealthNote::BEHIND, reason.to_string());
     }
     if let Some(waits) = change_waits(status) {
         note("change_waits", waits);

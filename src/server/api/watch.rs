@@ -1,8 +1,8 @@
 //! Handles `GET /v1/watch`, a stream of changes.
 //!
 //! `watch/` decides what is sent in which order, and what happens to a slow reader. This file
-//! encodes the messages. It also reports progress while nothing changes, and the loss of the
-//! leader.
+//! encodes the messages. It also reports progress while nothing changes, and whether this node is
+//! current.
 
 use std::sync::Arc;
 
@@ -55,8 +55,8 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     }
     let slot = context.stream_slot(request.caller.uid)?;
     let status = context.node.follow(Topic::Status);
-    if require_leader && context.node.status().replica.leader.is_none() {
-        return Err(ApiError::no_leader());
+    if require_leader && let Some(error) = context.node.status().replica.why_outdated() {
+        return Err(error.into());
     }
     let previous = payload.previous;
     let watcher = context.node.watch(payload)?;
@@ -251,13 +251,15 @@ impl Stream {
         if let Some(removal) = status.replica.removed {
             return (Some(self.error(removal.into())), true);
         }
-        let present = status.replica.leader.is_some();
+        // To a reader, a leader whose changes do not arrive is the same as none.
+        let outdated = status.replica.why_outdated();
+        let present = outdated.is_none();
         if present == self.reported_leader {
             return (None, false);
         }
         self.reported_leader = present;
-        if self.require_leader && !present {
-            return (Some(self.error(ApiError::no_leader())), true);
+        if let Some(error) = outdated.filter(|_| self.require_leader) {
+            return (Some(self.error(error.into())), true);
         }
         (Some(self.framing.encode(None, &WatchMessage::Leader { present })), false)
     }

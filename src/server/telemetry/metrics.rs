@@ -53,6 +53,8 @@ fn add_node(registry: &mut Registry, status: &NodeStatus) {
         status.longest_pause,
     );
     flag(registry, "ready", "1 if a leader is known and the state is current", replica.ready);
+    let is_behind = replica.behind.is_some();
+    flag(registry, "behind", "1 if the node has stopped applying committed changes", is_behind);
     flag(registry, "draining", "1 if the node is shutting down", status.draining);
     number(
         registry,
@@ -277,6 +279,7 @@ mod tests {
                 change: Default::default(),
                 ready: true,
                 disk_full: false,
+                behind: None,
                 falls_behind: false,
                 disk_hangs: false,
                 format: 1,
@@ -284,6 +287,9 @@ mod tests {
                 snapshots: Vec::new(),
                 removed: None,
                 digests_agreed: Index(64),
+                election_timeout: Span::from_millis(625),
+                is_handing_over: true,
+                renewal_time: None,
             },
             revision: Revision(33),
             compact_revision: Revision(5),

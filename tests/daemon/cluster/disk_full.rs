@@ -39,7 +39,7 @@ impl SmallDisk {
         let _ = std::io::copy(&mut { zeros }, &mut ballast);
     }
 
-    fn free(&self) {
+    pub fn free(&self) {
         fs::remove_file(self.ballast()).unwrap();
     }
 
@@ -171,8 +171,15 @@ fn completely_full_disk_recovers_without_a_restart() {
 
 /// Starts a cluster whose first node follows, and has only the space that its log has preallocated.
 fn with_a_full_follower() -> (Cluster, SmallDisk) {
+    with_a_configured_full_follower("")
+}
+
+/// As [`with_a_full_follower`], with more settings for that follower.
+pub fn with_a_configured_full_follower(settings: &str) -> (Cluster, SmallDisk) {
     let more = "disk: {reserve_bytes: 16MiB}\n".to_owned();
     let mut cluster = Cluster::prepare(&Options { more, ..Options::default() });
+    let config = &cluster.nodes[0].config;
+    fs::write(config, fs::read_to_string(config).unwrap() + settings).unwrap();
     let disk = SmallDisk::mount(cluster.nodes[0].data.clone(), "40m");
     (0..3).for_each(|node| cluster.run(node));
     cluster.nodes.iter_mut().for_each(Node::until_ready);
@@ -187,9 +194,9 @@ fn with_a_full_follower() -> (Cluster, SmallDisk) {
     (cluster, disk)
 }
 
-fn use_up_the_spare_space(full: &Node, other: &Node) {
-    for number in 0..6 {
-        other.put(&format!("big{number}"), &"x".repeat(1_000_000)).expect(201);
+pub fn use_up_the_spare_space(full: &Node, other: &Node) {
+    for number in 0..60 {
+        other.put(&format!("big{number}?timeout=25s"), &"x".repeat(100_000)).expect(201);
     }
     wait_until("the node is not ready", || (full.get("/readyz").status == 503).then_some(()));
 }

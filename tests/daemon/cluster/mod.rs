@@ -1,6 +1,7 @@
 //! Tests clusters during failures, membership changes, upgrades and recoveries.
 
 pub mod backup;
+pub mod behind;
 pub mod clones;
 pub mod disk_full;
 pub mod divergence;

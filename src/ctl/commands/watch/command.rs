@@ -101,12 +101,12 @@ fn show(output: Output, message: &WatchMessage) -> io::Result<()> {
 }
 
 /// Returns a note for people about a message that contains no changes.
-fn note(message: &WatchMessage) -> Option<&'static str> {
+pub(super) fn note(message: &WatchMessage) -> Option<&'static str> {
     match message {
         WatchMessage::Leader { present: false } => {
-            Some("this node has no leader: changes may arrive late")
+            Some("this node has no leader or is behind: changes may arrive late")
         }
-        WatchMessage::Leader { present: true } => Some("this node has a leader again"),
+        WatchMessage::Leader { present: true } => Some("this node receives changes again"),
         WatchMessage::Resync { .. } => Some("some changes were missed: all current keys follow"),
         _ => None,
     }

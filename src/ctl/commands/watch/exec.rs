@@ -245,9 +245,8 @@ impl<'a> Handler<'a> {
                     self.record_progress(revision, self.epoch)?;
                 }
             }
-            WatchMessage::Leader { present } => {
-                let state = if present { "a leader again" } else { "no leader" };
-                self.reporter.print_note(&format!("this node has {state}"));
+            WatchMessage::Leader { .. } => {
+                self.reporter.print_note(super::command::note(&message).unwrap_or_default());
             }
             WatchMessage::Error(_) | WatchMessage::Unknown => {}
         }

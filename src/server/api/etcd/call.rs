@@ -12,6 +12,7 @@ use tonic::Streaming;
 use super::fault::{Fault, NO_LEADER, accepted};
 use super::messages::ResponseHeader;
 use crate::base::{Feature, LeaseId, Revision, Span, limits};
+use crate::engine::replica::RequestError;
 use crate::engine::state::{Operation, Outcome};
 use crate::server::api::http::body::{self, RequestBody};
 use crate::server::api::http::connection::Activity;
@@ -117,6 +118,18 @@ impl Call {
             self.until(|call| call.requires_leader && !call.has_leader()).await;
             if timeout(LEADER_TIMEOUT, self.until(Self::has_leader)).await.is_err() {
                 return;
+            }
+        }
+    }
+
+    /// Resolves when a stream of changes must end because this node is not current.
+    pub(super) async fn outdated(&self) -> Fault {
+        loop {
+            match self.context.outdated().await {
+                _ if self.requires_leader => return NO_LEADER,
+                // As in etcd, the client decides whether its stream outlasts the leader.
+                RequestError::NoLeader => {}
+                error => return error.into(),
             }
         }
     }

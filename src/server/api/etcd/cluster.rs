@@ -7,7 +7,7 @@ use http::Uri;
 use super::alarm;
 use super::call::{Call, Protocol, VERSION, signed, unsigned};
 use super::fault::{
-    FUTURE_REVISION, Fault, MEMBER_NOT_FOUND, NO_LEADER, NOT_LEARNER, URL_EXISTS, URL_INVALID,
+    FUTURE_REVISION, Fault, MEMBER_NOT_FOUND, NOT_LEARNER, URL_EXISTS, URL_INVALID,
 };
 use super::hung::hung_members;
 use super::messages::{
@@ -159,7 +159,7 @@ pub(super) async fn status(call: Call, _: EmptyRequest) -> Result<StatusResponse
     let status = call.context.node.status();
     let replica = &status.replica;
     let own = replica.members.iter().find(|member| member.node == replica.node);
-    let no_leader = replica.leader.is_none().then(|| NO_LEADER.text.into_owned());
+    let outdated = replica.why_outdated().map(|error| Fault::from(error).text.into_owned());
     let alarms = alarm::all(&call).map(|it| alarm::name(&it).to_owned());
     Ok(StatusResponse {
         header: Some(call.current()),
@@ -169,7 +169,7 @@ pub(super) async fn status(call: Call, _: EmptyRequest) -> Result<StatusResponse
         raftIndex: replica.commit.get(),
         raftTerm: replica.term.get(),
         raftAppliedIndex: replica.applied.get(),
-        errors: no_leader.into_iter().chain(alarms).collect(),
+        errors: outdated.into_iter().chain(alarms).collect(),
         dbSizeInUse: signed(status.history_bytes),
         isLearner: own.is_none_or(|member| !member.voter),
     })

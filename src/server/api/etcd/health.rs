@@ -10,6 +10,7 @@ use super::call::{Call, Requests, ResponseSender, VERSION};
 use super::fault::{Fault, STOPPED};
 use super::json::json_response;
 use super::messages::{HealthCheckRequest, HealthCheckResponse};
+use crate::engine::replica::RequestError;
 use crate::server::node::Topic;
 
 const SERVING: i32 = 1;
@@ -18,11 +19,10 @@ const SERVICE_UNKNOWN: i32 = 3;
 
 /// Serves the paths that clients and probes read with `GET`.
 pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
-    let no_leader = (!call.has_leader()).then(|| "no leader".to_owned());
     let alarm = || alarm::raised(call).first().map(|it| format!("ALARM {}", alarm::name(it)));
     let trouble = match path {
-        "/health" => no_leader.or_else(alarm),
-        "/readyz" => no_leader,
+        "/health" => why_outdated(call).or_else(alarm),
+        "/readyz" => why_outdated(call),
         "/livez" => None,
         "/version" => {
             let versions = format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"3.5.0"}}"#);
@@ -41,10 +41,17 @@ pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
     json_response(status, response.to_string().into())
 }
 
+fn why_outdated(call: &Call) -> Option<String> {
+    match call.context.node.status().replica.why_outdated()? {
+        RequestError::Unavailable(reason) => Some(reason.to_string()),
+        _ => Some("no leader".to_owned()),
+    }
+}
+
 /// Only the server as a whole has a state, under the empty name, as in etcd.
 fn state(call: &Call, request: &HealthCheckRequest) -> i32 {
     match request.service.as_str() {
-        "" if call.has_leader() => SERVING,
+        "" if why_outdated(call).is_none() => SERVING,
         "" => NOT_SERVING,
         _ => SERVICE_UNKNOWN,
     }

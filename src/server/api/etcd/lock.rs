@@ -173,7 +173,8 @@ pub(super) async fn observe(
     let _slot = call.context.stream_slot(call.client.caller.uid)?;
     let mut changes = call.context.node.follow(Topic::Queue(queue.clone()));
     let must_end = call.context.must_end(&permit);
-    tokio::pin!(must_end);
+    let outdated = call.outdated();
+    tokio::pin!(must_end, outdated);
     let mut sent = None;
     loop {
         let record = elected(&call, &queue);
@@ -188,6 +189,7 @@ pub(super) async fn observe(
         sent = changed;
         tokio::select! {
             () = changes.changed() => {}
+            fault = &mut outdated => return Err(fault),
             () = &mut must_end => return Err(call.context.ending(&permit).0.into()),
         }
     }

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 
 use super::call::{Call, Requests, ResponseSender};
-use super::fault::{COMPACTED, Fault, NO_LEADER, STOPPED};
+use super::fault::{COMPACTED, Fault, STOPPED};
 use super::messages::{Event, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::watcher::{Halt, Watch, compacted};
 use crate::server::node::Consistency;
@@ -72,8 +72,8 @@ async fn serve(
         running: BTreeMap::new(),
         tasks: JoinSet::new(),
     };
-    let (leader_lost, stopped) = (call.leader_lost(), call.context.stopped());
-    tokio::pin!(leader_lost, stopped);
+    let (outdated, stopped) = (call.outdated(), call.context.stopped());
+    tokio::pin!(outdated, stopped);
     let mut has_requests = true;
     while has_requests || !watchers.running.is_empty() {
         tokio::select! {
@@ -82,7 +82,7 @@ async fn serve(
                 None => has_requests = false,
             },
             Some(ended) = watchers.tasks.join_next_with_id() => watchers.forget(task_id(&ended)),
-            () = &mut leader_lost => return Err(NO_LEADER),
+            fault = &mut outdated => return Err(fault),
             // Clients open the stream again, and continue their watches there.
             () = &mut stopped => return Err(STOPPED),
         }

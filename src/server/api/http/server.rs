@@ -33,6 +33,7 @@ use super::request::ApiRequest;
 use super::stream::Body;
 use super::{metrics_port, route};
 use crate::base::limits;
+use crate::server::api::services::behind;
 use crate::server::api::shared::context::{Context, Options};
 use crate::server::api::shared::counters::RequestMetrics;
 use crate::server::api::shared::services::Services;
@@ -157,6 +158,7 @@ pub async fn serve(
         tokio::select! {
             () = accepting => {}
             never = apply_options(&contexts, options.clone()) => match never {},
+            never = behind::attend(context.clone()) => match never {},
             never = lead::hand_over(context) => match never {},
         }
     }

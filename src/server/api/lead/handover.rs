@@ -53,7 +53,8 @@ fn due_operations(context: &Context) -> (Vec<Operation>, Span) {
         for candidate in machine.candidates(status.replica.node) {
             let name = String::from_utf8_lossy(&candidate.queue.name).into_owned();
             let service = ServiceId { kind: ServiceKind::Election, name };
-            let obstacle = applications::obstacle(machine, host, &service);
+            let obstacle = applications::obstacle(machine, host, &service)
+                .or_else(|| context.handovers.order_for(&service));
 
             pause = pause.min(CHECK_OBSTACLE_EVERY);
             match steps.hand_over(&candidate, obstacle.as_deref(), machine, now) {

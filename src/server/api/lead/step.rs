@@ -232,6 +232,7 @@ impl Campaign<'_> {
         let node = &self.context.node;
         let status = node.status();
         applications::obstacle(&node.view().machine, &status.name, &self.candidate.service)
+            .or_else(|| self.context.handovers.order_for(&self.candidate.service))
     }
 
     fn refusal(&self) -> ApiError {

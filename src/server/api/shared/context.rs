@@ -3,24 +3,30 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde::Serialize;
 use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout_at};
 
 use super::bound::ReleaseGuards;
 use super::counters::RequestMetrics;
+use super::handovers::Handovers;
 use super::services::Services;
 use super::views::entry_view;
 use crate::base::{Feature, Span, is_reserved, limits};
-use crate::engine::replica::{Steps, View};
+use crate::engine::replica::{RequestError, Steps, View};
 use crate::engine::state::{Outcome, QueueKind};
 use crate::server::api::http::answer::{StoreVersion, json};
 use crate::server::api::http::params::Freshness;
 use crate::server::api::http::problem::ApiError;
 use crate::server::api::http::stream::Body;
-use crate::server::node::{Node, NodeStatus};
+use crate::server::node::{Node, NodeStatus, Topic};
+
+/// How long a stream outlasts a node that is not current. An election must end no stream.
+const OUTDATED_GRACE: Duration = Duration::from_secs(3);
 
 /// Reloadable settings of the local API. A request beyond a limit gets 413 or 429.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +86,8 @@ pub struct Context {
     pub stop: watch::Receiver<bool>,
     /// Wakes the task that hands over for the candidates of `/v1/lead`.
     pub candidate_joined: Arc<Notify>,
+    /// The services that may have to leave this host while it is behind.
+    pub handovers: Arc<Handovers>,
     steps: Arc<Mutex<Steps>>,
     /// The number of open streams of each user.
     streams: Arc<Mutex<BTreeMap<u32, usize>>>,
@@ -122,6 +130,7 @@ impl Context {
             bound,
             stop,
             candidate_joined: Arc::default(),
+            handovers: Arc::default(),
             steps,
             streams: Arc::default(),
         }
@@ -221,6 +230,25 @@ impl Context {
         let mut stop = self.stop.clone();
         // An error means that the sender was dropped with the server.
         let _ = stop.wait_for(|stopped| *stopped).await;
+    }
+
+    /// Waits until this node has not been current for some seconds, and returns the reason. Ends
+    /// the streams that have no message for that state.
+    pub async fn outdated(&self) -> RequestError {
+        let mut changes = self.node.follow(Topic::Status);
+        let mut deadline = None;
+        loop {
+            let Some(error) = self.node.status().replica.why_outdated() else {
+                deadline = None;
+                changes.changed().await;
+                continue;
+            };
+
+            let until = *deadline.get_or_insert(Instant::now() + OUTDATED_GRACE);
+            if timeout_at(until, changes.changed()).await.is_err() {
+                return error;
+            }
+        }
     }
 
     /// Refuses keys that are empty or too long.

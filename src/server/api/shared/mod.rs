@@ -12,6 +12,7 @@ pub(super) mod bound;
 pub(super) mod changes;
 pub(super) mod context;
 pub(super) mod counters;
+pub(super) mod handovers;
 pub(super) mod new_lease;
 pub(super) mod page;
 pub(super) mod permit;

@@ -1,13 +1,14 @@
 //! Finds, lists and removes queue entries, in the same way for locks, elections and barriers.
 
 use http::StatusCode;
+use tokio::task::JoinSet;
 
 use super::context::Context;
 use super::page::limit;
 use super::permit::{Requester, read_queue, read_queues, use_queue};
-use crate::base::{Revision, Token};
+use crate::base::{LeaseId, Revision, Token};
 use crate::client::messages::ReleaseAnswer;
-use crate::engine::state::{Operation, Outcome, QueueKind, QueueName};
+use crate::engine::state::{Operation, Outcome, QueueKind, QueueName, parse_queue_key};
 use crate::server::api::http::answer::json;
 use crate::server::api::http::params::Params;
 use crate::server::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
@@ -73,6 +74,36 @@ pub async fn remove_place(
         Outcome::Released { revision } => Ok((token, revision)),
         other => Err(idempotency_conflict(&other)),
     }
+}
+
+/// Releases all queue entries of a lease, with the rights that each release needs. Returns false if
+/// the lease has none.
+pub async fn release_entries(
+    context: &Context,
+    requester: &Requester<'_>,
+    lease: LeaseId,
+) -> Result<bool, ApiError> {
+    let entries: Vec<(QueueName, Token)> = {
+        let machine = &context.node.view().machine;
+        let keys = machine.lease(lease).into_iter().flat_map(|lease| &lease.keys);
+        keys.filter_map(|key| {
+            let (queue, ..) = parse_queue_key(key)?;
+            Some((queue, Token(machine.get(key, None).ok()??.create_revision.get())))
+        })
+        .collect()
+    };
+    for (queue, token) in &entries {
+        context.permit(requester.subject, vec![use_queue(queue)])?;
+        context.check_release(requester, queue, *token).await?;
+    }
+
+    let mut releases = JoinSet::new();
+    for (queue, token) in entries {
+        let release = Operation::Release { queue, token, by: Some(requester.subject.uid()) };
+        let (node, timeout) = (context.node.clone(), requester.timeout);
+        releases.spawn(async move { node.submit(release, None, timeout).await });
+    }
+    Ok(!releases.join_all().await.is_empty())
 }
 
 /// Returns the token in a parameter of the query.

@@ -171,7 +171,7 @@ class Resync:
 
 @dataclass(frozen=True, kw_only=True)
 class Leader:
-    """Whether this node has a leader. Without one, changes may arrive late."""
+    """Whether this node has a leader and applies its changes. If not, changes may arrive late."""
 
     present: bool
 
