@@ -82,6 +82,12 @@ pub struct Status {
 }
 
 impl Raft {
+    /// On a leader, returns the size of the entries that are not committed yet. Otherwise zero.
+    pub fn uncommitted_bytes(&self) -> u64 {
+        let State::Leader(leader) = &self.state else { return 0 };
+        leader.uncommitted_bytes
+    }
+
     /// On a leader, returns the progress of `node`.
     pub fn progress(&self, node: NodeId) -> Option<Progress> {
         let State::Leader(leader) = &self.state else { return None };

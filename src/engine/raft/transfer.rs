@@ -80,6 +80,15 @@ impl Raft {
         Ok(())
     }
 
+    /// Gives the transfer in progress another election timeout.
+    pub fn prolong_transfer(&mut self) {
+        if let State::Leader(leader) = &mut self.state
+            && let Some(transfer) = &mut leader.transfer
+        {
+            transfer.deadline += self.options.election_timeout;
+        }
+    }
+
     /// Returns the node to which this leader is transferring leadership.
     pub fn transferring(&self) -> Option<NodeId> {
         let State::Leader(leader) = &self.state else { return None };

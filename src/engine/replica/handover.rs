@@ -1,21 +1,25 @@
 //! Decides when a leader transfers leadership on its own initiative: before its process ends, when
-//! its disk is nearly full or hangs, and if it is a witness.
+//! its disk is nearly full or hangs, if it is a witness, and if it is slow (`pings.rs`).
 //!
-//! `raft/` carries out the transfer. `members.rs` handles a transfer that an operator requests.
+//! `raft/` carries out the transfer. `members/` handles a transfer that an operator requests.
 //!
-//! Such a voter is *unfit*, and reports that to the leader repeatedly. An unfit leader transfers
-//! leadership only to a voter that is less unfit than itself, so that two never take turns.
+//! A witness, or a voter with such a disk, is *unfit*, and reports that to the leader repeatedly.
+//! An unfit leader chooses only a voter that is less unfit, so that two never take turns.
 
 use std::collections::BTreeMap;
 
 use super::Replica;
 use super::leases::expiry::ExpiryTable;
-use crate::base::{Feature, Instant, NodeId, Span};
+use super::pings::Pings;
+use crate::base::{Feature, Instant, NodeId, Span, Term};
 use crate::engine::raft::Role;
+use crate::engine::state::Operation;
 use crate::engine::wire::{PeerMessage, Unfitness};
 
 /// Pause between two attempts. Also the time that a new leader waits for the reports of the others.
 const RETRY_INTERVAL: Span = Span::from_millis(250);
+/// The same for a slow leader, which needs longer to commit what a failed attempt has blocked.
+const SLOW_RETRY_INTERVAL: Span = Span::from_secs(1);
 /// An unfit voter reports that once in this time.
 const REPORT_INTERVAL: Span = Span::from_secs(1);
 /// The time after which a report no longer counts.
@@ -27,6 +31,9 @@ const AWAITED_TTL_MAX: Span = Span::from_secs(30);
 /// What a successor may have reported, the best first.
 const SUCCESSORS: [Option<Unfitness>; 4] =
     [None, Some(Unfitness::Witness), Some(Unfitness::DiskLow), Some(Unfitness::CannotWrite)];
+
+/// A voter with a slow link is a worse successor than a witness.
+const SLOW_VOTER: Unfitness = Unfitness::DiskLow;
 
 /// The unfit voters, and this node's own transfers of leadership.
 #[derive(Debug, Default)]
@@ -41,12 +48,24 @@ pub(super) struct LeadershipTransfer {
     reported_at: Option<Instant>,
     /// The last report of each voter to this node. Empty unless this node leads.
     unfit: BTreeMap<NodeId, (Unfitness, Instant)>,
+    /// True if this leader has tested the disks of the others since its own began to hang.
+    has_tested_disks: bool,
+    /// The last term in which this node has led.
+    led_in: Option<Term>,
+    /// The last published value of [`Replica::is_handing_over`].
+    was_handing_over: bool,
+    /// True while this leader tries to yield because it is slow. The backlog of writes then waits,
+    /// so that the successor can catch up.
+    pub(super) is_slow: bool,
+    pub(super) pings: Pings,
 }
 
 impl LeadershipTransfer {
     /// Forgets all reports, because they concern the previous leader.
     pub(super) fn leader_changed(&mut self, now: Instant) {
         self.unfit.clear();
+        self.has_tested_disks = false;
+        self.is_slow = false;
         (self.reported_at, self.attempted) = (None, None);
         self.retry_at = Some(now + RETRY_INTERVAL);
     }
@@ -65,6 +84,28 @@ impl LeadershipTransfer {
 }
 
 impl Replica {
+    /// Returns true if a stop of this node could interrupt renewals: it leads other voters, or its
+    /// successor has not committed an entry yet. A leader renews no lease before that, and without
+    /// this node it may have to wait until a lagging voter has received the whole log.
+    pub fn is_handing_over(&self) -> bool {
+        if self.leadership.leads {
+            return !self.raft.membership().is_quorum(|voter| voter == self.node);
+        }
+        let term = self.raft.term();
+        self.transfer.led_in.is_some_and(|led_in| led_in.next() == term)
+            && self.raft.term_at(self.raft.commit()) != Some(term)
+    }
+
+    /// Publishes the status if [`is_handing_over`](Self::is_handing_over) has changed.
+    pub(super) fn publish_handover(&mut self) {
+        if self.leadership.leads {
+            self.transfer.led_in = Some(self.leadership.term);
+        }
+        let is_handing_over = self.is_handing_over();
+        self.published.status |= self.transfer.was_handing_over != is_handing_over;
+        self.transfer.was_handing_over = is_handing_over;
+    }
+
     /// Returns why this node should not lead.
     fn unfitness(&self) -> Option<Unfitness> {
         if self.disk.full || self.disk.hangs {
@@ -105,31 +146,78 @@ impl Replica {
         self.successor_with(None, now)
     }
 
-    /// Returns the best successor among the voters that have reported exactly this.
+    /// Returns the best successor among the voters that are exactly this unfit.
     fn successor_with(&self, unfitness: Option<Unfitness>, now: Instant) -> Option<NodeId> {
+        let slow = self.slow_voters(now);
         self.raft.successor(|node| {
-            let report = self.transfer.unfit.get(&node);
-            let report = report.filter(|&&(_, at)| now.since(at) < REPORT_AGE_MAX);
-            report.map(|&(reason, _)| reason) == unfitness
+            self.reported_by(node, now).max(slow.contains(&node).then_some(SLOW_VOTER)) == unfitness
         })
+    }
+
+    fn reported_by(&self, node: NodeId, now: Instant) -> Option<Unfitness> {
+        let &(reason, at) = self.transfer.unfit.get(&node)?;
+        (now.since(at) < REPORT_AGE_MAX).then_some(reason)
     }
 
     /// Starts a transfer of leadership if this node must not lead, or should not.
     pub(super) fn transfer_if_unfit(&mut self, now: Instant) {
-        let (is_stopping, own) = (self.transfer.is_stopping, self.unfitness());
-        if !(is_stopping || own.is_some())
-            || !self.leadership.leads
+        self.transfer.has_tested_disks &= self.disk.hangs;
+        if !self.leadership.leads
             || self.raft.transferring().is_some()
             || self.transfer.retry_at.is_some_and(|at| now < at)
         {
             return;
         }
-        self.transfer.retry_at = Some(now + RETRY_INTERVAL);
+
+        let writes_have_waited = std::mem::take(&mut self.transfer.is_slow);
+        if self.transfer.is_stopping || self.unfitness().is_some() {
+            self.transfer.retry_at = Some(now + RETRY_INTERVAL);
+            self.transfer_to_fitter_voter(now);
+        }
+        if self.transfer.pings.next_deadline().is_some() && self.raft.transferring().is_none() {
+            self.transfer.retry_at = Some(now + RETRY_INTERVAL);
+            self.transfer_to_faster_voter(now);
+        }
+
+        // Writes wait only for every other attempt, or a successor that never catches up would
+        // starve them.
+        self.transfer.is_slow &= !writes_have_waited;
+    }
+
+    fn transfer_to_faster_voter(&mut self, now: Instant) {
+        let faster = self.faster_voters(now);
+        let is_better = |it| faster.contains(&it) && self.reported_by(it, now) <= self.unfitness();
+        let Some(to) = self.raft.successor(is_better) else { return };
+        if self.raft.transfer(now, to).is_err() {
+            return;
+        }
+
+        self.raft.prolong_transfer();
+        let given_up_at = now + self.options.raft.election_timeout.times(2);
+        self.transfer.retry_at = Some(given_up_at + SLOW_RETRY_INTERVAL);
+        self.transfer.is_slow = true;
+        let why = "the network of this node is slow or loses packets";
+        tracing::info!(%to, why, "transferring leadership");
+    }
+
+    fn transfer_to_fitter_voter(&mut self, now: Instant) {
+        let is_stopping = self.transfer.is_stopping;
+        let own = self.unfitness();
         if let Some(failed) = self.transfer.attempted.take() {
             // A transfer blocks all entries, so the next one must not follow at once.
             self.transfer.unfit.insert(failed, (Unfitness::CannotWrite, now));
             return;
         }
+
+        // Shared storage may hang under a voter that has had nothing to write since. That voter
+        // would leave this term and never finish its campaign. A successor needs the whole log, so
+        // an entry that changes nothing tests its disk.
+        if self.disk.hangs && !is_stopping && !self.transfer.has_tested_disks {
+            self.transfer.has_tested_disks = true;
+            self.requests.submit_own(Operation::AdoptLeases { leases: Vec::new() }, now);
+            return;
+        }
+
         let is_counting = |it: &ExpiryTable| it.has_unrenewed(&self.leases.times, AWAITED_TTL_MAX);
         if !is_stopping
             && own == Some(Unfitness::Witness)
@@ -144,6 +232,9 @@ impl Replica {
             && self.raft.transfer(now, to).is_ok()
         {
             self.transfer.attempted = Some(to);
+            if self.replicates_bulk() {
+                self.raft.prolong_transfer();
+            }
             let why = match own.filter(|_| !is_stopping) {
                 None => "this node is stopping",
                 Some(Unfitness::Witness) => "this node is a witness",

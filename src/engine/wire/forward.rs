@@ -60,6 +60,18 @@ pub enum PeerMessage {
     Members(MembersRequest),
     /// The leader's response to a request about the members.
     MembersAnswer(MembersAnswer),
+    /// A voter measures its round trip to another voter. Format 4.
+    Ping {
+        /// The number of the ping, which the response repeats.
+        context: u64,
+    },
+    /// The response to a ping. Format 4.
+    Pong {
+        /// The number of the ping.
+        context: u64,
+        /// How well the sender reaches a quorum, if it has measured that.
+        latency: Option<QuorumLatency>,
+    },
     /// A consensus message.
     Raft(Message),
     /// A message about the transfer of a snapshot.
@@ -92,6 +104,15 @@ impl PeerMessage {
             _ => None,
         }
     }
+}
+
+/// The round trips from a voter to the nearest quorum, during the last seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QuorumLatency {
+    /// The mean round trip.
+    pub mean: Span,
+    /// How much longer that is than the fastest round trip.
+    pub jitter: Span,
 }
 
 /// Why a voter should not lead, from the lightest reason to the gravest.
@@ -186,6 +207,7 @@ pub struct KeepaliveAnswer {
 }
 
 message! {
+    QuorumLatency { 1 mean, 2 jitter }
     ForwardedCommand { 1 sequence, 2 attempt, 3 command: 0..=limits::FRAME_BYTES_MAX }
     KeepaliveRequest {
         1 context,

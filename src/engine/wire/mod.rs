@@ -71,7 +71,7 @@ pub use entry::{
 pub use error::WireError;
 pub use forward::{
     ForwardRefusal, ForwardedCommand, KeepaliveAnswer, KeepaliveRequest, LeaseAge, PeerMessage,
-    Unfitness,
+    QuorumLatency, Unfitness,
 };
 pub use fragment::{
     FRAGMENTS_FORMAT, LinkDecoder, LinkFrame, encode_fragment_into, encode_receipt_into,

@@ -60,6 +60,8 @@ frames! {
     0x1a Unfit { 1 reason },
     0x1b Heartbeat { 1 message, 2 keepalives: 0..=limits::HEARTBEAT_LEASES_MAX },
     0x1c WithAges { 1 message, 2 members, 3 ages: 0..=limits::LEASE_AGES_MAX },
+    0x1d Ping { 1 context },
+    0x1e Pong { 1 context, 2 latency },
     0x20 Snapshot(message),
     0x30 Members(message),
     0x31 MembersAnswer(message),

@@ -4,8 +4,12 @@
 //! the queue of the slowest router. TCP fills both, with seconds of data on a slow link. A second
 //! connection would still wait in the router. So the sender measures how long receipts take, and
 //! keeps no more in flight than the path delivers without much delay.
+//!
+//! If receipts stay late although the window shrinks, the route may have become longer. The sender
+//! then lets the path drain, and measures it again.
 
 use std::collections::VecDeque;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use crate::base::limits::INFLIGHT_BYTES_MAX;
@@ -23,6 +27,13 @@ const BYTES_MIN: usize = 1024;
 const STEP_BYTES_MAX: usize = 128 * 1024;
 /// A window that is not used is halved this often, because the path may have become slower.
 const HALF_LIFE: Duration = Duration::from_secs(1);
+/// The number of receipts that measure a path again. The first may still wait behind the bytes of
+/// other connections.
+const PROBES: u8 = 2;
+
+/// All connections count seconds from this time, so that those which share a slow link let it drain
+/// together. Otherwise each would take the queue of the others for a longer route.
+static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Returns the smallest window of each connection of a node that has this many peers. All its
 /// connections may pass through one slow link.
@@ -43,6 +54,10 @@ pub(super) struct Window {
     requests: VecDeque<(Instant, usize)>,
     /// The shortest time that a receipt has taken. `None` before the first receipt.
     fastest: Option<Duration>,
+    /// The second, counted from [`ORIGIN`], since which all receipts were late.
+    late_since: Option<u64>,
+    /// Set while the path is measured again, and nothing bulky is sent: the requests still to send.
+    probes_left: Option<u8>,
     /// The share that the peer grants to this node.
     peer_share: usize,
     /// When more than half of the window was last in use, or the window was last halved.
@@ -57,6 +72,8 @@ impl Window {
             unrequested: 0,
             requests: VecDeque::new(),
             fastest: None,
+            late_since: None,
+            probes_left: None,
             peer_share: BYTES_MIN,
             used_at: now,
         }
@@ -74,7 +91,7 @@ impl Window {
 
     /// Returns how many bytes may be sent in one frame, or `None` if the window is full.
     pub(super) fn allowance(&self) -> Option<usize> {
-        (self.in_flight < self.size).then(|| self.step())
+        (self.in_flight < self.size && self.probes_left.is_none()).then(|| self.step())
     }
 
     /// Records that bulky bytes were sent.
@@ -89,8 +106,13 @@ impl Window {
     /// Returns true if a receipt must be requested now, and records the request. The first request
     /// measures the path before this connection has sent anything bulky.
     pub(super) fn take_request(&mut self, now: Instant) -> bool {
-        let is_first = self.fastest.is_none() && self.requests.is_empty();
-        let is_due = is_first || self.unrequested >= self.step();
+        let is_probe =
+            self.requests.is_empty() && (self.fastest.is_none() || self.probes_left.is_some());
+        if is_probe && let Some(left) = &mut self.probes_left {
+            *left -= 1;
+        }
+
+        let is_due = is_probe || self.unrequested >= self.step();
         if is_due {
             self.requests.push_back((now, std::mem::take(&mut self.unrequested)));
         }
@@ -102,16 +124,33 @@ impl Window {
         let unrequested = WireError::Malformed("a receipt that was not requested");
         let (requested_at, bytes) = self.requests.pop_front().ok_or(unrequested)?;
         let took = now.duration_since(requested_at);
+        if self.probes_left.take_if(|left| *left == 0).is_some() {
+            self.fastest = None;
+        }
+
         let fastest = self.fastest.map_or(took, |fastest| fastest.min(took));
         if took > fastest + DELAY_MAX {
             self.size = self.size.saturating_sub(bytes / 2);
-        } else if self.in_flight > self.size / 2 {
-            self.size = (self.size + bytes).min(INFLIGHT_BYTES_MAX);
+            self.note_late_receipt(now);
+        } else {
+            self.late_since = None;
+            if self.in_flight > self.size / 2 {
+                self.size = (self.size + bytes).min(INFLIGHT_BYTES_MAX);
+            }
         }
+
         self.in_flight -= bytes;
         self.fastest = Some(fastest);
         self.peer_share = peer_share.max(BYTES_MIN);
         Ok(())
+    }
+
+    /// Begins to measure the path again if all receipts of a whole second were late.
+    fn note_late_receipt(&mut self, now: Instant) {
+        let second = now.duration_since(*ORIGIN).as_secs();
+        if second > *self.late_since.get_or_insert(second) + 1 {
+            self.probes_left.get_or_insert(PROBES);
+        }
     }
 
     /// Returns the bytes between two requests for a receipt.
@@ -124,17 +163,23 @@ impl Window {
 mod tests {
     use super::*;
 
-    /// Floods `peers` peers through one link with an endless queue for ten seconds. Returns the
+    /// Floods `peers` peers through one link with an endless queue for a minute. Returns the
     /// longest wait in that queue, and the part of the time in which the link was busy.
-    fn flood(peers: usize, megabits: u64, round_trip: Duration) -> (Duration, f64) {
-        let (start, length) = (Instant::now(), Duration::from_secs(10));
+    /// `first` is the round trip at the time when the connections were opened.
+    fn flood(
+        peers: usize,
+        megabits: u64,
+        first: Duration,
+        round_trip: Duration,
+    ) -> (Duration, f64) {
+        let (start, length) = (*ORIGIN, Duration::from_secs(60));
         let mut windows: Vec<Window> = (0..peers).map(|_| Window::new(start)).collect();
         let share = share_among(peers);
         let (mut free_at, mut busy, mut longest) = (start, Duration::ZERO, Duration::ZERO);
         let mut receipts = VecDeque::new();
         for (peer, window) in windows.iter_mut().enumerate() {
             assert!(window.take_request(start));
-            receipts.push_back((start + round_trip, peer));
+            receipts.push_back((start + first, peer));
         }
         while let Some((now, peer)) = receipts.pop_front().filter(|(at, _)| *at < start + length) {
             let window = &mut windows[peer];
@@ -167,9 +212,19 @@ mod tests {
             (2, 1_000, 30, 150),
         ];
         for case @ (peers, megabits, round_trip_ms, wait_ms) in cases {
-            let (longest, busy) = flood(peers, megabits, Duration::from_millis(round_trip_ms));
+            let round_trip = Duration::from_millis(round_trip_ms);
+            let (longest, busy) = flood(peers, megabits, round_trip, round_trip);
             let is_good = longest < Duration::from_millis(wait_ms) && busy > 0.8;
             assert!(is_good, "{case:?}: {longest:?} in the queue, busy {busy:.2}");
+        }
+    }
+
+    #[test]
+    fn a_flood_fills_the_link_after_the_route_has_become_longer() {
+        for peers in [1, 2, 20] {
+            let (longest, busy) = flood(peers, 100, Duration::ZERO, Duration::from_millis(80));
+            let is_good = longest < Duration::from_millis(150) && busy > 0.8;
+            assert!(is_good, "{peers} peers: {longest:?} in the queue, busy {busy:.2}");
         }
     }
 

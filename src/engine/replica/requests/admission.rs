@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::backlog::{Backlog, is_urgent};
 use super::group_commit::Group;
 use super::reservations::{Origin, PREFIX, Reservations};
 use crate::base::{
-    Feature, Instant, LeaseId, NodeId, ReadContext, RequestId, Sequence, WallMillis,
-    is_activity_record, limits,
+    Feature, Instant, LeaseId, NodeId, ReadContext, RequestId, WallMillis, is_activity_record,
+    limits,
 };
 use crate::engine::replica::Now;
 use crate::engine::replica::log_clock::LogClock;
@@ -30,14 +31,29 @@ use crate::engine::wire::{ForwardRefusal, ForwardedCommand, KeepaliveRequest, de
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
     in_log: BTreeSet<RequestId>,
-    accepted: Vec<Bytes>,
-    accepted_ids: Vec<(NodeId, Sequence, u32, RequestId)>,
+    /// The commands of the next append.
+    accepted: Vec<Accepted>,
+    backlog: Backlog,
     last_group: Option<Group>,
     keepalives: Vec<ReceivedKeepalive>,
     awaiting_confirmation: BTreeMap<ReadContext, Vec<ReceivedKeepalive>>,
     /// The reservations in the applied state; `None` if they may have changed since they were read.
     reservations: Option<Reservations>,
     clock: LogClock,
+}
+
+/// A request that has passed the checks, and is not in the log yet.
+#[derive(Debug)]
+pub(crate) struct Accepted {
+    pub(crate) request: RequestId,
+    pub(crate) attempt: u32,
+    pub(crate) command: Bytes,
+}
+
+impl Accepted {
+    pub(super) fn bytes(&self) -> u64 {
+        self.command.len() as u64
+    }
 }
 
 /// A keepalive with its sender and its time of arrival.
@@ -83,10 +99,18 @@ impl Admission {
             return Ok(());
         }
         self.check(origin, &command, machine, pressure)?;
-        self.in_log.insert(command.request);
-        self.accepted.push(forwarded.command.clone());
-        let id = (origin.node, forwarded.sequence, forwarded.attempt, command.request);
-        self.accepted_ids.push(id);
+
+        let request = command.request;
+        let accepted =
+            Accepted { request, attempt: forwarded.attempt, command: forwarded.command.clone() };
+        if is_urgent(&command.operation) {
+            self.accepted.push(accepted);
+        } else if self.backlog.is_full() {
+            return Err(ForwardRefusal::Overloaded);
+        } else {
+            self.accepted.extend(self.backlog.pass_or_queue(accepted));
+        }
+        self.in_log.insert(request);
         Ok(())
     }
 
@@ -102,6 +126,11 @@ impl Admission {
         }
         if !Feature::Steps.is_in(machine.format())
             && matches!(command.operation, Operation::Lead(_))
+        {
+            return Err(ForwardRefusal::Malformed);
+        }
+        if !Feature::Unmanaged.is_in(machine.format())
+            && matches!(command.operation, Operation::Manage(_))
         {
             return Err(ForwardRefusal::Malformed);
         }
@@ -164,13 +193,20 @@ impl Admission {
         self.clock.read(newest, now)
     }
 
+    /// Adds the waiting writes to the next append, as far as the log has room for them.
+    pub(crate) fn release_backlog(&mut self, uncommitted_bytes: u64, now: Instant) {
+        let accepted_bytes: u64 = self.accepted.iter().map(Accepted::bytes).sum();
+        self.backlog.set_uncommitted(uncommitted_bytes + accepted_bytes, now);
+        self.accepted.extend(std::iter::from_fn(|| self.backlog.take_next()));
+    }
+
     /// Returns true if accepted commands wait to be appended.
     pub(crate) fn has_accepted(&self) -> bool {
         !self.accepted.is_empty()
     }
 
     /// Returns the accepted commands that are not appended yet, in order.
-    pub(crate) fn accepted(&self) -> &[Bytes] {
+    pub(crate) fn accepted(&self) -> &[Accepted] {
         &self.accepted
     }
 
@@ -183,18 +219,17 @@ impl Admission {
     pub(crate) fn appended(&mut self, now: Instant) {
         self.last_group = Some(Group { entries: self.accepted.len(), at: now });
         self.accepted.clear();
-        self.accepted_ids.clear();
     }
 
-    /// Drops the accepted commands, because they could not be appended. Returns the sender,
-    /// sequence and attempt of each, so that the senders can be informed.
-    pub(crate) fn reject_accepted(&mut self) -> Vec<(NodeId, Sequence, u32)> {
-        self.accepted.clear();
-        let rejected = std::mem::take(&mut self.accepted_ids);
-        for (_, _, _, request) in &rejected {
-            self.in_log.remove(request);
+    /// Removes the accepted commands and the backlog, because they cannot be appended. The caller
+    /// informs their senders.
+    pub(crate) fn reject_accepted(&mut self) -> Vec<Accepted> {
+        let mut rejected = std::mem::take(&mut self.accepted);
+        rejected.extend(self.backlog.take_all());
+        for accepted in &rejected {
+            self.in_log.remove(&accepted.request);
         }
-        rejected.into_iter().map(|(node, sequence, attempt, _)| (node, sequence, attempt)).collect()
+        rejected
     }
 
     /// Notes that the entry of this request was applied.
@@ -266,6 +301,7 @@ fn adds_data(operation: &Operation, counts: fn(&[u8]) -> bool) -> bool {
         | Operation::GrantChosenLease { .. }
         | Operation::GrantLease(_)
         | Operation::Lead(_)
+        | Operation::Manage(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::Release { .. }

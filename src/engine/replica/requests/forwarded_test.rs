@@ -100,6 +100,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         | Operation::Forget { .. }
         | Operation::GrantLease(_)
         | Operation::Lead(_)
+        | Operation::Manage(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::RestoreKeys { .. }

@@ -10,6 +10,7 @@
 //! them.
 
 pub(super) mod admission;
+mod backlog;
 pub(super) mod callers;
 #[cfg(test)]
 mod forwarded_test;

@@ -38,8 +38,6 @@ impl Replica {
         if std::mem::replace(&mut self.members.accepted_under, current) == current {
             return;
         }
-        for (node, sequence, attempt) in self.admission.reject_accepted() {
-            self.refuse(node, vec![(sequence, attempt)], ForwardRefusal::NotLeader);
-        }
+        self.refuse_accepted(ForwardRefusal::NotLeader);
     }
 }

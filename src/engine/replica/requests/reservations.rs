@@ -198,6 +198,10 @@ fn needed_permissions(
         | Operation::GrantLease(_)
         | Operation::NodeBooted => Vec::new(),
         Operation::Lead(candidacy) => vec![Permission::Campaign(candidacy.name.clone())],
+        Operation::Manage(request) if request.step.is_of_holder() => {
+            vec![Permission::Campaign(request.name.clone())]
+        }
+        Operation::Manage(_) => vec![Permission::Admin],
         Operation::Proclaim { name, .. } => vec![Permission::Campaign(name.clone())],
         Operation::Put { key, .. } => vec![write(&KeyRange::Key(key.clone()))],
         Operation::CancelWait { queue: name, .. }

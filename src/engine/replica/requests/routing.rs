@@ -3,7 +3,7 @@
 
 use std::sync::PoisonError;
 
-use super::admission::Pressure;
+use super::admission::{Accepted, Pressure};
 use super::reservations::Origin;
 use crate::base::{Index, Instant, NodeId, Sequence, Span, WallMillis, limits};
 use crate::engine::raft::{Payload, ProposeError, Raft, Role};
@@ -40,6 +40,7 @@ impl Replica {
             self.published.status = true;
             self.resend_all(now);
             self.transfer.leader_changed(now);
+            self.restart_pings(now);
             self.check_caught_up();
         }
     }
@@ -109,6 +110,7 @@ impl Replica {
                 // fails.
                 return;
             }
+            self.release_backlog(now.instant);
             let commands = self.requests.take_queued(usize::MAX, now.instant);
             let node = self.node;
             self.receive_forwarded(node, &commands, self.forwarded_index());
@@ -184,6 +186,22 @@ impl Replica {
         !self.admission.reservations(&view.machine).is_empty()
     }
 
+    /// Lets the waiting writes pass for which the log has room now.
+    fn release_backlog(&mut self, now: Instant) {
+        if self.disk.full {
+            self.refuse_accepted(ForwardRefusal::DiskFull);
+        } else if !self.transfer.is_slow {
+            self.admission.release_backlog(self.raft.uncommitted_bytes(), now);
+        }
+    }
+
+    /// Refuses the requests that were accepted, and are not in the log yet.
+    pub(super) fn refuse_accepted(&mut self, reason: ForwardRefusal) {
+        for Accepted { request, attempt, .. } in self.admission.reject_accepted() {
+            self.refuse(request.node, vec![(request.sequence, attempt)], reason);
+        }
+    }
+
     fn append_accepted(&mut self, now: Now) {
         if !self.admission.has_accepted() || self.group_deadline().is_some() {
             return;
@@ -194,7 +212,7 @@ impl Replica {
         };
         let stamp = stamp(log, now.wall, self.format.current);
         let stamped =
-            self.admission.accepted().iter().map(|command| stamp_command(stamp, command)).collect();
+            self.admission.accepted().iter().map(|it| stamp_command(stamp, &it.command)).collect();
         match self.raft.propose(now.instant, stamped) {
             Ok(_) => self.admission.appended(now.instant),
             Err(error) => {
@@ -203,9 +221,7 @@ impl Replica {
                     // The node retries with the next leader, or this one again a little later.
                     _ => ForwardRefusal::NotLeader,
                 };
-                for (node, sequence, attempt) in self.admission.reject_accepted() {
-                    self.refuse(node, vec![(sequence, attempt)], reason);
-                }
+                self.refuse_accepted(reason);
             }
         }
     }
@@ -275,7 +291,10 @@ impl Replica {
     pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
         assert!(to != self.node, "a node must not send a message to itself");
         let message = match message {
-            PeerMessage::Raft(message) => self.with_leases(message),
+            PeerMessage::Raft(message) => {
+                self.time_heartbeat(to, &message.body);
+                self.with_leases(message)
+            }
             other => other,
         };
         self.actions.push(Action::Send { to, message });

@@ -23,7 +23,7 @@ use crate::engine::state::{
 use crate::engine::storage::{Cut, Disk, Identity, RecoveredLog, StateStore};
 use crate::engine::wire::{
     Claim, ClaimedState, FORMAT, Genesis, Hello, HelloAnswer, LinkClass, MembersAction,
-    MembersReply, PeerMessage,
+    MembersReply, PeerMessage, encode_frame,
 };
 
 pub(crate) struct Cluster {
@@ -36,6 +36,12 @@ pub(crate) struct Cluster {
     pub(crate) slow: BTreeMap<NodeId, Span>,
     /// How late the messages of nodes with a slow uplink arrive.
     pub(crate) latency: BTreeMap<NodeId, Span>,
+    /// The bytes per second at which these nodes receive bulky messages from each peer.
+    pub(crate) bandwidth: BTreeMap<NodeId, u64>,
+    /// When each link will have carried the bulky messages that were sent so far.
+    busy_until: BTreeMap<(NodeId, NodeId), Instant>,
+    /// No message leaves on these links before the given time.
+    pub(crate) stalled_until: BTreeMap<(NodeId, NodeId), Instant>,
     /// The writes and messages of those nodes, each with the time at which it completes.
     delayed: VecDeque<(Instant, NodeId, Event)>,
     pub(crate) replies: BTreeMap<(NodeId, Ticket), Result<MembersReply, RequestError>>,
@@ -79,6 +85,9 @@ impl Cluster {
             paused: BTreeSet::new(),
             slow: BTreeMap::new(),
             latency: BTreeMap::new(),
+            bandwidth: BTreeMap::new(),
+            busy_until: BTreeMap::new(),
+            stalled_until: BTreeMap::new(),
             delayed: VecDeque::new(),
             replies: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -143,9 +152,22 @@ impl Cluster {
             {
                 continue;
             }
-            let arrival = self.now + self.latency.get(&from).copied().unwrap_or(Span::ZERO);
+            let arrival = self.arrival(from, to, &message);
             self.delayed.push_back((arrival, to, Event::PeerMessage { from, message }));
         }
+    }
+
+    fn arrival(&mut self, from: NodeId, to: NodeId, message: &PeerMessage) -> Instant {
+        let mut sent = self.stalled_until.get(&(from, to)).map_or(self.now, |&it| it.max(self.now));
+        if let Some(&bytes_per_second) = self.bandwidth.get(&to)
+            && message.is_bulky()
+        {
+            let bytes = encode_frame(message).len() as u64;
+            let busy_until = self.busy_until.entry((from, to)).or_default();
+            sent = sent.max(*busy_until) + Span::from_secs(bytes).divided_by(bytes_per_second);
+            *busy_until = sent;
+        }
+        sent + self.latency.get(&from).copied().unwrap_or(Span::ZERO)
     }
 
     fn deliver_delayed(&mut self) {
