@@ -25,12 +25,13 @@ use std::{io, thread};
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 
+use crate::observer::Service;
 use crate::rounds::{Round, Span};
 
 /// The files in `failover/systems`.
 const SYSTEMS: [&str; 5] = ["quorumd", "quorumd-leader", "keepalived", "pacemaker", "patroni"];
 /// The functions in `failover/faults.sh`.
-const FAULTS: [&str; 8] = [
+const FAULTS: [&str; 10] = [
     "power-cut",
     "pulled-cable",
     "cannot-send",
@@ -39,6 +40,8 @@ const FAULTS: [&str; 8] = [
     "hung-disk",
     "killed-daemon",
     "hung-service",
+    "storage-stall",
+    "slow-leader",
 ];
 
 /// Measures how an address moves when its host fails. Needs root
@@ -50,6 +53,9 @@ struct Arguments {
     /// Faults to measure, which take turns in each cluster
     #[arg(long, value_delimiter = ',', value_parser = FAULTS, default_values = FAULTS)]
     faults: Vec<String>,
+    /// What the client uses. Patroni cannot run nginx, and is then left out
+    #[arg(long, default_value = "responder")]
+    service: Service,
     /// Number of rounds for each system and fault
     #[arg(long, value_name = "N", default_value_t = 4)]
     rounds: usize,
@@ -80,12 +86,12 @@ enum Part {
     #[command(hide = true)]
     Check,
     #[command(hide = true)]
-    Observe { address: Ipv4Addr, hosts: Vec<Ipv4Addr> },
+    Observe { service: Service, address: Ipv4Addr, hosts: Vec<Ipv4Addr> },
 }
 
 impl Arguments {
     fn file(&self, system: &str, cluster: usize, ending: &str) -> PathBuf {
-        self.results.join(format!("{system}.{cluster}.{ending}"))
+        self.results.join(format!("{system}.{}.{cluster}.{ending}", self.service.name()))
     }
 
     /// Shares the rounds of a system among its clusters, and returns the faults of each cluster.
@@ -111,11 +117,17 @@ impl Arguments {
 }
 
 fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+    let mut arguments = Arguments::parse();
+    if arguments.service == Service::Nginx {
+        arguments.systems.retain(|system| system != "patroni");
+    }
+
     match arguments.part {
         Some(Part::Answer { name }) => observer::answer(&name),
         Some(Part::Check) => observer::check(),
-        Some(Part::Observe { address, hosts }) => observer::observe(address, hosts),
+        Some(Part::Observe { service, address, hosts }) => {
+            observer::observe(service, address, hosts)
+        }
         // `cargo test --all-targets` runs benchmarks too, and should boot no machines.
         None if !arguments.bench => Ok(()),
         None if arguments.report => report(&arguments),
@@ -168,6 +180,7 @@ fn measure(arguments: &Arguments) -> Result<()> {
 fn start(arguments: &Arguments, system: &str, cluster: usize, faults: &[&str]) -> Result<Child> {
     Command::new("setpriv")
         .args(["--pdeathsig=TERM", "unshare", "--mount", "benches/failover/cluster", system])
+        .arg(arguments.service.name())
         .arg(std::env::current_exe()?)
         .args(faults)
         .stdin(Stdio::piped())

@@ -1,7 +1,7 @@
 # keepalived with its default interval. `nopreempt` saves a second move when a host returns.
 # `higher_prio_send_advert` is what keepalived.conf(5) offers against the stale ARP entries that two
 # masters leave behind. The timeout of the check is below its interval, because keepalived would
-# otherwise skip a run.
+# otherwise skip a run. keepalived starts no units, so nginx runs on every host.
 # shellcheck shell=bash disable=SC2034,SC2154 # Shares its variables with `cluster`.
 
 CYCLE_SECONDS=2 UNITS=(keepalived)
@@ -16,7 +16,7 @@ global_defs {
     script_user nobody nogroup
 }
 vrrp_script answers {
-    script "/shared/failover check"
+    script "$CHECK"
     interval 2
     timeout 1
     fall 3
@@ -38,7 +38,7 @@ vrrp_instance service {
     }
 }
 END
-        inside "$name" systemctl enable --quiet --now "${UNITS[@]}"
+        inside "$name" systemctl enable --quiet --now "$service" "${UNITS[@]}"
     done
 }
 
@@ -50,5 +50,7 @@ healthy() {
             grep -E 'MASTER|BACKUP' || return
     done
 }
+
+leader() { echo "$holder"; }
 
 kill_daemons() { kill_units; }

@@ -3,7 +3,8 @@
 # cannot keep the address. Stickiness saves a second move when a host returns.
 #
 # The address runs where a clone of the check succeeds. Pacemaker acts on the first failed check, so
-# its timeout is as long as the three runs that quorumd and keepalived wait for.
+# its timeout is as long as the three runs that quorumd and keepalived wait for. With nginx, the
+# address, the unit and the check are a group.
 # shellcheck shell=bash disable=SC2034,SC2154 # Shares its variables with `cluster`.
 
 CYCLE_SECONDS=2 UNITS=(corosync pacemaker)
@@ -30,36 +31,22 @@ $(for node in "${MACHINES[@]}"; do
         done)
 }
 END
-        inside "$name" install -D /dev/stdin /usr/lib/ocf/resource.d/local/check \
-            <"$here/systems/pacemaker-check"
+        sed "s|CHECK|$CHECK|" "$here/systems/pacemaker-check" |
+            inside "$name" install -D /dev/stdin /usr/lib/ocf/resource.d/local/check
         inside "$name" systemctl enable --quiet --now "${UNITS[@]}"
     done
-    wait_until has_coordinator
+    wait_until leader
     inside web1 crm_attribute --name stonith-enabled --update false
     inside web1 crm_attribute --type rsc_defaults --name resource-stickiness --update 100
-    inside web1 cibadmin --modify --scope configuration --xml-pipe <<END
+    "configure_$service" | inside web1 cibadmin --modify --scope configuration --xml-pipe
+}
+
+configure_responder() {
+    cat <<END
 <configuration>
   <resources>
-    <clone id="checks">
-      <primitive id="check" class="ocf" provider="local" type="check">
-        <meta_attributes id="check-meta">
-          <nvpair id="check-threshold" name="migration-threshold" value="1"/>
-        </meta_attributes>
-        <operations>
-          <op id="check-monitor" name="monitor" interval="2s" timeout="5s"/>
-        </operations>
-      </primitive>
-    </clone>
-    <primitive id="address" class="ocf" provider="heartbeat" type="IPaddr2">
-      <instance_attributes id="address-parameters">
-        <nvpair id="address-ip" name="ip" value="$ADDRESS"/>
-        <nvpair id="address-prefix" name="cidr_netmask" value="24"/>
-        <nvpair id="address-nic" name="nic" value="eth0"/>
-      </instance_attributes>
-      <operations>
-        <op id="address-monitor" name="monitor" interval="10s" timeout="20s"/>
-      </operations>
-    </primitive>
+    <clone id="checks">$(check_resource)</clone>
+    $(address_resource)
   </resources>
   <constraints>
     <rsc_colocation id="address-with-check" rsc="address" with-rsc="checks" score="INFINITY"/>
@@ -68,7 +55,49 @@ END
 END
 }
 
-has_coordinator() { inside web1 crm_mon --one-shot | grep "Current DC: web"; }
+configure_nginx() {
+    cat <<END
+<configuration>
+  <resources>
+    <group id="web">
+      $(address_resource)
+      <primitive id="nginx" class="systemd" type="nginx"/>
+      $(check_resource)
+    </group>
+  </resources>
+</configuration>
+END
+}
+
+check_resource() {
+    cat <<END
+<primitive id="check" class="ocf" provider="local" type="check">
+  <meta_attributes id="check-meta">
+    <nvpair id="check-threshold" name="migration-threshold" value="1"/>
+  </meta_attributes>
+  <operations>
+    <op id="check-monitor" name="monitor" interval="2s" timeout="5s"/>
+  </operations>
+</primitive>
+END
+}
+
+address_resource() {
+    cat <<END
+<primitive id="address" class="ocf" provider="heartbeat" type="IPaddr2">
+  <instance_attributes id="address-parameters">
+    <nvpair id="address-ip" name="ip" value="$ADDRESS"/>
+    <nvpair id="address-prefix" name="cidr_netmask" value="24"/>
+    <nvpair id="address-nic" name="nic" value="eth0"/>
+  </instance_attributes>
+  <operations>
+    <op id="address-monitor" name="monitor" interval="10s" timeout="20s"/>
+  </operations>
+</primitive>
+END
+}
+
+leader() { inside web1 crm_mon --one-shot | grep -oP 'Current DC: \Kweb\d'; }
 
 # A failure bans a host until an operator cleans it up.
 healthy() {
@@ -78,7 +107,9 @@ healthy() {
         inside "$holder" crm_resource --cleanup
         return 1
     fi
-    grep -F 'Started: [ web1 web2 web3 ]' <<<"$status" &&
+    local checked='Started: \[ web1 web2 web3 \]'
+    [ "$service" = responder ] || checked="local:check.*Started $holder"
+    grep -F 'Online: [ web1 web2 web3 ]' <<<"$status" && grep -E "$checked" <<<"$status" &&
         grep -E "IPaddr2.*Started $holder" <<<"$status"
 }
 

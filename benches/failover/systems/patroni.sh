@@ -55,12 +55,19 @@ healthy() {
     for name in "${MACHINES[@]}"; do $get "$(address_of "$name"):2379/health" || return; done
 }
 
+# The leader of etcd.
+leader() {
+    for name in "${MACHINES[@]}"; do
+        inside "$name" curl -fs --noproxy '*' "$(address_of "$name"):2379/v2/stats/self"
+    done | jq -er --slurp '.[] | select(.state == "StateLeader").name'
+}
+
 # Patroni checks PostgreSQL and cannot check the responder, so both hang.
 hung_service() { signal_services STOP; }
 repair_hung_service() { signal_services CONT; }
 signal_services() {
     inside "$holder" pkill "-$1" -x postgres || [ "$1" = CONT ]
-    inside "$holder" systemctl kill --signal="$1" answer
+    inside "$holder" systemctl kill --signal="$1" responder
 }
 
 # PostgreSQL is in Patroni's unit, and is spared.

@@ -1,6 +1,6 @@
 # quorumd from its package, with a service file that has a virtual IP and a check. The check has the
 # same times as for keepalived, and all else is the default. The host that fails is a follower in
-# the cluster.
+# the cluster. With nginx, the service file is the one in the README.
 # shellcheck shell=bash disable=SC2034,SC2154 # Shares its variables with `cluster`.
 
 CYCLE_SECONDS=2 UNITS=(quorumd quorumd-service@web)
@@ -19,11 +19,7 @@ set_up() {
             inside web1 quorumctl token create --role voter |
                 inside "$name" quorumd join --token-file - --voter "${place[@]}"
         fi
-        write "$name" /etc/quorumd/services/web.yaml <<END
-addresses: [$ADDRESS/24]
-interface: eth0
-check: {command: [/shared/failover, check], interval: 2s, timeout: 1s, failures: 3}
-END
+        "configure_$service" | write "$name" /etc/quorumd/services/web.yaml
         # Renewals need no disk, so an idle cluster would not notice that one hangs.
         write "$name" /etc/systemd/system/writes.service <<END
 [Service]
@@ -36,6 +32,19 @@ END
     done
 }
 
+configure_responder() {
+    cat <<END
+addresses: [$ADDRESS/24]
+interface: eth0
+check: {command: [/shared/failover, check], interval: 2s, timeout: 1s, failures: 3}
+END
+}
+
+configure_nginx() {
+    sed -n "/^cat > web.yaml/,/^END/ { s/10.0.0.100/$ADDRESS/; /: /p }" "$here/../../README.md" |
+        grep .
+}
+
 get() { inside "$1" curl -fs --max-time 2 --unix-socket /run/quorumd/quorumd.sock "http://q/$2"; }
 
 healthy() {
@@ -46,6 +55,7 @@ healthy() {
         inside web1 quorumctl members transfer-leader "$(wanted_leader)"
 }
 
+leader() { get web1 v1/status | jq -er .leader; }
 wanted_leader() { printf '%s\n' "${MACHINES[@]}" | grep -vx "$holder" | shuf -n 1; }
 
 kill_daemons() { kill_units; }
