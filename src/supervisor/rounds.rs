@@ -13,6 +13,7 @@ use super::candidate::{Candidate, next_turn};
 use super::exit::{CONDITION_FAILED, Failure, SUCCESS};
 use super::listing::Listing;
 use super::machine::{Event, Supervisor};
+use super::management::Memory;
 use super::policy::{
     Input, Notice, Observation, Preference, Restart, Rounds, Settings, Step, Tenure,
 };
@@ -103,6 +104,9 @@ impl Runner<'_> {
             wait: candidate.request.wait(),
             has_addresses: task.has_addresses(),
         });
+        let Memory { preference, was_moved_here } = *self.held.memory.borrow();
+        rounds.recall(preference, was_moved_here);
+
         let mut round = Round {
             hold: self.resumed.take(),
             runner: self,
@@ -116,7 +120,11 @@ impl Runner<'_> {
         let mut input = round.resume();
         let mut last_failure = None;
         loop {
-            let result = match rounds.step(BootInstant::now(), input) {
+            let step = rounds.step(BootInstant::now(), input);
+            let (preference, was_moved_here) = rounds.memory();
+            round.runner.held.memory.send_replace(Memory { preference, was_moved_here });
+
+            let result = match step {
                 Step::Exit(status) => return Ok(status),
                 Step::Fail => return Err(last_failure.expect("only an error leads to this step")),
                 // After this error the work may still run, so only the guard may release the lock.

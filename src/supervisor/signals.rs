@@ -7,6 +7,7 @@ use std::task::Poll;
 
 use rustix::process::Signal;
 use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
+use tokio::sync::watch;
 
 /// The signals that are passed on.
 const FORWARDED: [Signal; 8] = [
@@ -39,6 +40,7 @@ pub(crate) fn status_of(signal: Signal) -> u8 {
 /// The signals that arrive at this process.
 pub(crate) struct Signals {
     arrivals: Vec<(Signal, Arrivals)>,
+    is_ending: watch::Sender<bool>,
     /// Received and ignored: a supervisor that the terminal's stop key has stopped could not stop
     /// its command in time.
     _stop_key: Arrivals,
@@ -57,7 +59,16 @@ impl Signals {
             }
         }
         let stop_key = signal(SignalKind::from_raw(Signal::TSTP.as_raw()))?;
-        Ok(Self { arrivals, _stop_key: stop_key })
+        Ok(Self { arrivals, is_ending: watch::Sender::new(false), _stop_key: stop_key })
+    }
+
+    /// Waits until [`next`](Self::next) has returned a signal that asks this process to end.
+    pub(crate) fn until_ending(&self) -> impl Future<Output = ()> + use<> {
+        let sender = self.is_ending.clone();
+        async move {
+            let mut is_ending = sender.subscribe();
+            is_ending.wait_for(|is_ending| *is_ending).await.expect("this future has a sender");
+        }
     }
 
     /// Waits for the next signal. This future may be dropped at any time.
@@ -65,6 +76,7 @@ impl Signals {
         poll_fn(|context| {
             for (which, arrivals) in &mut self.arrivals {
                 if let Poll::Ready(Some(())) = arrivals.poll_recv(context) {
+                    self.is_ending.send_modify(|is_ending| *is_ending |= asks_to_end(*which));
                     return Poll::Ready(*which);
                 }
             }

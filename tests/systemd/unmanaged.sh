@@ -71,7 +71,9 @@ unmanaged_reboot() {
     reboots_cleanly web2
     until_so 20 "web2 knows of the maintenance" says web2 quorumd-service@kept unmanaged
     is "" "holders kept && owners"
+    inside web2 ip address add "$VIP" dev eth0
     prints 'managed again' ctl manage kept
+    is 0 "permanent_addresses web2"
     until_so 30 "the service runs" works kept
     shown "after a reboot, nothing starts before manage"
 

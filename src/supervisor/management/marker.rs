@@ -2,10 +2,12 @@
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
 use super::parts::Parts;
@@ -29,10 +31,24 @@ pub(super) struct LeftWork {
     pub(super) token: u64,
     pub(super) ttl: Duration,
     pub(super) parts: Parts,
+    pub(super) was_moved_here: bool,
 }
 
-/// `None` if the supervisor has no directory.
-pub(super) struct MarkerFile(Option<PathBuf>);
+impl Marker {
+    /// Returns the work, unless a reboot has ended it.
+    pub(super) fn running_work(&self) -> Option<&LeftWork> {
+        self.work.as_ref().filter(|work| work.boot == boot_id())
+    }
+}
+
+/// Stores a marker in two files: one with only the lease, and one that overrides it while the host
+/// keeps its hands off. So `manage` only removes files, which works on a full disk.
+pub(super) struct MarkerFile {
+    /// The overriding file. `None` if the supervisor has no directory.
+    path: Option<PathBuf>,
+    /// Keeps a write that nobody waits for any more from undoing a later one.
+    turn: Arc<Mutex<()>>,
+}
 
 impl MarkerFile {
     /// Prefers the state directory, because systemd removes the notes when the supervisor stops.
@@ -42,31 +58,50 @@ impl MarkerFile {
 
         // Supervisors that were started by hand may share the directory.
         let name = format!("unmanaged-{id}.json").replace('/', "-");
-        Self(directory.map(|directory| directory.join(name)))
+        Self { path: directory.map(|directory| directory.join(name)), turn: Arc::default() }
     }
 
     pub(super) fn read(&self) -> io::Result<Marker> {
-        let Some(path) = self.0.as_ref().filter(|path| path.exists()) else {
-            return Ok(Marker::default());
-        };
-        let mut marker: Marker = serde_json::from_slice(&fs::read(path)?)
-            .map_err(|error| io::Error::other(format!("{} is damaged: {error}", path.display())))?;
-        marker.work.take_if(|work| work.boot != boot_id());
-        Ok(marker)
+        let mut paths = self.path.iter().flat_map(|path| [path.clone(), lease_path(path)]);
+        let Some(path) = paths.find(|path| path.exists()) else { return Ok(Marker::default()) };
+        serde_json::from_slice(&fs::read(&path)?)
+            .map_err(|error| io::Error::other(format!("{} is damaged: {error}", path.display())))
     }
 
     /// Uses another thread, because this one renews the lease and the disk may hang.
     pub(super) async fn write(&self, marker: &Marker) -> io::Result<()> {
-        let path = self.0.clone();
-        let is_empty = *marker == Marker::default();
-        let content = serde_json::to_vec(marker)?;
+        let path = self.path.clone();
+        let marker = marker.clone();
+        let turn = self.turn.clone().lock_owned().await;
 
-        let written = spawn_blocking(move || match path {
-            Some(path) if is_empty && path.exists() => fs::remove_file(path),
-            _ if is_empty => Ok(()),
-            Some(path) => replace_file(&path, 0o600, content),
-            None => Err(io::Error::new(ErrorKind::NotFound, "STATE_DIRECTORY is not set")),
+        let written = spawn_blocking(move || {
+            let _turn = turn;
+            match path {
+                Some(path) if marker.is_hands_off => store(&path, &marker),
+                Some(path) => {
+                    store(&lease_path(&path), &marker)?;
+                    store(&path, &Marker::default())
+                }
+                None if marker == Marker::default() => Ok(()),
+                None => Err(io::Error::new(ErrorKind::NotFound, "STATE_DIRECTORY is not set")),
+            }
         });
         written.await?
     }
+}
+
+fn lease_path(path: &Path) -> PathBuf {
+    path.with_extension("lease")
+}
+
+fn store(path: &Path, marker: &Marker) -> io::Result<()> {
+    if *marker == Marker::default() {
+        return if path.exists() { fs::remove_file(path) } else { Ok(()) };
+    }
+
+    let content = serde_json::to_vec(marker)?;
+    if fs::read(path).is_ok_and(|stored| stored == content) {
+        return Ok(());
+    }
+    replace_file(path, 0o600, content)
 }

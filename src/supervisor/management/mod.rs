@@ -11,6 +11,8 @@ mod parts;
 mod script_test;
 mod step;
 
+use std::future::pending;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -25,6 +27,7 @@ use super::candidate::queue::watch_until;
 use super::exit::{Failure, SUCCESS};
 use super::fence::record::boot_id;
 use super::fence::requests::until_disarmed;
+use super::policy::Preference;
 use super::reporter::Reporter;
 use super::runner::{Runner, revoke};
 use super::service::file::ServiceOptions;
@@ -38,10 +41,23 @@ use crate::client::{CandidateState, Client, HexId, Hold, ServiceId, Target};
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a new supervisor waits for the record, before it stops units that should not run.
 const FIRST_READ_WITHIN: Duration = Duration::from_secs(1);
+/// How long a standby waits for its disk.
+const STANDBY_WRITE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The lease under which the rounds supervise work. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct HeldLease(watch::Sender<Option<Held>>);
+pub(super) struct HeldLease {
+    current: watch::Sender<Option<Held>>,
+    pub(super) memory: watch::Sender<Memory>,
+}
+
+/// What the rounds must still know after `manage`, so that no host preempts because of it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Memory {
+    /// A host on which the work has failed no longer preempts.
+    pub(super) preference: Option<Preference>,
+    pub(super) was_moved_here: bool,
+}
 
 #[derive(Clone, Debug)]
 struct Held {
@@ -58,11 +74,11 @@ impl HeldLease {
             keep_flag.store(false, Ordering::Relaxed);
             Held { lease: hold.lease(), token: hold.token(), ttl: hold.ttl(), keep_flag }
         });
-        self.0.send_replace(held);
+        self.current.send_replace(held);
     }
 
     fn get(&self) -> Option<Held> {
-        self.0.borrow().clone()
+        self.current.borrow().clone()
     }
 
     fn mode(&self) -> Mode {
@@ -132,9 +148,18 @@ impl<'a> Management<'a> {
                 }
             }
 
+            let ending = runner.signals.until_ending();
+            let unmanaged = async {
+                tokio::select! {
+                    biased;
+                    // The rounds have taken the signal, so only they can complete the stop.
+                    () = ending => pending().await,
+                    () = self.until_unmanaged() => {}
+                }
+            };
             let ended = tokio::select! {
                 biased;
-                () = self.until_unmanaged() => None,
+                () = unmanaged => None,
                 result = supervise(runner) => Some(result),
             };
             match (ended, runner.resumed.take()) {
@@ -151,7 +176,7 @@ impl<'a> Management<'a> {
 
     /// Runs beside the rounds, and returns when they must be dropped.
     async fn until_unmanaged(&mut self) {
-        let mut held = self.held.0.subscribe();
+        let mut held = self.held.current.subscribe();
         if self.marker.is_hands_off {
             // The rounds take adopted work over only when it is armed.
             held.changed().await.expect("this layer has the sender");
@@ -185,16 +210,11 @@ impl<'a> Management<'a> {
             token,
             ttl,
             parts: self.parts.clone(),
+            was_moved_here: self.held.memory.borrow().was_moved_here,
         });
         let mut marker = Marker { lease: self.marker.lease, is_hands_off: true, work };
         let mode = self.held.mode();
-        if let Err(error) = self.file.write(&marker).await {
-            // A standby must keep its hands off even if its disk is full.
-            if marker.lease.is_some() {
-                return Err(error.into());
-            }
-            self.reporter.print_note(&format!("cannot record `unmanage`: {error}"));
-        }
+        self.store(&marker).await?;
 
         // The write may have taken any time.
         match self.held.get() {
@@ -202,7 +222,7 @@ impl<'a> Management<'a> {
             Some(held) if self.held.mode() == mode => held.keep_flag.store(true, Ordering::Relaxed),
             Some(_) => {
                 self.marker = marker;
-                return Err(std::io::Error::other("the service has started meanwhile").into());
+                return Err(io::Error::other("the service has started meanwhile").into());
             }
         }
         self.marker = marker;
@@ -233,7 +253,7 @@ impl<'a> Management<'a> {
             Return::AsHolder(_) => runner.listing.set(CandidateState::Starting, ""),
             Return::Signalled => {
                 // systemd would stop the units too, but only after it has removed their token.
-                if let Some(work) = &self.marker.work
+                if let Some(work) = self.marker.running_work()
                     && systemctl::is_shutting_down().await
                 {
                     work.parts.stop_units(self.notes).await;
@@ -245,7 +265,7 @@ impl<'a> Management<'a> {
     }
 
     async fn until_managed(&mut self) -> Return {
-        let is_adoptable = self.marker.work.as_ref().is_some_and(|work| work.parts == self.parts);
+        let is_adoptable = self.marker.running_work().is_some_and(|work| work.parts == self.parts);
         let mode = if is_adoptable { Mode::LeftRunning } else { Mode::HandsOff };
 
         loop {
@@ -264,8 +284,8 @@ impl<'a> Management<'a> {
         }
     }
 
-    fn disarm(&self) -> std::io::Result<()> {
-        match (self.marker.lease, &self.marker.work) {
+    fn disarm(&self) -> io::Result<()> {
+        match (self.marker.lease, self.marker.running_work()) {
             (Some(lease), Some(work)) => work.parts.disarm(self.notes, lease, work.token),
             // The rounds may have been dropped between a stop and its cleanup.
             _ => {
@@ -278,16 +298,26 @@ impl<'a> Management<'a> {
     async fn adopt(&self) -> Result<Hold, Failure> {
         let left = self.marker.lease.zip(self.marker.work.as_ref());
         let (lease, work) = left.expect("only work under an owned lease is left running");
+        self.held.memory.send_modify(|memory| memory.was_moved_here = work.was_moved_here);
         Ok(self.client.adopt_pinned(self.id, lease, work.token, work.ttl).await?)
     }
 
     async fn clear(&mut self) -> Result<(), Failure> {
         report(self.reporter, "managed again; stopping what runs on this host");
+
+        // After a reboot, the operator may have added the addresses by hand.
         if let Some(work) = &self.marker.work {
             work.parts.remove_addresses()?;
             work.parts.stop_units(self.notes).await;
         }
         self.parts.stop_units(self.notes).await;
+
+        // Another host may start the service as soon as this one has confirmed.
+        self.parts.check_unmounted().await?;
+        if self.marker.work.as_ref().is_some_and(|work| !work.parts.are_addresses_absent()) {
+            let remedy = "a virtual IP was added by hand: remove it with `ip address del`";
+            return Err(io::Error::other(remedy).into());
+        }
         self.mark_managed(self.marker.lease).await
     }
 
@@ -298,9 +328,11 @@ impl<'a> Management<'a> {
         }
         self.client.manage_step(self.id, step, &record).await?;
 
-        // Nothing runs under the lease, so the next host need not wait for its expiry.
+        // Nothing runs under the lease, so the next host need not wait for its expiry. But a
+        // supervisor that has crashed without a guard leaves its addresses until then.
         if let (ManageStep::Resume, Mode::Waiting) = (step, self.held.mode())
             && let Some(lease) = self.marker.lease
+            && self.parts.are_addresses_absent()
         {
             revoke(self.client, lease).await;
         }
@@ -309,8 +341,23 @@ impl<'a> Management<'a> {
 
     async fn mark_managed(&mut self, lease: Option<HexId>) -> Result<(), Failure> {
         let marker = Marker { lease, ..Marker::default() };
-        self.file.write(&marker).await?;
+        self.store(&marker).await?;
         self.marker = marker;
+        Ok(())
+    }
+
+    /// No lease depends on the marker of a standby, which therefore obeys `unmanage` and `manage`
+    /// even if its disk is full, is read-only, or hangs.
+    async fn store(&self, marker: &Marker) -> io::Result<()> {
+        let write = self.file.write(marker);
+        if marker.lease.is_some() {
+            return write.await;
+        }
+
+        let written = timeout(STANDBY_WRITE_WITHIN, write).await;
+        if let Err(error) = written.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            self.reporter.print_note(&format!("cannot record `unmanage` or `manage`: {error}"));
+        }
         Ok(())
     }
 

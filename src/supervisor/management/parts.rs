@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 use crate::client::HexId;
 use crate::supervisor::address::work::forget_leftovers;
 use crate::supervisor::address::{Address, Assignment, interface_with};
+use crate::supervisor::exit::Failure;
 use crate::supervisor::fence::Fence;
 use crate::supervisor::fence::deadlines::DeadlineLink;
 use crate::supervisor::service::file::ServiceOptions;
-use crate::supervisor::unit::group::Job;
+use crate::supervisor::unit::group::{Job, UnitGroup};
 use crate::supervisor::unit::notes::RuntimeDir;
-use crate::supervisor::unit::stop_verified;
+use crate::supervisor::unit::{refuse_stale_mounts, stop_verified};
 
 /// The lifetime of an address that never expires (`INFINITY_LIFE_TIME`).
 const FOREVER: u32 = u32::MAX;
@@ -52,6 +53,11 @@ impl Parts {
         if self.units.is_empty() { Ok(()) } else { notes.allow_starts(token, lease) }
     }
 
+    /// Returns true if this host is known to have none of the addresses.
+    pub(super) fn are_addresses_absent(&self) -> bool {
+        self.addresses.iter().all(|address| matches!(interface_with(address.ip), Ok(None)))
+    }
+
     pub(super) fn remove_addresses(&self) -> io::Result<()> {
         self.present_addresses()?.into_iter().try_for_each(Assignment::remove_leftover)
     }
@@ -59,9 +65,20 @@ impl Parts {
     /// Returns when the kernel confirms that nothing is left of the units.
     pub(super) async fn stop_units(&self, notes: &RuntimeDir) {
         if !self.units.is_empty() {
-            let job = Job::Service { units: self.units.clone(), fence: self.fence };
-            stop_verified(job, notes).await;
+            stop_verified(self.job(), notes).await;
         }
+    }
+
+    /// Fails while the operator has a disk of the stopped units mounted elsewhere.
+    pub(super) async fn check_unmounted(&self) -> Result<(), Failure> {
+        if self.units.is_empty() {
+            return Ok(());
+        }
+        refuse_stale_mounts(&UnitGroup::new(self.job())).await
+    }
+
+    fn job(&self) -> Job {
+        Job::Service { units: self.units.clone(), fence: self.fence }
     }
 
     /// An address that the operator has removed stays so.

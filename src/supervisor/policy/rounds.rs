@@ -10,6 +10,7 @@ use super::restart::{Restart, Restarts};
 use super::tenure::{Obstacle, ObstacleKind, Tenure};
 use crate::client::{BootInstant, CandidateState, ServiceView, StopCause};
 use crate::supervisor::address::Renewal;
+use crate::supervisor::exit::SUCCESS;
 use crate::supervisor::machine::{Cause, Outcome};
 use crate::supervisor::signals::asks_to_end;
 use crate::supervisor::timing::{Validity, WorkKind};
@@ -188,6 +189,17 @@ impl Rounds {
         }
     }
 
+    /// Continues from rounds that `quorumctl unmanage` has ended.
+    pub(crate) fn recall(&mut self, preference: Option<Preference>, was_moved_here: bool) {
+        self.settings.preference = preference.or(self.settings.preference);
+        self.wait.survey.was_moved_here = was_moved_here;
+    }
+
+    /// Returns the arguments for [`recall`](Self::recall).
+    pub(crate) fn memory(&self) -> (Option<Preference>, bool) {
+        (self.settings.preference, self.wait.survey.was_moved_here)
+    }
+
     /// Takes the result of the last step, and returns the next step.
     pub fn step(&mut self, now: BootInstant, input: Input) -> Step {
         if let Some(plan) = self.plan_after(now, input) {
@@ -297,8 +309,9 @@ impl Rounds {
         tenure: &Tenure,
     ) -> Vec<Step> {
         // The wait for the carrier ends together with the lease, and either may be noticed first.
+        // A command may also fail for lack of the carrier.
         let mut yielded = tenure.cause();
-        if outcome.is_lost && tenure.carrier_failure().is_some() {
+        if (outcome.is_lost || outcome.status != SUCCESS) && tenure.carrier_failure().is_some() {
             yielded = yielded.or(tenure.carrier_failure());
             outcome.has_yielded = true;
         }

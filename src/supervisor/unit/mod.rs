@@ -37,7 +37,7 @@ use self::notes::RuntimeDir;
 use self::task::UnitTask;
 use super::address::work::{AddressTask, remove_leftovers};
 use super::candidate::Candidate;
-use super::exit::{Failure, SUCCESS};
+use super::exit::{Failure, SUCCESS, UNAVAILABLE};
 use super::machine::{Event, Supervisor};
 use super::policy::Restart;
 use super::reporter::Reporter;
@@ -118,6 +118,8 @@ pub(super) async fn run_units(
     let mut task = UnitTask::new(&units, notes, runner, restart);
     (task.addresses, task.check) = (addresses, check);
     if let Some(hold) = &runner.resumed {
+        // This host would yield, and the next one would mount the disk too.
+        refuse_stale_mounts(&units).await?;
         units.read_stop_time().await;
         task.resume(hold).await?;
     }
@@ -134,6 +136,13 @@ pub(super) async fn stop_verified(job: Job, notes: &RuntimeDir) {
     units.begin_lease(notes);
     units.stop().await;
     notes.remove();
+}
+
+/// Fails if the disk of a stopped mount unit is mounted all the same, such as at `/mnt`.
+pub(super) async fn refuse_stale_mounts(units: &UnitGroup) -> Result<(), Failure> {
+    units.read_states().await;
+    let mount = stale_mounts::find(&units.mount_sources()).await;
+    mount.map_or(Ok(()), |mount| Err(Failure::new(UNAVAILABLE, mount)))
 }
 
 /// Runs `unit-stop`, the guard of a unit.

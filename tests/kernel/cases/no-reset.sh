@@ -125,3 +125,31 @@ unmanaged_watchdog() {
     pull_cable vm1
     takeover_after_reset
 }
+
+manage_is_refused() {
+    local status=0
+    ctl manage db --wait 10s || status=$?
+    is 4 "echo $status"
+}
+
+# No other host may get a disk that the operator has left mounted elsewhere.
+unmanaged_disk() {
+    resume_cluster
+    supervise vm1 reboot
+    await_running vm1
+    ctl unmanage db --wait 90s
+    on vm1 'systemctl stop writer srv.mount && mkdir -p /mnt && mount /dev/mapper/data /mnt'
+    manage_is_refused
+    on vm1 'umount /mnt'
+    await_running vm1
+    shown "the holder confirms manage when the disk is unmounted"
+
+    ctl pause db
+    ctl unmanage db --wait 90s
+    await 60 "vm1 keeps its hands off" listed '^vm1 .*unmanaged'
+    on vm1 'mount /dev/mapper/data /mnt'
+    manage_is_refused
+    on vm1 'umount /mnt'
+    ctl manage db
+    shown "so does a standby"
+}

@@ -65,7 +65,8 @@ impl Unmanage {
                 client.manage_step(&id, ManageStep::Manage, record).await?;
                 return refuse(format!(
                     "{name} stays managed, because the supervisor on {host} has not responded: it \
-                     is down, cannot write its state, or was not restarted since the upgrade"
+                     is down or stopping, cannot write its state, or was not restarted since the \
+                     upgrade"
                 ));
             }
             Some((Stage::Blocked, _)) => {
@@ -114,7 +115,8 @@ impl Manage {
             if let Some(hosts) = self.unconfirmed(client, &id).await? {
                 return refuse(format!(
                     "{name} stays unmanaged until {hosts} has confirmed: see its supervisor's \
-                     journal, or power the host off and run `quorumctl manage {name} --force`"
+                     journal and repeat this command, or power the host off and run \
+                     `quorumctl manage {name} --force`"
                 ));
             }
             remaining_hosts(client, &id, is_hands_off, REPORT_WITHIN).await?;

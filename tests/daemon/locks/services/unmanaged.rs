@@ -2,8 +2,10 @@
 
 use std::fs;
 
+use rustix::process::Signal;
+
 use super::Site;
-use crate::support::harness::{Process, wait_until};
+use crate::support::harness::{Process, signal, wait_until};
 
 const FILE: &str = "units: [a]\nttl: 1m\nCHECK";
 
@@ -98,4 +100,59 @@ fn a_holder_that_cannot_confirm_stays_managed() {
     let _command = site.spawn(0, "elect cron -- sleep 600");
     site.until("cron", "running [n1] []");
     assert!(site.expect(4, "unmanage cron").contains("service file"));
+}
+
+#[test]
+fn manage_does_not_undo_a_move() {
+    let site = Site::start();
+    let _preferred = site.serve(0, &format!("{FILE}\npriority: 9\npreempt: true"));
+    site.until("db", "running [n1] []");
+    let holder = site.serve(1, FILE);
+    site.until("db", "running [n1] [n2]");
+    site.expect(0, "move db --to n2");
+
+    unmanage(&site);
+    drop(holder);
+    let _holder = site.serve(1, FILE);
+    site.expect(0, "manage db");
+    site.until("db", "running [n2] [n1]");
+
+    // The holder has seen its rival by the time it has confirmed this.
+    unmanage(&site);
+    assert!(!site.log().contains("n2 -a"), "{}", site.log());
+}
+
+#[test]
+fn unmanage_does_not_cancel_the_stop_of_a_supervisor() {
+    let site = Site::start();
+    let [mut holder, _standby] = running(&site);
+    fs::write(site.path("n1.stuck"), "").unwrap();
+    signal(holder.0.id(), Signal::TERM);
+    wait_until("n1 stops", || {
+        (site.entry("db")["candidates"][0]["state"] == "stopping").then_some(())
+    });
+
+    assert!(site.expect(4, "unmanage db --wait 2s").contains("stays managed"));
+    fs::remove_file(site.path("n1.stuck")).unwrap();
+    assert!(holder.until_ended().success());
+    wait_until("n2 takes over", || site.log().contains("n2 +a").then_some(()));
+}
+
+#[test]
+fn manage_needs_no_space_on_the_holder_and_no_disk_on_a_standby() {
+    let site = Site::start();
+    let _supervisors = running(&site);
+    let file = |host: usize, extension: &str| {
+        site.cluster.nodes[host].home.join(format!("unmanaged-service-db.{extension}"))
+    };
+
+    // Even root can neither replace nor unlink a directory.
+    fs::create_dir(file(1, "json")).unwrap();
+    unmanage(&site);
+    for temporary in ["json.new", "lease.new"] {
+        fs::create_dir(file(0, temporary)).unwrap();
+    }
+
+    site.expect(0, "manage db");
+    site.until("db", "running [n1] [n2]");
 }
