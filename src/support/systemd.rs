@@ -15,7 +15,12 @@ pub(crate) use sd_notify::NotifyState;
 /// Sends states to systemd. Does nothing outside systemd. A failure is only logged, because the
 /// process works without these notifications.
 pub(crate) fn notify(states: &[NotifyState<'_>]) {
-    let Some(socket) = connect() else { return };
+    try_notify(states);
+}
+
+/// Does the same as [`notify`], and returns true if the states were sent.
+pub(crate) fn try_notify(states: &[NotifyState<'_>]) -> bool {
+    let Some(socket) = connect() else { return false };
 
     // The queue of a systemd that hangs with its disk fills up. Recurring messages are then
     // dropped, because their senders have leases to renew.
@@ -26,7 +31,7 @@ pub(crate) fn notify(states: &[NotifyState<'_>]) {
     {
         log(&error);
     }
-    send(&socket, states, &[]);
+    send(&socket, states, &[])
 }
 
 /// Makes systemd kill this process unless the next watchdog message arrives within `limit`.
@@ -62,16 +67,19 @@ pub(crate) fn connect() -> Option<UnixDatagram> {
     connected.inspect_err(log).ok()
 }
 
-/// Sends states with at most one file descriptor.
-pub(crate) fn send(socket: &UnixDatagram, states: &[NotifyState<'_>], fds: &[BorrowedFd<'_>]) {
+/// Sends states with at most one file descriptor. Returns true if they were sent.
+pub(crate) fn send(
+    socket: &UnixDatagram,
+    states: &[NotifyState<'_>],
+    fds: &[BorrowedFd<'_>],
+) -> bool {
     let text: String = states.iter().map(|state| format!("{state}\n")).collect();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     assert!(fds.is_empty() || ancillary.push(SendAncillaryMessage::ScmRights(fds)));
     let data = [IoSlice::new(text.as_bytes())];
-    if let Err(error) = sendmsg(socket, &data, &mut ancillary, SendFlags::empty()) {
-        log(&error.into());
-    }
+    let sent = sendmsg(socket, &data, &mut ancillary, SendFlags::empty());
+    sent.map_err(io::Error::from).inspect_err(log).is_ok()
 }
 
 fn log(error: &io::Error) {

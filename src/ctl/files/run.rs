@@ -16,7 +16,7 @@ use super::renderer::{Alarm, Renderer};
 use super::state_file::StateFile;
 use super::status::Status;
 use crate::client::{Client, ServiceId, ServiceKind};
-use crate::server::telemetry::{LogOptions, init_logging};
+use crate::server::telemetry::{LogOptions, flush_log, init_logging};
 use crate::support::file_watch::FileWatch;
 use crate::support::systemd::{NotifyState, notify};
 
@@ -55,6 +55,7 @@ pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()
     }
     notify(&[NotifyState::Stopping]);
     publisher.withdraw().await;
+    flush_log();
     Ok(())
 }
 
@@ -77,6 +78,7 @@ pub async fn run_once(client: Client, options: Options) -> Result<String, String
         let note = StateFile::new(&options.state_directory, &name);
         Entry::new(&name, client.clone(), entry, note).once(&status).await;
     }
+    flush_log();
     if status.has_failures() { Err(status.line()) } else { Ok(status.line()) }
 }
 

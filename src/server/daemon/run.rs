@@ -31,7 +31,7 @@ use crate::server::host::check_open_files;
 use crate::server::node::{self, Node, NodeStatus, Starting, Topic};
 use crate::server::pki::LiveTls;
 use crate::server::{peer, telemetry};
-use crate::support::systemd::{NotifyState, notify};
+use crate::support::systemd::{NotifyState, notify, try_notify};
 
 /// Maximum number of runtime threads. They only carry the bytes of callers and peers, because the
 /// node has threads of its own. Few are enough, and leave the cores of a large host to its
@@ -307,12 +307,16 @@ async fn report_start(starting: &Starting) -> Infallible {
 async fn report_status(node: &Node) -> Infallible {
     let mut follower = node.follow(Topic::Status);
     let mut last_line = String::new();
+    let mut is_reported = false;
     loop {
         let line = status_line(&node.status());
         if line != last_line {
             tracing::info!("{line}");
-            notify(&[NotifyState::Status(&line)]);
             last_line = line;
+            is_reported = false;
+        }
+        if !is_reported {
+            is_reported = try_notify(&[NotifyState::Status(&last_line)]);
         }
         // A link that goes down wakes no follower.
         let _ = tokio::time::timeout(std::time::Duration::from_secs(5), follower.changed()).await;

@@ -36,7 +36,10 @@ impl Node {
             }
             sleep(PlannedRestart::STEP_EVERY.as_duration()).await;
         };
-        tracing::warn!(reason, "short leases may not outlast a restart");
+
+        let results = std::iter::from_fn(|| announcements.try_join_next()).flatten();
+        let error = results.filter_map(Result::err).last().map(tracing::field::display);
+        tracing::warn!(reason, error, "short leases may not outlast a restart");
     }
 
     /// Resolves when leases depend on a quick restart, and the stop would wait for the cluster in

@@ -14,7 +14,7 @@ use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
 use super::journal::Journal;
-use super::log_writer::Stderr;
+use super::log_writer::{Stderr, flush_log};
 
 /// Name of the environment variable that overrides the level with directives, such as
 /// `info,quorumd::raft=debug`.
@@ -92,6 +92,14 @@ pub struct LogControl {
 pub fn init_logging(options: LogOptions) -> Result<LogControl, LoggingError> {
     let (filter, handle) = reload::Layer::new(filter(options.level)?);
     tracing_subscriber::registry().with(filter).with(sink(options.format)?).try_init()?;
+
+    // A panic aborts the process, and the last lines may explain it.
+    let report_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        flush_log();
+        report_panic(panic);
+    }));
+
     let by_environment = std::env::var_os(FILTER_VARIABLE).is_some();
     Ok(LogControl { filter: Some(handle).filter(|_| !by_environment) })
 }

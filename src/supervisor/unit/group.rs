@@ -2,6 +2,7 @@
 //! about them. `lifecycle.rs` decides about their start, and `stop_order.rs` about their stop.
 
 use std::cell::{Cell, RefCell};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -144,9 +145,16 @@ impl UnitGroup {
         if self.footprint().is_some() || self.policy.own_unit.is_some() {
             return None;
         }
+
+        // The file of a linked unit may be on a disk that an earlier unit mounts.
+        let is_linked = |unit: &UnitState| {
+            let link = Path::new("/etc/systemd/system").join(&unit.id);
+            link.is_symlink() && !link.exists()
+        };
         let seen = self.seen.borrow();
-        let mut stopped = seen.iter().take(self.named().len()).filter(|unit| !unit.runs());
-        self.silence().or_else(|| stopped.find_map(UnitState::load_failure))
+        let stopped = seen.iter().take(self.named().len()).filter(|unit| !unit.runs());
+        let mut failures = stopped.filter_map(|unit| Some((unit, unit.load_failure()?)));
+        self.silence().or_else(|| Some(failures.find(|(unit, _)| !is_linked(unit))?.1))
     }
 
     fn silence(&self) -> Option<String> {

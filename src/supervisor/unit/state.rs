@@ -88,6 +88,7 @@ impl UnitState {
         let mut states = Vec::new();
         for lines in shown.trim_end().split("\n\n") {
             let mut state = Self { has_met_conditions: true, ..Self::default() };
+            let mut required = Vec::new();
             for (name, value) in lines.lines().filter_map(|line| line.split_once('=')) {
                 match name {
                     "Id" => value.clone_into(&mut state.id),
@@ -97,7 +98,8 @@ impl UnitState {
                     "TimeoutStopUSec" => state.stop_timeout = time_span(value),
                     "DefaultDependencies" => state.lacks_default_dependencies = value == "no",
                     "After" => state.after.extend(names(value)),
-                    "Requires" | "Wants" => state.wants.extend(names(value)),
+                    "Requires" => required.extend(names(value)),
+                    "Wants" => state.wants.extend(names(value)),
                     "Where" => value.clone_into(&mut state.mount_point),
                     "ControlGroup" => value.clone_into(&mut state.control_group),
                     "What" => value.clone_into(&mut state.mount_source),
@@ -120,6 +122,12 @@ impl UnitState {
                     _ => {}
                 }
             }
+
+            // Many timers require their job, but one failed run is no failure of the timer.
+            if matches!(state.kind(), "path" | "timer") {
+                required.retain(|unit| !state.triggers.contains(unit));
+            }
+            state.wants.extend(required);
             states.push(state);
         }
         states
@@ -245,6 +253,12 @@ pub(crate) fn time_span(text: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_timer_does_not_fail_with_the_job_that_it_requires() {
+        let timer = "Id=job.timer\nRequires=data.mount job.service\nTriggers=job.service";
+        assert_eq!(UnitState::read(timer)[0].wants, ["data.mount"]);
+    }
 
     /// Printed by systemd 252.
     const SHOWN: &str = r#"Result=success

@@ -147,7 +147,7 @@ fn planned_restart_stops_waiting_for_the_cluster_when_a_lease_is_at_risk() {
 fn planned_restart_waits_for_a_holder_that_polls_late() {
     let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let node = &mut cluster.nodes[0];
-    let lease = grant_bound_lease(&node.socket, "3s");
+    let lease = grant_bound_lease(&node.socket, "6s");
     let _events = Stream::open(&node.socket, &format!("GET /v1/leases/{lease}/events"), &[], b"");
     let poll = || node.get(&format!("/v1/leases/{lease}?consistency=local")).expect(200).json();
     poll();
@@ -155,10 +155,10 @@ fn planned_restart_waits_for_a_holder_that_polls_late() {
     node.signal(Signal::TERM);
     wait_until("the usual delay is over", || {
         let listed = node.get("/v1/leases").expect(200);
-        (listed.text().matches("the daemon restarts").count() > 4).then_some(())
+        (listed.text().matches("the daemon restarts").count() > 6).then_some(())
     });
     let polled = poll();
-    assert!(polled["valid_for_ms"].as_u64() > Some(3_000), "{polled}");
+    assert!(polled["valid_for_ms"].as_u64() > Some(6_000), "{polled}");
     assert_eq!(node.until_ended().code(), Some(0));
 }
 

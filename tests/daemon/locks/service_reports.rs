@@ -19,9 +19,9 @@ fn a_host_with_an_empty_file_leaves_the_service_to_the_others() {
     let site = Site::start();
     let _empty = site.serve(1, "");
     site.until("db", "running [n2] []");
-    let mut first = site.serve(0, "units: [a]");
+    let mut first = site.serve(0, "units: [a]\nttl: 1m");
     site.until("db", "running [n1] [] no_standby");
-    let mut third = site.serve(2, "units: [a]");
+    let mut third = site.serve(2, "units: [a]\nttl: 1m");
     site.until("db", "running [n1] [n3]");
 
     signal(first.0.id(), Signal::TERM);
@@ -36,18 +36,18 @@ fn a_host_with_an_empty_file_leaves_the_service_to_the_others() {
 #[test]
 fn a_rollout_is_reported_and_costs_one_move() {
     let site = Site::start();
-    let mut first = site.serve(0, "units: [a]");
+    let mut first = site.serve(0, "units: [a]\nttl: 1m");
     site.until("db", "running [n1] []");
-    site.configure(0, "units: [b]");
+    site.configure(0, "units: [b]\nttl: 1m");
     until_doctor_notes(&site, "n1: n1.yaml was edited");
 
-    let _second = site.serve(1, "units: [b]");
+    let _second = site.serve(1, "units: [b]\nttl: 1m");
     until_doctor_notes(&site, "differ in `units`: [a.service] on n1, but [b.service] on n2");
     site.until("db", "running [n1] [n2]");
 
     signal(first.0.id(), Signal::TERM);
     first.until_ended();
-    let _first = site.serve(0, "units: [b]");
+    let _first = site.serve(0, "units: [b]\nttl: 1m");
     assert_eq!(site.until("db", "running [n2] [n1]")["note"], Value::Null);
     assert_eq!(site.log(), "n1 +a, n1 -a, n2 +b, ");
 }

@@ -105,6 +105,8 @@ impl Cluster {
         if self.is_unlucky(3) {
             let until = self.now + self.rng.between(500, 4_000) * MILLISECOND;
             self.stop_supervisor(node, until);
+            // The supervisor must live to find out that it is late.
+            self.host(node).fault_at = until + MILLISECOND;
         }
     }
 

@@ -39,8 +39,9 @@ impl Host {
     }
 
     fn inform_guard(&mut self) {
-        self.note = self.supervisor.machine.as_ref().map(Supervisor::validity);
-        if self.guard.machine.is_some() {
+        let note = self.supervisor.machine.as_ref().map(Supervisor::validity);
+        let is_new = std::mem::replace(&mut self.note, note) != note;
+        if is_new && self.guard.machine.is_some() {
             self.guard.inbox.extend(self.note.map(|note| Event::TakeOverAt(note.take_over_at())));
         }
     }

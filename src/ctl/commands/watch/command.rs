@@ -106,7 +106,9 @@ pub(super) fn note(message: &WatchMessage) -> Option<&'static str> {
         WatchMessage::Leader { present: false } => {
             Some("this node has no leader or is behind: changes may arrive late")
         }
-        WatchMessage::Leader { present: true } => Some("this node receives changes again"),
+        WatchMessage::Leader { present: true } => {
+            Some("this node has a leader again and is current")
+        }
         WatchMessage::Resync { .. } => Some("some changes were missed: all current keys follow"),
         _ => None,
     }

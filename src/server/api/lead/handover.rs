@@ -16,17 +16,22 @@ use crate::server::node::Clock;
 
 /// A host without candidates can still get one, from a request that has timed out.
 const IDLE_PAUSE: Span = Span::from_secs(4);
+/// The time that an operation gets to reach the leader.
+const SENT_WITHIN: Span = Span::from_millis(500);
 
 /// Runs as long as the API is served.
 pub(crate) async fn hand_over(context: Arc<Context>) -> Infallible {
     loop {
         let (operations, pause) = due_operations(&context);
 
+        // A host that is behind never learns the outcomes, and waiting would delay its releases.
+        let is_behind = context.node.status().replica.why_behind().is_some();
+        let timeout = if is_behind { SENT_WITHIN } else { limits::TIMEOUT_DEFAULT };
+
         // An operation that fails is due again in the next round.
         let mut submissions = JoinSet::new();
         for operation in operations {
             let node = context.node.clone();
-            let timeout = limits::TIMEOUT_DEFAULT;
             submissions.spawn(async move { node.submit(operation, None, timeout).await });
         }
         submissions.join_all().await;

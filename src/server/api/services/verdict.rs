@@ -222,6 +222,8 @@ fn stuck(host: &str, entry: &Entry, now_ms: u64) -> Option<String> {
         Some(CandidateState::Starting) => {
             (STUCK_MS, format!("its start on {host} has not completed"))
         }
+        // A second candidate on the same host overwrites the holder's report.
+        _ if entry.waiters.iter().any(|waiter| waiter == host) => return None,
         _ => (SILENT_MS, format!("{host} has acquired it, but does not report that it runs")),
     };
     (now_ms.saturating_sub(since_ms) > limit_ms).then_some(text)
