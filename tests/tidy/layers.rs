@@ -37,7 +37,8 @@ const LAYERS: &[(&str, &str)] = &[
     // `ctl` uses the daemon only through `client`. It checks the backups that it writes and reads,
     // identifies who connects to its ports, and logs like the daemon.
     ("ctl", "support client supervisor engine::wire::Backup* server::host::Caller \
-        server::telemetry::LogOptions server::telemetry::init_logging"),
+        server::telemetry::LogOptions server::telemetry::flush_log \
+        server::telemetry::init_logging"),
     ("server/daemon", "support engine client server ctl::VERSION"),
 ];
 

@@ -234,6 +234,19 @@ fn full_disk_consequence(status: &NodeStatus) -> &'static str {
     }
 }
 
+/// Says why this node is not ready, unless it is behind, which has a note of its own.
+fn why_not_ready(status: &NodeStatus) -> Option<String> {
+    if status.replica.leader.is_none() {
+        Some("this node is not ready without a leader".to_owned())
+    } else if status.replica.disk_hangs {
+        Some(format!("a write to the disk of {} hangs", status.storage.data_dir))
+    } else if !status.replica.ready && status.replica.why_behind().is_none() {
+        Some("this node has not caught up with the leader".to_owned())
+    } else {
+        None
+    }
+}
+
 /// Returns the problems that an operator should know about. Empty if there are none.
 fn health(status: &NodeStatus) -> Vec<HealthNote> {
     let mut notes = Vec::new();
@@ -258,11 +271,9 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
     if status.replica.leader.is_none() {
         let detail = "no leader is known: writes and linearizable reads wait, local reads work";
         note("no_leader", detail.to_owned());
-        note("not_ready", "this node is not ready without a leader".to_owned());
-    } else if status.replica.disk_hangs {
-        note("not_ready", format!("a write to the disk of {} hangs", storage.data_dir));
-    } else if !status.replica.ready && status.replica.why_behind().is_none() {
-        note("not_ready", "this node has not caught up with the leader".to_owned());
+    }
+    if let Some(reason) = why_not_ready(status) {
+        note("not_ready", reason);
     }
     if let Some(reason) = status.replica.behind {
         note(HealthNote::BEHIND, reason.to_string());
@@ -291,10 +302,8 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
         ("store_nearly_full", "bytes of the store", status.history_bytes, status.store_bytes_max),
     ] {
         if used >= limit / 10 * 9 {
-            note(
-                code,
-                format!("{used} of {limit} {what} are used: above this, writes are refused"),
-            );
+            let usage = format!("{used} of {limit} {what} are used");
+            note(code, format!("{usage}: above this, writes are refused"));
         }
     }
     for certificate in &status.certificates {
