@@ -299,11 +299,13 @@ impl<'a> Management<'a> {
         let left = self.marker.lease.zip(self.marker.work.as_ref());
         let (lease, work) = left.expect("only work under an owned lease is left running");
         self.held.memory.send_modify(|memory| memory.was_moved_here = work.was_moved_here);
-        Ok(self.client.adopt_pinned(self.id, lease, work.token, work.ttl).await?)
+        let hold = self.client.adopt_pinned(self.id, lease, work.token, work.ttl).await?;
+        report(self.reporter, "the maintenance ends; supervising the service again");
+        Ok(hold)
     }
 
     async fn clear(&mut self) -> Result<(), Failure> {
-        report(self.reporter, "managed again; stopping what runs on this host");
+        report(self.reporter, "the maintenance ends; stopping any leftovers on this host");
 
         // After a reboot, the operator may have added the addresses by hand.
         if let Some(work) = &self.marker.work {

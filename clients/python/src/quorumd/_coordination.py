@@ -150,7 +150,10 @@ class CoordinationRequests:
 
     @opening
     async def watch_election(self, name: Data) -> AsyncWatch[ElectionMessage]:
-        """Delivers the current leader, and then each new leader or value, also across restarts."""
+        """Delivers the current leader, and then each new leader or value, also across restarts.
+
+        Iteration waits while the host is partitioned or behind. `step` returns `Interrupted` then.
+        """
         return await ElectionWatch(self._daemon, name)._open()
 
     async def resign(

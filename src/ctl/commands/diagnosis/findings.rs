@@ -257,6 +257,7 @@ fn services(facts: &Facts) -> Vec<Finding> {
             ServiceProblemCode::Down => "this is an outage",
             ServiceProblemCode::AddressConflict => "clients may reach the wrong machine",
             ServiceProblemCode::NoStandby => "if its host fails, it will run nowhere",
+            ServiceProblemCode::Failed if view.is_unmanaged() => "it does not fail over",
             ServiceProblemCode::Failed if view.kind.fails_over() => {
                 "a host may act on outdated settings or data"
             }
@@ -268,6 +269,7 @@ fn services(facts: &Facts) -> Vec<Finding> {
             what: format!("{id}: {}", escaped(problem.detail.as_bytes())),
             why: match problem.code {
                 ServiceProblemCode::AddressConflict => why.to_owned(),
+                ServiceProblemCode::Failed if view.kind.fails_over() => why.to_owned(),
                 _ => format!(
                     "{why}; `quorumctl services remove` removes retired services and hosts from \
                      the list"

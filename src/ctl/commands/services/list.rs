@@ -160,6 +160,7 @@ fn details(view: &ServiceView) -> String {
         let is_new =
             !it.detail.is_empty() && it.failure.as_ref().is_none_or(|f| f.detail != it.detail);
         let state = match it.state {
+            _ if view.is_unmanaged() && view.hosts.contains(&it.host) => "holder".to_owned(),
             CandidateState::Standby if !view.kind.fails_over() => "ok".to_owned(),
             CandidateState::Unfit if !view.kind.fails_over() => "failed".to_owned(),
             state => state.to_string(),

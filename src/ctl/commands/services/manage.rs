@@ -105,17 +105,18 @@ impl Manage {
         };
 
         if self.force {
+            print_note(&format!("warning: unless its host is off, {name} will run twice"));
             if has_terminal() {
-                print_note(&format!("warning: unless its host is off, {name} will run twice"));
                 ask_to_continue()?;
             }
             client.manage_step(&id, ManageStep::Force, &record).await?;
+            remaining_hosts(client, &id, is_hands_off, REPORT_WITHIN).await?;
         } else {
             client.manage_step(&id, ManageStep::Manage, &record).await?;
             if let Some(hosts) = self.unconfirmed(client, &id).await? {
                 return refuse(format!(
-                    "{name} stays unmanaged until {hosts} has confirmed: see its supervisor's \
-                     journal and repeat this command, or power the host off and run \
+                    "{name} stays unmanaged until {hosts} has confirmed: start its supervisor or \
+                     see its journal, and repeat this command, or power the host off and run \
                      `quorumctl manage {name} --force`"
                 ));
             }

@@ -257,6 +257,10 @@ impl Campaign<'_> {
 /// Returns the leader of an election, as far as this node knows.
 pub(super) fn leader(node: &Node, queue: &QueueName) -> Option<Place> {
     let status = node.status();
+    if status.replica.behind.is_some() {
+        return None;
+    }
+
     let view = node.view();
     let holder = view.machine.holders(queue).pop()?;
     Some(entry_view(&view, &status, queue.kind, &holder))

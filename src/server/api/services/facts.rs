@@ -46,6 +46,8 @@ pub(super) struct Entry {
     pub(super) moves_to: Option<String>,
     /// Says since when and why it is unmanaged.
     pub(super) unmanaged: Option<String>,
+    /// True if the operator has ended the maintenance, but a host has not confirmed that.
+    pub(super) is_resuming: bool,
 }
 
 #[derive(Debug)]
@@ -70,6 +72,7 @@ impl Entry {
             pause: None,
             moves_to: None,
             unmanaged: None,
+            is_resuming: false,
         }
     }
 
@@ -102,6 +105,7 @@ impl Entry {
         if matches!(entry.id.kind, ServiceKind::Service | ServiceKind::Address) {
             let maintenance = machine.maintenance(&name.name);
             let in_effect = maintenance.filter(|it| it.stage != Stage::Requested);
+            entry.is_resuming = in_effect.as_ref().is_some_and(|it| it.stage == Stage::Resuming);
             entry.unmanaged = in_effect.map(|maintenance| maintenance.to_string());
         }
         entry.history = past_holders(view, status, &name);

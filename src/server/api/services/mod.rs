@@ -60,6 +60,11 @@ pub(super) async fn remove(context: &Context, request: ApiRequest) -> ApiResult 
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let mut hosts = Vec::new();
     for entry in facts::collect(&context.node).1.into_iter().filter(|entry| entry.id == id) {
+        // The reports name the hosts that must confirm `manage`.
+        if entry.unmanaged.is_some() {
+            let detail = format!("{id} is unmanaged: run `quorumctl manage {id}` first");
+            return Err(ApiError::precondition_unmet(detail));
+        }
         let gone = entry.reports.iter().map(|it| &it.host).filter(|it| !entry.is_in_queue(it));
         hosts.extend(gone.cloned());
     }

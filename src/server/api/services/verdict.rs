@@ -101,14 +101,21 @@ fn judge_job(view: &mut ServiceView, entry: &Entry, now_ms: u64) {
     };
 }
 
-/// Nobody observes an unmanaged service, so it neither counts as running nor has problems.
+/// Nobody observes an unmanaged service, so it counts neither as running nor as down.
 fn describe_unmanaged(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     view.state = ServiceState::Paused;
     view.hosts = entry.holders.iter().map(|(host, _)| host.clone()).collect();
     view.candidates.retain(|candidate| hosts.members.contains(&candidate.host));
+
+    let pause = view.note.take().map(|pause| format!("; also {pause}")).unwrap_or_default();
     view.note = entry.unmanaged.as_ref().map(|unmanaged| {
-        format!("{unmanaged}; it does not fail over until `quorumctl manage {}`", entry.id)
+        format!("{unmanaged}; it does not fail over until `quorumctl manage {}`{pause}", entry.id)
     });
+
+    if entry.is_resuming {
+        let text = "nobody supervises it, because `manage` is not confirmed";
+        view.problem = problem(Code::Failed, text.to_owned());
+    }
 }
 
 fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {

@@ -36,7 +36,8 @@ fn the_work_and_its_token_outlast_the_supervisor() {
     unmanage(&site);
     site.sicken("n1");
     let takeover = format!("elect service/db --resign {token} --yes");
-    for refused in ["drain n1", "move db", "pause db", "reboot begin --wait 0s", &takeover] {
+    let reboot = "reboot begin --wait 0s";
+    for refused in ["drain n1", "move db", "pause db", "services remove db", reboot, &takeover] {
         let output = site.run(0, refused);
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(4) && text.contains("unmanaged"), "{refused}: {text}");
@@ -45,6 +46,7 @@ fn the_work_and_its_token_outlast_the_supervisor() {
 
     drop(holder);
     assert!(site.expect(4, "manage db --wait 0s").contains("until n1 has confirmed"));
+    assert_eq!(site.entry("db")["problem"]["code"], "failed");
     fs::remove_file(site.path("n1.sick")).unwrap();
     let _holder = site.serve(0, FILE);
     site.until("db", "running [n1] [n2]");

@@ -17,7 +17,9 @@ use crate::support::harness::{
 pub fn on_terminal(node: &Node, line: &str, question: &str, keys: &str) -> (bool, String) {
     let (name, arguments) = line.split_once(' ').unwrap();
     let screen = node.home.join("screen");
-    let mut command = Command::new("script");
+    // Tests that a shell runs in the background inherit an ignored SIGINT.
+    let mut command = Command::new("env");
+    command.args(["--default-signal=INT", "script"]);
     command.args(["-qec", &format!("\"$PROGRAM\" {arguments}"), "/dev/null"]);
     command.env("PROGRAM", program(name)).env("QUORUMD_SOCKET", &node.socket);
     command.stdin(Stdio::piped()).stdout(fs::File::create(&screen).unwrap());
