@@ -18,7 +18,7 @@ pub(crate) fn notify(states: &[NotifyState<'_>]) {
     try_notify(states);
 }
 
-/// Does the same as [`notify`], and returns true if the states were sent.
+/// Does the same as [`notify()`], and returns true if the states were sent.
 pub(crate) fn try_notify(states: &[NotifyState<'_>]) -> bool {
     let Some(socket) = connect() else { return false };
 
