@@ -39,6 +39,8 @@ pub(super) struct Entry {
     pub(super) reports: Vec<HostReport>,
     /// The hosts that hold its lock or lead its election, and since when.
     pub(super) holders: Vec<(String, Option<u64>)>,
+    /// True if the holder is the supervisor of a service file, which always reports.
+    pub(super) holder_reports: bool,
     pub(super) waiters: Vec<String>,
     pub(super) history: Vec<PastHolder>,
     /// Since when and why it is paused.
@@ -71,6 +73,7 @@ impl Entry {
             history,
             pause: None,
             moves_to: None,
+            holder_reports: false,
             unmanaged: None,
             is_resuming: false,
         }
@@ -117,6 +120,14 @@ impl Entry {
         };
         entry.holders = queue.holders.iter().filter_map(host).collect();
         entry.waiters = queue.waiters.iter().filter_map(host).map(|(host, _)| host).collect();
+
+        // Any program may campaign in the election of a service file.
+        let description = format!("service {}", entry.id.name);
+        let is_supervisor = |holder: &QueueEntry| {
+            entry_view(view, status, name.kind, holder).info.ends_with(&description)
+        };
+        entry.holder_reports =
+            entry.id.kind == ServiceKind::Service && queue.holders.iter().any(is_supervisor);
 
         if let Some(lease) = queue.holders.first().and_then(|leader| machine.lease(leader.lease)) {
             entry.describe_application(lease, machine, status);

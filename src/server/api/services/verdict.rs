@@ -270,7 +270,7 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
     let state = match report.map(|it| it.state) {
         Some(state @ (Running | Stopping)) if entry.is_held_by(host) => state,
         // A program on the API, or a supervisor from before there were service files.
-        None if entry.is_held_by(host) && entry.id.kind != ServiceKind::Service => Running,
+        None if entry.is_held_by(host) && !entry.holder_reports => Running,
         _ if entry.is_held_by(host) => Starting,
         _ if hosts.drained.contains(host) => Drained,
         _ if entry.is_in_queue(host) => Standby,

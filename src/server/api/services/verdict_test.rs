@@ -11,9 +11,10 @@ const NOW_MS: u64 = 100_000_000;
 /// `reports` has each host's state, followed by its marks: `holds`, `waits`, `drained`, `slot` (to
 /// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`,
 /// `stuck` (in a stop), `broken`, `behind`, `silent` (without a report), `new` (as a holder),
-/// `edited`, and `=UNITS` for its file.
+/// `program` (instead of a supervisor), `edited`, and `=UNITS` for its file.
 fn verdict(id: &str, reports: &str) -> String {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
+    entry.holder_reports = id.starts_with("service/") && !reports.contains("program");
     let mut hosts = Hosts { now_ms: NOW_MS, ..Hosts::default() };
     for (revision, (host, line)) in (1..).zip(["a", "b", "c"].into_iter().zip(reports.split(", ")))
     {
@@ -110,6 +111,7 @@ fn a_host_counts_only_as_what_it_is_known_to_be() {
         ("standby holds old new, standby waits", "starting"),
         ("running holds silent, standby waits", "starting"),
         ("running holds silent old, standby waits", "starting down!"),
+        ("running holds silent old program, standby waits", "running"),
         ("starting holds broken, standby waits", "starting down!"),
         ("stopping holds broken, standby waits", "stopping down!"),
         ("running holds behind, standby waits", "running failed!"),
