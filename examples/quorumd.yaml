@@ -25,7 +25,7 @@ name: web1
 # same on every node. An address is "IP:port", "[IPv6]:port" or "host:port", as the other members
 # reach it. Use one, three or five voters; nine is the maximum. A learner receives all data and
 # serves its host, but does not vote. After the first start the cluster itself keeps the list of
-# members, and changes of this one have no effect.
+# members, and this one only supplies further addresses to dial. Correct them if hosts move.
 members:
   web1: "10.0.0.1:7400"
   web2: "10.0.0.2:7400"
@@ -168,6 +168,8 @@ log:
   # callers may use. A `*` at the end of a name matches any suffix.
   ##web: {uids: "1000-1999", unit: "web-*.service", read: ["config/*"], write: ["web/*"]}
   ##backup: {uid: 34, lock: ["nightly-backup"], campaign: ["backup"]}
+  # Optional limits on the leases of each user, and on the size of all keys that match `write`.
+  ##team: {uid: 5001, write: ["team/*"], max_leases: 1000, max_bytes: 64MiB}
   ##operators: {gid: 27, admin: true}
 
 # The maximum time to stop after SIGTERM: to finish pending requests and to close streams. 0s to

@@ -69,16 +69,22 @@ groups:
           runbook: docs/troubleshooting.md#quorumdrequestsfail
 
       - alert: QuorumdStoreNearlyFull
-        expr: quorumd_store_history_bytes / quorumd_store_max_bytes > 0.8
+        expr: quorumd_store_live_bytes / quorumd_store_max_bytes > 0.8
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "The store uses {{ $value | humanizePercentage }} of its quota"
+          summary: >-
+            The store uses {{ $value | humanizePercentage }} of its quota
+            {{- with printf "quorumd_limit_top_uid{instance=%q,limit=%q}"
+            $labels.instance "store bytes" | query }}; the largest consumer is user
+            {{ . | first | value | printf "%.0f" }}{{ end }}
           runbook: docs/troubleshooting.md#quorumdstorenearlyfull
 
+      # Older daemons do not export `quorumd_limit_used_ratio`.
       - alert: QuorumdLimitNearlyReached
         expr: >-
-          label_replace(quorumd_connections / quorumd_connections_max > 0.8,
+          quorumd_limit_used_ratio{limit!="store bytes"} > 0.8
+          or label_replace(quorumd_connections / quorumd_connections_max > 0.8,
           "limit", "connections", "", "")
           or label_replace(quorumd_streams / quorumd_streams_max > 0.8,
           "limit", "streams", "", "")
@@ -94,6 +100,9 @@ groups:
           summary: >-
             {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit on
             {{ $labels.limit }}
+            {{- with printf "quorumd_limit_top_uid{instance=%q,limit=%q}"
+            $labels.instance $labels.limit | query }}; the largest consumer is user
+            {{ . | first | value | printf "%.0f" }}{{ end }}
           runbook: docs/troubleshooting.md#quorumdlimitnearlyreached
 
       # Every node exports the problems of all services. A node that is not ready may be stale.

@@ -34,6 +34,14 @@ pub type LeaseEvents = Messages<LeaseMessage>;
 /// The stream of an election's leaders. It begins with the current one.
 pub type ElectionWatch = Messages<ElectionMessage>;
 
+/// Whether revoking a user's leases includes those that hold or wait for a lock or an election.
+#[cfg(feature = "daemon")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RevokeScope {
+    WithLocks,
+    WithoutLocks,
+}
+
 fn lease_call(method: Method, lease: HexId, rest: &str) -> Call {
     Call::new(method, &format!("/v1/leases/{lease}{rest}"))
 }
@@ -81,6 +89,20 @@ impl Client {
         options: &WriteOptions,
     ) -> Result<RevokeAnswer, Error> {
         self.revoke_lease_for(lease, None, options).await
+    }
+
+    /// Revokes the leases of a user, except those of supervised work.
+    #[cfg(feature = "daemon")]
+    pub(crate) async fn revoke_user_leases(
+        &self,
+        uid: u32,
+        scope: RevokeScope,
+        options: &WriteOptions,
+    ) -> Result<super::messages::RevokeLeasesAnswer, Error> {
+        let call = Call::new(Method::DELETE, "/v1/leases")
+            .query("uid", uid.to_string())
+            .query_if("locks", scope == RevokeScope::WithLocks);
+        self.json(&call.write(options)).await
     }
 
     pub(super) async fn revoke_lease_for(

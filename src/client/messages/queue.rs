@@ -83,6 +83,17 @@ pub struct RevokeAnswer {
     pub revision: u64,
 }
 
+/// The response to `DELETE /v1/leases`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct RevokeLeasesAnswer {
+    /// The number of leases that were revoked.
+    pub revoked: u64,
+    /// The number of the user's leases that were kept.
+    pub kept: u64,
+}
+
 /// A lease, as `GET /v1/leases/{id}` and `GET /v1/leases` return it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

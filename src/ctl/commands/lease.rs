@@ -2,16 +2,21 @@
 
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use nix::unistd::User;
 
 use crate::client::{
     Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, ReadOptions,
+    RevokeScope,
 };
 use crate::ctl::confirm::confirm_takeover;
 use crate::ctl::output::table;
 use crate::ctl::session::{Session, WriteArgs, duration};
 use crate::supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
-use crate::support::terminal::escaped;
+use crate::support::terminal::{escaped, print_note};
+
+/// The default time limit for revoking a user's leases, which can take hundreds of log entries.
+const REVOKE_USER_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
@@ -69,17 +74,32 @@ Examples:
     /// List all leases
     #[command(after_help = "Examples:\n  quorumctl lease list")]
     List,
-    /// Revoke a lease and delete the keys that are attached to it
-    #[command(after_help = "Examples:\n  quorumctl lease revoke 1f")]
-    Revoke {
-        /// Lease ID
-        id: HexId,
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
-        #[command(flatten)]
-        write_args: WriteArgs,
-    },
+    /// Revoke a lease, or a user's leases, and delete the keys that are attached to them
+    Revoke(Revoke),
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorumctl lease revoke 1f
+  quorumctl lease revoke --user 1000")]
+pub(crate) struct Revoke {
+    /// Lease ID
+    #[arg(required_unless_present = "user", conflicts_with_all = ["user", "locks"])]
+    id: Option<HexId>,
+    /// Revoke the leases of this user (name or ID) on all hosts, except those of locks, elections
+    /// and barriers; --timeout then defaults to 2m
+    #[arg(long, value_parser = user_id, conflicts_with = "idempotency_key")]
+    user: Option<u32>,
+    /// With --user, also revoke the leases of locks, elections and barriers, except those of the
+    /// supervisors and jobs in `quorumctl services`
+    #[arg(long, requires = "user")]
+    locks: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    write_args: WriteArgs,
 }
 
 impl LeaseCommand {
@@ -107,16 +127,52 @@ impl LeaseCommand {
                 session.output.print(&response, list_table(&response.leases))?;
                 Ok(SUCCESS)
             }
-            Self::Revoke { id, yes, write_args } => {
-                if !yes {
-                    confirm_takeover(&format!("revoking lease {id}"))?;
-                }
-                let response = session.client.revoke_lease(id, &write_args.options()).await?;
-                session.output.print(&response, format!("revision {}", response.revision))?;
-                Ok(SUCCESS)
-            }
+            Self::Revoke(revoke) => match (revoke.id, revoke.user) {
+                (Some(id), _) => revoke.one_lease(session, id).await,
+                (None, Some(uid)) => revoke.user_leases(session, uid).await,
+                (None, None) => unreachable!("the command line requires an ID or --user"),
+            },
         }
     }
+}
+
+impl Revoke {
+    async fn one_lease(&self, session: &Session, id: HexId) -> Result<u8, Failure> {
+        if !self.yes {
+            confirm_takeover(&format!("revoking lease {id}"))?;
+        }
+        let response = session.client.revoke_lease(id, &self.write_args.options()).await?;
+        session.output.print(&response, format!("revision {}", response.revision))?;
+        Ok(SUCCESS)
+    }
+
+    async fn user_leases(&self, session: &Session, uid: u32) -> Result<u8, Failure> {
+        // Even without --locks there can be holders, because etcd clients make locks from keys.
+        if !self.yes {
+            confirm_takeover(&format!("revoking the leases of user {uid}"))?;
+        }
+
+        let scope = if self.locks { RevokeScope::WithLocks } else { RevokeScope::WithoutLocks };
+        let mut options = self.write_args.options();
+        options.timeout.get_or_insert(REVOKE_USER_TIMEOUT);
+        let response = session.client.revoke_user_leases(uid, scope, &options).await?;
+
+        let text = format!("revoked {}, kept {}", response.revoked, response.kept);
+        session.output.print(&response, text)?;
+        if response.kept > 0 && !self.locks {
+            print_note(
+                "the leases of locks, elections and barriers were kept: stop their programs, or \
+                 add --locks",
+            );
+        }
+        Ok(SUCCESS)
+    }
+}
+
+/// Parses the ID or the name of a user.
+fn user_id(text: &str) -> Result<u32, String> {
+    let by_name = || Some(User::from_name(text).ok()??.uid.as_raw());
+    text.parse().ok().or_else(by_name).ok_or_else(|| "this host has no such user".to_owned())
 }
 
 /// Returns what a new lease is bound to. `quorumctl` itself ends at once, so the default process is

@@ -20,6 +20,7 @@ use super::machine::Effects;
 use super::rows::lease_row;
 use super::{
     Bind, Lease, LeaseChange, Limit, NewLease, Operation, Outcome, Refusal, RowKey, StateMachine,
+    UserTotals,
 };
 use crate::base::{Boot, Feature, LeaseId, NodeId, RequestId, Revision, Term, limits, mix, unmix};
 
@@ -37,6 +38,7 @@ pub(super) struct Leases {
     hosts: BTreeMap<(NodeId, Boot), LeaseId>,
     restarts: BTreeSet<(NodeId, LeaseId)>,
     candidates: BTreeSet<(NodeId, String, LeaseId)>,
+    pub(super) by_user: UserTotals,
 }
 
 impl Bind {
@@ -142,6 +144,7 @@ impl Leases {
             self.restarts.insert((lease.node, id));
         }
         self.candidates.extend(lease.candidate_key());
+        self.by_user.add_lease(&lease);
         let other = self.map.insert(id, lease);
         assert!(other.is_none(), "lease {id} was made twice");
     }
@@ -180,6 +183,7 @@ impl Leases {
         if lease.bind == Bind::Node {
             self.hosts.remove(&(lease.node, lease.boot));
         }
+        self.by_user.remove_lease(&lease);
         self.restarts.remove(&(lease.node, id));
         if let Some(key) = lease.candidate_key() {
             self.candidates.remove(&key);

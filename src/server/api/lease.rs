@@ -44,6 +44,9 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let ttl = payload.ttl.map(params::span);
     let lease = new_lease(&request.caller, ttl, bind, payload.info, target.as_deref())?;
     let (ttl, operation) = (lease.ttl, Operation::GrantLease(lease));
+    let requester =
+        Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
+    let _claims = context.claim_quotas(&requester, &operation).await?;
     if bind == Bind::None {
         let outcome = context.node.submit(operation, idempotency, timeout).await?;
         let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;

@@ -6,10 +6,10 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use super::http::answer::text;
 use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
-use super::services;
 use super::shared::context::Context;
 use super::shared::reboots::RebootReport;
 use super::shared::split::split_block;
+use super::{headroom, services};
 use crate::server::node::NodeStatus;
 use crate::server::telemetry::{METRICS_CONTENT_TYPE, render};
 
@@ -23,6 +23,7 @@ pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
         context.metrics.register(registry);
         RebootReport::of(node).register(registry);
         services::register_metrics(node, registry);
+        headroom::register_metrics(&context.services, registry);
         for (name, help, value) in [
             (
                 "bound_processes",

@@ -26,6 +26,7 @@ mod ca;
 mod cluster;
 mod election;
 mod etcd;
+mod headroom;
 mod health;
 mod help;
 #[cfg(test)]
@@ -45,6 +46,8 @@ mod metrics;
 mod openapi_test;
 #[cfg(test)]
 mod permit_test;
+#[cfg(test)]
+mod quota_test;
 mod services;
 mod shared;
 #[cfg(test)]
@@ -52,6 +55,7 @@ mod socket_test;
 mod status;
 mod tokens;
 mod txn;
+mod user_leases;
 #[cfg(test)]
 mod waiter_test;
 mod watch;

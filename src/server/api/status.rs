@@ -7,6 +7,7 @@ use http::StatusCode;
 use tokio::sync::oneshot;
 
 use super::etcd::alarm_note;
+use super::headroom;
 use super::http::answer::{StoreVersion, json};
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
@@ -18,7 +19,7 @@ use super::shared::reboots::RebootReport;
 use super::shared::services::Services;
 use super::shared::split::split_block;
 use super::shared::views::{member_views, node_name};
-use crate::base::{Epoch, NodeId, Revision, limits};
+use crate::base::{Epoch, NodeId, Revision};
 use crate::client::messages::{
     CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
     SnapshotView, StatusAnswer, StorageView,
@@ -50,6 +51,9 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
     view.notes.extend(enrolment.notes().map(note));
     RebootReport::of(host.node()).add_to(&mut view);
     view.health.extend(alarm_note(host.node()));
+    if view.state != NodeState::Removed {
+        view.health.extend(headroom::health(services));
+    }
     view.bound_processes = host.bindings().processes() as u64;
     view.health.extend(
         host.access().empty_section().map(|warning| HealthNote {
@@ -296,15 +300,6 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
     for member in status.replica.cannot_write.iter().filter_map(|it| node_name(status, *it)) {
         let detail = format!("the voter {member} cannot write, because its disk is full or hangs");
         note("voter_cannot_write", detail);
-    }
-    for (code, what, used, limit) in [
-        ("leases_nearly_full", "leases", status.leases, limits::LEASES_MAX as u64),
-        ("store_nearly_full", "bytes of the store", status.history_bytes, status.store_bytes_max),
-    ] {
-        if used >= limit / 10 * 9 {
-            let usage = format!("{used} of {limit} {what} are used");
-            note(code, format!("{usage}: above this, writes are refused"));
-        }
     }
     for certificate in &status.certificates {
         let code =

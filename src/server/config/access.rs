@@ -104,6 +104,7 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOption
     let gid = section.value("gid", report, id);
     let gids = [group, gid].into_iter().filter_map(|it| it.given().map(|(_, id)| *id)).collect();
     let given = |setting: Setting<String>| setting.given().map(|(_, text)| text.clone());
+    let limit = |setting: Setting<u64>| setting.given().map(|(_, max)| *max);
     let rule = AccessRuleOptions {
         uids,
         gids,
@@ -114,6 +115,8 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOption
         lock: patterns(&mut section, "lock", report),
         campaign: patterns(&mut section, "campaign", report),
         admin: section.flag("admin", report).or(false),
+        max_leases: limit(section.number("max_leases", report, (0, limits::LEASES_MAX as u64))),
+        max_bytes: limit(section.size("max_bytes", report, (1 << 10, 1 << 36))),
         name,
         unknown,
     };
@@ -139,6 +142,18 @@ fn check_rule(path: &str, node: &Node, rule: &AccessRuleOptions, report: &mut Re
             "`{path}` allows nothing: add `read`, `write`, `lock`, `campaign` or \
              `admin: true`"
         );
+        report.errors.push((node.at, text));
+    }
+
+    // A limit that has no effect would only pretend to protect the cluster.
+    let has_limit = rule.max_leases.is_some() || rule.max_bytes.is_some();
+    if has_limit && (rule.admin || rule.uids.contains(&(0, 0))) {
+        let text = format!(
+            "`{path}` cannot limit root or an administrator: run the program as another user"
+        );
+        report.errors.push((node.at, text));
+    } else if rule.max_bytes.is_some() && rule.write.is_empty() {
+        let text = format!("`{path}.max_bytes` limits the keys in `write`, but the rule has none");
         report.errors.push((node.at, text));
     }
 }
@@ -261,7 +276,7 @@ mod tests {
              group: root\n    \
              unit: web-*.service\n    cgroup: /system.slice\n    read: [\"app/**\", one]\n    \
              write: app/*\n    lock: [nightly]\n    campaign: [\"*\"]\n    admin: true\n  \
-             other: {uid: 5, read: [\"*\"]}",
+             other: {uid: 5, write: a, max_leases: 7, max_bytes: 2KiB}",
         );
         let list = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect();
         let web = AccessRuleOptions {
@@ -276,9 +291,12 @@ mod tests {
             lock: list(&["nightly"]),
             campaign: list(&["*"]),
             admin: true,
+            max_leases: None,
+            max_bytes: None,
         };
         let rules = config.unwrap().access.unwrap();
         assert_eq!((&rules[0], rules[1].name.as_str()), (&web, "other"));
+        assert_eq!((rules[1].max_leases, rules[1].max_bytes), (Some(7), Some(2_048)));
         for none in ["", "access:", "access: # nothing"] {
             assert_eq!(parsed(none).unwrap().access, None, "{none:?}");
         }
@@ -306,6 +324,10 @@ mod tests {
             ("access:\n  a: {cgroup: x/y, read: a}", 5, 15, "control group"),
             ("access:\n  a: {cgroup: /x/../y, read: a}", 5, 15, "control group"),
             ("access:\n  a: {uid: 1, admin: 1}", 5, 22, "true or false"),
+            ("access:\n  a: {uid: 1, lock: a, max_leases: -1}", 5, 36, "a number"),
+            ("access:\n  a: {uid: 1, lock: a, max_bytes: 1MiB}", 5, 6, "has none"),
+            ("access:\n  a: {uid: 0, lock: a, max_leases: 1}", 5, 6, "cannot limit"),
+            ("access:\n  a: {uid: 1, admin: true, max_leases: 1}", 5, 6, "cannot limit"),
             ("access:\n  a: {uid: 1, read: a}\n  a: {uid: 2, read: a}", 6, 3, "twice"),
         ] {
             let found = parsed(access).expect_err(access);

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use super::Caller;
 use super::credentials::{OverflowIds, unit_of};
+use super::quota::{Counted, Quota};
 use super::resource::Resource;
 use crate::base::{JOB_KEY_PREFIX, KeyRange, NamePattern};
 
@@ -50,6 +51,10 @@ pub struct AccessRuleOptions {
     /// True if the caller may administer the cluster. This includes all other rights, because
     /// backups and new voters give an administrator the whole store anyway.
     pub admin: bool,
+    /// The largest number of leases of each user that the rule matches.
+    pub max_leases: Option<u64>,
+    /// The largest size of all keys that match `write`, in bytes.
+    pub max_bytes: Option<u64>,
     /// Says which user or group of the rule does not exist. The rule then matches nobody.
     pub unknown: Option<String>,
 }
@@ -153,6 +158,7 @@ struct Rule {
     write: Vec<NamePattern>,
     lock: Vec<NamePattern>,
     campaign: Vec<NamePattern>,
+    quotas: Vec<Arc<Quota>>,
 }
 
 /// The reason why the access rules refuse a request.
@@ -248,6 +254,27 @@ impl AccessRules {
         self.matching_rules(subject).next().is_some()
     }
 
+    /// Returns true if the subject may lock or campaign for any name, as a supervisor must.
+    pub fn may_supervise(&self, subject: &Subject) -> bool {
+        self.matching_rules(subject).any(|rule| !rule.lock.is_empty() || !rule.campaign.is_empty())
+    }
+
+    /// Returns the limits of all rules.
+    pub fn quotas(&self) -> impl Iterator<Item = &Arc<Quota>> {
+        self.rules.iter().flat_map(|rule| &rule.quotas)
+    }
+
+    /// Returns the limits of all rules that match the subject. Administrators have none, or a rule
+    /// for a wide range of users or units would also limit root's supervisors.
+    pub fn quotas_of(&self, subject: &Subject) -> Vec<Arc<Quota>> {
+        if self.quotas().next().is_none()
+            || self.matching_rules(subject).any(|rule| rule.options.admin)
+        {
+            return Vec::new();
+        }
+        self.matching_rules(subject).flat_map(|rule| &rule.quotas).cloned().collect()
+    }
+
     /// Returns the rules in force, beginning with the built-in ones.
     pub fn list(&self) -> impl Iterator<Item = &AccessRuleOptions> {
         self.rules.iter().map(|rule| &rule.options)
@@ -327,11 +354,15 @@ impl Rule {
         let parsed = |list: &[String]| {
             list.iter().filter_map(|text| NamePattern::parse(text).ok()).collect::<Vec<_>>()
         };
+        let (name, write) = (&options.name, parsed(&options.write));
+        let leases = options.max_leases.map(|max| Quota::new(name, max, Counted::Leases));
+        let bytes = options.max_bytes.map(|max| Quota::new(name, max, Counted::bytes_of(&write)));
         Self {
             read: parsed(&options.read),
-            write: parsed(&options.write),
+            write,
             lock: parsed(&options.lock),
             campaign: parsed(&options.campaign),
+            quotas: leases.into_iter().chain(bytes).collect(),
             options,
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::refusal_log::RefusalLog;
+use super::usage::{CountUsage, Usage, UsageSource};
 use super::{AccessRules, Bindings, Denied};
 use crate::server::node::Node;
 
@@ -22,6 +23,7 @@ struct HostInner {
     /// Only the newest value matters.
     access: watch::Sender<Arc<AccessRules>>,
     refusals: RefusalLog,
+    usage: UsageSource,
 }
 
 impl Host {
@@ -30,7 +32,8 @@ impl Host {
         warn_of_hidden_cgroups(&rules);
         let access = watch::Sender::new(Arc::new(rules));
         let (bindings, refusals) = (Bindings::new(node.clone()), RefusalLog::default());
-        Self { shared: Arc::new(HostInner { node, bindings, access, refusals }) }
+        let usage = UsageSource::default();
+        Self { shared: Arc::new(HostInner { node, bindings, access, refusals, usage }) }
     }
 
     /// Returns the node.
@@ -57,6 +60,16 @@ impl Host {
     /// Returns a receiver for new access rules.
     pub fn access_changes(&self) -> watch::Receiver<Arc<AccessRules>> {
         self.shared.access.subscribe()
+    }
+
+    /// Sets the function that counts the connections and streams. Later calls do nothing.
+    pub fn report_usage_with(&self, count: CountUsage) {
+        self.shared.usage.0.get_or_init(|| count);
+    }
+
+    /// Returns the use of connections and streams.
+    pub fn usage(&self) -> Vec<Usage> {
+        self.shared.usage.0.get().map(|count| count()).unwrap_or_default()
     }
 
     /// Logs that a caller was refused, at most once per second for each user.

@@ -26,10 +26,12 @@ mod lost_leases;
 mod open_files;
 mod proc_files;
 mod process;
+mod quota;
 mod refusal_log;
 mod resource;
 mod socket_owner;
 mod target;
+mod usage;
 
 #[cfg(test)]
 mod process_test;
@@ -43,7 +45,10 @@ pub use credentials::sees_all_users;
 pub use fd_store::STORED_PROCESS_PREFIX;
 pub use handle::Host;
 pub use identity::{InvalidIdentity, ProcessIdentity};
+pub(crate) use open_files::priority_for_file;
 pub use open_files::{check_open_files, is_reserved_file};
 pub use process::{Found, Process};
+pub use quota::{Claim, Counted, Quota, Room};
 pub use resource::percent_decoded;
 pub use target::TargetError;
+pub use usage::{Consumer, CountUsage, Usage};

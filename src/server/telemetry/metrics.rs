@@ -177,7 +177,7 @@ fn add_store(registry: &mut Registry, status: &NodeStatus) {
     number(store, "leases", "Leases in the whole cluster", status.leases);
     number(store, "leases_max", "Maximum number of leases", limits::LEASES_MAX as u64);
     bytes(store, "live", "Memory used by current versions of keys", status.live_bytes);
-    let history = "Memory used by all retained versions of keys; limited by the quota";
+    let history = "Memory used by all retained versions of keys";
     bytes(store, "history", history, status.history_bytes);
     bytes(store, "events", "Memory used by changes for watches", status.event_bytes);
     bytes(store, "max", "Quota of the store; writes are refused above it", status.store_bytes_max);

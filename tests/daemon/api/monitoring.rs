@@ -12,8 +12,8 @@ use crate::support::harness::{
 use crate::support::http::{Stream, get, put};
 
 /// Starts a cluster whose nodes serve their metrics on these ports.
-fn cluster_with_metrics() -> (Cluster, Vec<Port>) {
-    let mut cluster = Cluster::prepare(&Options::default());
+fn cluster_with_metrics(options: &Options) -> (Cluster, Vec<Port>) {
+    let mut cluster = Cluster::prepare(options);
     let ports: Vec<Port> = cluster.nodes.iter().map(|_| Port::reserve()).collect();
     for (node, port) in ports.iter().enumerate() {
         let config = &cluster.nodes[node].config;
@@ -40,7 +40,7 @@ fn metrics_port_answers_only_metrics() {
     if !has(&["curl"]) {
         return;
     }
-    let (cluster, ports) = cluster_with_metrics();
+    let (cluster, ports) = cluster_with_metrics(&Options::default());
     cluster.nodes[0].put("secret-key", "secret-value").expect(201);
     let url = |path: &str| format!("http://{}{path}", ports[0].address);
     let (text, status) = curl(&[&url("/metrics")]);
@@ -130,6 +130,28 @@ impl Prometheus {
     }
 }
 
+#[test]
+fn alerts_name_the_largest_consumer() {
+    if !has(&["curl", "prometheus"]) {
+        return;
+    }
+    let more = "quota: {store_bytes: 1MiB}\nlimits: {connections: 64}\n".to_owned();
+    let options = Options { more, size: Some(1), ..Options::default() };
+    let (cluster, ports) = cluster_with_metrics(&options);
+    let prometheus = Prometheus::start(&ports);
+    put(cluster.socket(0), "/v1/kv/large", &"x".repeat(900_000)).expect(201);
+    let watch = |_| Stream::open(cluster.socket(0), "GET /v1/watch?key=a", &[], b"");
+    let _watches: Vec<Stream> = (0..28).map(watch).collect();
+
+    let uid = rustix::process::geteuid().as_raw();
+    for limit in ["quota", "streams"] {
+        let summary = format!("{limit}; the largest consumer is user {uid}");
+        wait_until(&format!("an alert says {summary:?}"), || {
+            prometheus.ask("alerts", &[])?.to_string().contains(&summary).then_some(())
+        });
+    }
+}
+
 /// All rules load, each query of the dashboard returns data, a healthy cluster causes no alert, and
 /// a killed node causes the right ones.
 #[test]
@@ -141,7 +163,7 @@ fn prometheus_reads_the_examples() {
     let checked = Command::new("promtool").args(["check", "rules"]).arg(&rules).output().unwrap();
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 
-    let (mut cluster, ports) = cluster_with_metrics();
+    let (mut cluster, ports) = cluster_with_metrics(&Options::default());
     let prometheus = Prometheus::start(&ports);
     let leader = cluster.leader();
     let socket = cluster.nodes[leader].socket.clone();

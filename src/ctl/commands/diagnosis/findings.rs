@@ -134,8 +134,10 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
     ("etcd_alarm", "etcd clients cannot write", RunOn::Any, "etcdctl alarm disarm"),
     ("key_exposed", "other users of that host could take control of the node or the cluster",
         RunOn::There, "quorumd check"),
-    ("leases_nearly_full", "at the limit, no client can acquire a lock or a lease",
-        RunOn::Any, "quorumctl lease list"),
+    ("leases_nearly_full", "at the limit, applications cannot acquire locks or leases",
+        RunOn::Any, "quorumctl lease revoke --user USER"),
+    ("limit_nearly_reached", "at the limit, the host refuses these requests of applications",
+        RunOn::There, "quorumctl status"),
     ("member_file", "if it loses its data, the host could bootstrap a second cluster",
         RunOn::Any, "quorumctl members"),
     ("no_leader", "no client can write or acquire a lock",
@@ -155,9 +157,8 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
     ("starting", "programs on that host cannot use the cluster yet",
         RunOn::There, "journalctl -u quorumd -n 50"),
     ("store_nearly_full",
-        "at the limit, only reads and deletions work; delete keys and erase their old versions \
-         with `quorumctl forget --prefix PREFIX`, or raise quota.store_bytes and restart the \
-         daemons",
+        "at the limit, applications cannot write; delete keys, or raise quota.store_bytes and \
+         restart the daemons",
         RunOn::Any, "quorumctl list --keys-only"),
     ("voter_cannot_write", "writes fail if that voter is needed for a quorum",
         RunOn::Any, "quorumctl status --cluster"),
@@ -221,8 +222,10 @@ fn mistakes(facts: &Facts) -> Vec<Finding> {
     check.lines.iter().map(finding).collect()
 }
 
-const NO_MAJORITY: &str = "without a majority of the voters, nobody can write; if they cannot \
-                           return, see \"Quorum lost for good\" in docs/recovery.md";
+const NO_MAJORITY: &str = "without a majority of the voters, nobody can write; if their addresses \
+                           have changed, correct `listen` and `members` in quorumd.yaml on each \
+                           host and restart the daemons; only if they cannot return, see \"Quorum \
+                           lost for good\" in docs/recovery.md";
 
 fn silent_members(facts: &Facts) -> Vec<Finding> {
     let Ok(cluster) = &facts.cluster else { return Vec::new() };
@@ -415,7 +418,7 @@ fn names(names: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Check, Facts, Finding, HEALTH, findings, names};
+    use super::{Check, Facts, Finding, HEALTH, NO_MAJORITY, findings, names};
     use crate::client::{ClusterMemberView, HealthNote, LinkView, StatusAnswer};
     use crate::ctl::commands::cluster::tests::healthy;
 
@@ -455,11 +458,7 @@ mod tests {
         );
         let both = after(|members| members[1..].iter_mut().for_each(kill));
         assert_eq!(both.len(), 2);
-        assert_eq!(
-            both[0].why,
-            "without a majority of the voters, nobody can write; if they cannot return, see \
-             \"Quorum lost for good\" in docs/recovery.md"
-        );
+        assert_eq!(both[0].why, NO_MAJORITY);
     }
 
     #[test]

@@ -26,7 +26,14 @@ pub struct AccessPermit {
     wanted: Vec<RequiredRight>,
 }
 
-/// The caller of a request that uses an existing lease or queue entry.
+impl AccessPermit {
+    /// Returns the caller, for a request without an idempotency key.
+    pub fn requester(&self, timeout: Span) -> Requester<'_> {
+        Requester { subject: &self.subject, idempotency: None, timeout }
+    }
+}
+
+/// The caller of a request that is checked against the state: for a lease's owner or a quota.
 pub struct Requester<'a> {
     pub subject: &'a Arc<Subject>,
     /// The idempotency key of the request, if it has one. A repeated request gets the first
@@ -235,7 +242,8 @@ impl Context {
         self.own(requester, owner, ApiError::token_not_held).await
     }
 
-    async fn wait_for_newest(&self, requester: &Requester<'_>) -> Result<(), ApiError> {
+    /// Waits until the local state has every committed write, before a request is submitted.
+    pub async fn wait_for_newest(&self, requester: &Requester<'_>) -> Result<(), ApiError> {
         let newest = self.node.barrier(Consistency::Linearizable, requester.timeout).await;
         newest.map_err(|error| match error {
             // Nothing has been submitted, so the outcome of the write is not unknown.

@@ -1,0 +1,168 @@
+//! Tests the limits of access rules, their warnings, and revoking the leases of a user.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use super::Options;
+use super::socket_test::{Server, refused};
+use crate::server::host::{AccessOptions, AccessRuleOptions, AccessRules, Caller};
+
+/// The bytes of a key such as `t/a` with a value of one byte.
+const KEY_BYTES: u64 = 516;
+
+/// Limits the user of this test to two leases and two small keys under `t/`.
+fn limit(server: &Server) {
+    let uid = Caller::with_token().uid;
+    let list = |patterns: &[&str]| patterns.iter().map(|&it| it.to_owned()).collect();
+    let unlimited = AccessRuleOptions {
+        uids: vec![(uid, uid)],
+        write: list(&["*"]),
+        lock: list(&["*"]),
+        campaign: list(&["*"]),
+        ..AccessRuleOptions::default()
+    };
+    let team = AccessRuleOptions {
+        name: "team".to_owned(),
+        write: list(&["t/a", "t/*", "t/b*", "one"]),
+        max_leases: Some(2),
+        max_bytes: Some(2 * KEY_BYTES),
+        ..unlimited.clone()
+    };
+    server.host.set_access(AccessRules::only(vec![unlimited, team]));
+}
+
+async fn expect(server: &Server, line: &str, body: &str, status: u16) -> Value {
+    let (method, path) = line.split_once(' ').unwrap();
+    let reply = server.ask(method, path, &[], body.to_owned()).await;
+    assert_eq!(reply.status, status, "{line} {body}: {}", reply.json());
+    reply.json()
+}
+
+async fn grant(server: &Server) -> String {
+    let granted = expect(server, "POST /v1/leases", r#"{"ttl":"1h"}"#, 201).await;
+    granted["lease"].as_str().unwrap().to_owned()
+}
+
+async fn expect_warning(server: &Server, detail: &str) {
+    let health = server.get("/v1/status").await.json()["health"].to_string();
+    assert!(health.contains(detail), "{health}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_cannot_grow_beyond_the_limit_but_can_always_shrink() {
+    let server = Server::start(Options::default()).await;
+    for key in ["t/a", "t/b", "t/c"] {
+        server.put(key, "123").await;
+    }
+    limit(&server);
+    expect_warning(&server, "access.team.max_bytes: 1554 of 1032 bytes are used").await;
+
+    let put = |key| json!({"put": {"key": key, "value": "1"}});
+    let delete = json!({"delete": {"prefix": "t/c"}});
+    let in_else = json!({"else": [put("t/d")]}).to_string();
+    let deletes_twice = json!({"then": [delete, delete, put("t/d"), put("t/e")]}).to_string();
+    let renames = json!({"then": [delete, put("t/d")]}).to_string();
+    for (line, body, status) in [
+        ("PUT /v1/kv/t/d", "", 507),
+        ("PUT /v1/kv/one", "", 507),
+        ("PUT /v1/kv/other", "", 201),
+        ("PUT /v1/kv/t/a", "1234", 507),
+        ("PUT /v1/kv/t/a", "abc", 200),
+        ("PUT /v1/kv/t/a", "1", 200),
+        ("POST /v1/txn", in_else.as_str(), 507),
+        ("POST /v1/txn", deletes_twice.as_str(), 507),
+        ("POST /v1/txn", renames.as_str(), 200),
+        ("DELETE /v1/kv/t/b", "", 200),
+        ("DELETE /v1/kv?prefix=t/d", "", 200),
+        ("PUT /v1/kv/one", "12", 507),
+        ("PUT /v1/kv/one", "1", 201),
+        ("PUT /v1/kv/t/b", "", 507),
+    ] {
+        expect(&server, line, body, status).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_route_that_creates_a_lease_is_limited() {
+    let server = Server::start(Options::default()).await;
+    limit(&server);
+    let lease = grant(&server).await;
+    for _ in 0..2 {
+        let key = [("idempotency-key", "k")];
+        assert_eq!(server.ask("POST", "/v1/leases", &key, r#"{"ttl":"1h"}"#).await.status, 201);
+    }
+
+    for (path, body) in [
+        ("/v1/leases", "{}"),
+        ("/v1/leases", r#"{"bind":"process"}"#),
+        ("/v1/leases", r#"{"bind":"connection"}"#),
+        ("/v1/locks/a", "{}"),
+        ("/v1/elections/a", r#"{"value":"x"}"#),
+        ("/v1/barriers/a", r#"{"count":2}"#),
+        ("/v1/lead/a?for=1h&id=x", ""),
+    ] {
+        let problem = refused(&server.ask("POST", path, &[], body).await, 429, "too_many_requests");
+        assert!(problem["detail"].to_string().contains("access.team.max_leases"), "{problem}");
+    }
+    let uid = Caller::with_token().uid;
+    expect_warning(&server, &format!("leases are used; the largest consumer is user {uid}")).await;
+
+    // Existing leases keep working at the limit.
+    expect(&server, "POST /v1/locks/a", &json!({"lease": lease}).to_string(), 200).await;
+    expect(&server, &format!("DELETE /v1/leases/{lease}"), "", 200).await;
+    expect(&server, "POST /v1/lead/a?for=1h&id=x", "", 200).await;
+    expect(&server, "POST /v1/lead/a?for=2h&id=x", "", 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_requests_fill_the_limit_exactly() {
+    let server = Arc::new(Server::start(Options::default()).await);
+    limit(&server);
+    let mut requests = JoinSet::new();
+    for letter in 'a'..='p' {
+        let server = server.clone();
+        requests.spawn(async move { server.put(&format!("t/{letter}"), "1").await.status });
+    }
+    let statuses = requests.join_all().await;
+    assert_eq!(statuses.iter().filter(|status| **status == 201).count(), 2, "{statuses:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_for_all_users_does_not_limit_administrators() {
+    let server = Server::start(Options::default()).await;
+    let all =
+        AccessRuleOptions { uids: vec![(0, u32::MAX)], max_leases: Some(0), ..Default::default() };
+    let options = AccessOptions { rules: Some(vec![all]), ..AccessOptions::default() };
+    server.host.set_access(AccessRules::new(&options));
+    grant(&server).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoking_the_leases_of_a_user_spares_supervised_work() {
+    let server = Server::start(Options::default()).await;
+    let uid = Caller::with_token().uid;
+    for name in ["listed", "quorumd-once/job", "leaked"] {
+        let body = json!({"lease": grant(&server).await}).to_string();
+        expect(&server, &format!("POST /v1/locks/{name}"), &body, 200).await;
+    }
+    let report = r#"{"state": "standby", "since_ms": 1}"#;
+    expect(&server, "PUT /v1/reports/lock/listed", report, 200).await;
+    let lease = grant(&server).await;
+    expect(&server, &format!("PUT /v1/kv/a?lease={lease}"), "1", 201).await;
+    expect(&server, "POST /v1/leases", r#"{"bind":"process","ttl":"1h"}"#, 201).await;
+
+    for query in ["", "?uid=4294967296", "?uid=root"] {
+        expect(&server, &format!("DELETE /v1/leases{query}"), "", 400).await;
+    }
+    for (uid, locks, revoked, kept) in
+        [(uid + 1, true, 0, 0), (uid, false, 2, 3), (uid, true, 1, 2)]
+    {
+        let line = format!("DELETE /v1/leases?uid={uid}&locks={locks}");
+        let response = expect(&server, &line, "", 200).await;
+        assert_eq!(response, json!({"revoked": revoked, "kept": kept}), "{line}");
+    }
+    expect(&server, "GET /v1/kv/a", "", 404).await;
+    assert_eq!(server.get("/v1/locks/leaked").await.json()["holders"], json!([]));
+}

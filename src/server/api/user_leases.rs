@@ -1,0 +1,103 @@
+//! Handles `DELETE /v1/leases`: revokes the leases of one user, except those of supervised work.
+//!
+//! A lease is judged by its keys, so the supervisors of all versions are recognized.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use http::StatusCode;
+
+use super::http::answer::{StoreVersion, json};
+use super::http::problem::{ApiError, ApiResult};
+use super::http::request::ApiRequest;
+use super::services::listed_queues;
+use super::shared::context::Context;
+use super::shared::permit::Requester;
+use crate::base::{LeaseId, is_reserved, limits};
+use crate::client::messages::RevokeLeasesAnswer;
+use crate::engine::state::{Bind, Lease, Operation, QueueName, parse_queue_key};
+
+/// A supervisor's lease has no key until its next request. Leases are revoked only if they are at
+/// least this old.
+const AGE_MIN: Duration = Duration::from_secs(2);
+/// Begins the keys and locks of jobs, reboots and the nightly backup.
+const OWN_PREFIX: &[u8] = b"quorumd-";
+/// Begin the names of queues that are supervised even if their reports are missing.
+const SUPERVISED_PREFIXES: [&[u8]; 3] = [OWN_PREFIX, b"service/", b"address/"];
+
+/// `DELETE /v1/leases?uid=N`
+pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
+    let params = request.params(&["uid", "locks"])?;
+    let (timeout, includes_locks) = (params.timeout()?, params.flag("locks")?);
+    let uid = params.number("uid")?.and_then(|uid| u32::try_from(uid).ok());
+    let uid =
+        uid.ok_or_else(|| ApiError::invalid("the query must name a user, as in ?uid=1000"))?;
+    let requester = Requester { subject: &request.subject, idempotency: None, timeout };
+    let node = &context.node;
+
+    context.wait_for_newest(&requester).await?;
+    let is_of_user = |lease: &&Lease| lease.uid == uid && !lease.bind.is_of_daemon();
+    let owned: Vec<LeaseId> =
+        node.view().machine.leases().filter(is_of_user).map(|lease| lease.id).collect();
+    if !owned.is_empty() {
+        tokio::time::sleep(AGE_MIN).await;
+        context.wait_for_newest(&requester).await?;
+    }
+
+    let spared = match includes_locks {
+        true => Spared::Listed(BTreeSet::from_iter(listed_queues(node))),
+        false => Spared::All,
+    };
+    let mut response = RevokeLeasesAnswer { revoked: 0, kept: 0 };
+    for batch in owned.chunks(limits::BOUND_LEASES_BATCH_MAX) {
+        let mut leases = Vec::new();
+        for id in batch {
+            match node.view().machine.lease(*id).filter(is_of_user) {
+                Some(lease) if spared.contains(lease) => response.kept += 1,
+                Some(_) => leases.push(*id),
+                None => {}
+            }
+        }
+        if leases.is_empty() {
+            continue;
+        }
+
+        // The state machine refuses only a single lease that has ended meanwhile.
+        let count = leases.len() as u64;
+        let operation = Operation::RevokeLeases { leases, by: Some(request.subject.uid()) };
+        match node.submit(operation, None, timeout).await {
+            Ok(_) => response.revoked += count,
+            Err(error) if response.revoked == 0 => return Err(error.into()),
+            Err(error) => {
+                let revoked = response.revoked;
+                let detail = format!("stopped after revoking {revoked} leases: {error}");
+                return Err(ApiError::partly_applied(detail));
+            }
+        }
+    }
+
+    tracing::info!(uid, by = request.subject.uid(), response.revoked, "revoked a user's leases");
+    Ok(json(StatusCode::OK, &response, StoreVersion::of(&node.view())))
+}
+
+/// The queues whose holders and waiters keep their leases.
+enum Spared {
+    All,
+    /// These queues, and those whose names show that they are supervised.
+    Listed(BTreeSet<QueueName>),
+}
+
+impl Spared {
+    fn contains(&self, lease: &Lease) -> bool {
+        // A supervisor renews its lease itself, so that the lease outlives its process.
+        let may_supervise = lease.bind == Bind::None && lease.candidate().is_none();
+        lease.keys.iter().any(|key| match (parse_queue_key(key), self) {
+            (None, _) => is_reserved(key) || key.starts_with(OWN_PREFIX),
+            (Some(_), Self::All) => true,
+            (Some((queue, ..)), Self::Listed(listed)) => {
+                let has_prefix = SUPERVISED_PREFIXES.iter().any(|it| queue.name.starts_with(it));
+                may_supervise && (has_prefix || listed.contains(&queue))
+            }
+        })
+    }
+}

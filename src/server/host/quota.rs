@@ -1,0 +1,251 @@
+//! Decides whether a request fits the limits of its caller's access rules.
+//!
+//! Like the rules, the limits are checked on the caller's host, against its copy of the state. The
+//! requests that this host has submitted, but not yet applied, count too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+
+use crate::base::{KeyRange, NamePattern, NodeId, limits};
+use crate::engine::state::{
+    Holder, Operation, Selection, StateMachine, Txn, TxnOperation, stored_bytes,
+};
+
+/// One limit of one access rule.
+#[derive(Debug)]
+pub struct Quota {
+    rule: String,
+    /// The largest allowed amount.
+    pub max: u64,
+    /// What is limited.
+    pub counted: Counted,
+    /// For each account that has been checked, the amount that unanswered requests may add.
+    pending: Mutex<BTreeMap<Account, u64>>,
+    claim_ended: Notify,
+}
+
+/// The user whose leases are counted. `None` for bytes, which all users of a rule share.
+type Account = Option<u32>;
+
+/// What a quota limits.
+#[derive(Debug)]
+pub enum Counted {
+    /// The bytes of the keys in these selections, which do not overlap.
+    Bytes(Vec<Selection>),
+    /// The leases of each user, in the whole cluster.
+    Leases,
+}
+
+/// The result of checking a request against a quota.
+#[derive(Debug)]
+pub enum Room {
+    /// The request adds nothing.
+    NotNeeded,
+    /// The request fits.
+    Claimed(Claim),
+    /// Whether the request fits depends on the outcomes of other requests.
+    Undecided,
+    /// The request does not fit.
+    Exceeded {
+        /// The amount in use.
+        used: u64,
+    },
+}
+
+/// A request's share of a quota. Keep it until the request has its outcome.
+#[derive(Debug)]
+pub struct Claim {
+    quota: Arc<Quota>,
+    account: Account,
+    amount: u64,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        *self.quota.pending().entry(self.account).or_default() -= self.amount;
+        self.quota.claim_ended.notify_waiters();
+    }
+}
+
+impl Counted {
+    /// Counts the keys that match any of the patterns, each of them once.
+    pub(super) fn bytes_of(patterns: &[NamePattern]) -> Self {
+        let all_keys = KeyRange::Prefix(Bytes::new());
+        let mut widest: Vec<(&NamePattern, KeyRange)> = Vec::new();
+        for pattern in patterns {
+            let Some(range) = pattern.part_of(&all_keys) else { continue };
+            if !widest.iter().any(|(other, _)| other.covers(&range)) {
+                widest.retain(|(_, other)| !pattern.covers(other));
+                widest.push((pattern, range));
+            }
+        }
+
+        let selections = widest.into_iter().map(|(_, range)| match range {
+            KeyRange::Key(key) => Selection::Key(key),
+            KeyRange::Prefix(prefix) => Selection::Prefix(prefix),
+        });
+        Self::Bytes(selections.collect())
+    }
+}
+
+impl Quota {
+    pub(super) fn new(rule: &str, max: u64, counted: Counted) -> Arc<Self> {
+        let rule = rule.to_owned();
+        Arc::new(Self { rule, max, counted, pending: Mutex::default(), claim_ended: Notify::new() })
+    }
+
+    /// Checks an operation that the user `uid` is about to submit on `node`.
+    pub fn claim(
+        self: &Arc<Self>,
+        machine: &StateMachine,
+        node: NodeId,
+        uid: u32,
+        operation: &Operation,
+    ) -> Room {
+        let growth = |deletions_max| match &self.counted {
+            Counted::Bytes(keys) => Growth::new(machine, keys, deletions_max).of(operation),
+            Counted::Leases => u64::from(creates_lease(machine, node, operation)),
+        };
+        let amount = growth(0);
+        if amount == 0 {
+            return Room::NotNeeded;
+        }
+
+        let account = matches!(self.counted, Counted::Leases).then_some(uid);
+        let used = self.used(machine, account);
+        let free = self.max.saturating_sub(used);
+        let mut accounts = self.pending();
+        let pending = accounts.entry(account).or_default();
+        if *pending + amount > free {
+            if *pending > 0 {
+                return Room::Undecided;
+            }
+
+            // Deletions count only now, when no other request can rely on deleting the same keys.
+            if growth(limits::TXN_READ_KEYS_MAX) > free {
+                return Room::Exceeded { used };
+            }
+        }
+
+        *pending += amount;
+        Room::Claimed(Claim { quota: self.clone(), account, amount })
+    }
+
+    /// Resolves when a claim ends after this call.
+    pub fn claim_ended(&self) -> Notified<'_> {
+        self.claim_ended.notified()
+    }
+
+    /// Returns the amount that is closest to the limit, and for leases their user. A rule can match
+    /// by group or unit, so its users are known only once they have requested a lease.
+    pub fn highest_use(&self, machine: &StateMachine) -> (u64, Option<u32>) {
+        let of_users = self.pending().keys().map(|it| (self.used(machine, *it), *it)).max();
+        of_users.unwrap_or_else(|| (self.used(machine, None), None))
+    }
+
+    fn used(&self, machine: &StateMachine, account: Account) -> u64 {
+        let bytes = |selection: &Selection| match selection.key_range() {
+            KeyRange::Key(key) => machine.bytes_of_key(&key),
+            KeyRange::Prefix(prefix) => machine.bytes_under(&prefix),
+        };
+        match &self.counted {
+            Counted::Bytes(selections) => selections.iter().map(bytes).sum(),
+            Counted::Leases => account.map_or(0, |uid| machine.leases_by_user().of(uid)),
+        }
+    }
+
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<Account, u64>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Shows the name of the setting.
+impl fmt::Display for Quota {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.counted {
+            Counted::Bytes(_) => write!(f, "access.{}.max_bytes", self.rule),
+            Counted::Leases => write!(f, "access.{}.max_leases", self.rule),
+        }
+    }
+}
+
+fn creates_lease(machine: &StateMachine, node: NodeId, operation: &Operation) -> bool {
+    match operation {
+        Operation::Acquire(acquire) => matches!(acquire.holder, Holder::New(_)),
+        Operation::GrantChosenLease { .. } | Operation::GrantLease(_) => true,
+        Operation::Lead(candidacy) => {
+            machine.candidate(node, &candidacy.queue(), &candidacy.identity).is_none()
+        }
+        _ => false,
+    }
+}
+
+/// Computes by how many bytes an operation can make the counted keys grow.
+struct Growth<'a> {
+    machine: &'a StateMachine,
+    counted: &'a [Selection],
+    /// How many more deleted keys may be read.
+    deletions_left: usize,
+    /// The keys whose deletion has been subtracted, because deletions may overlap.
+    deleted: BTreeSet<Bytes>,
+}
+
+impl<'a> Growth<'a> {
+    fn new(machine: &'a StateMachine, counted: &'a [Selection], deletions_left: usize) -> Self {
+        Self { machine, counted, deletions_left, deleted: BTreeSet::new() }
+    }
+
+    fn of(mut self, operation: &Operation) -> u64 {
+        let change = match operation {
+            Operation::Put { key, value, .. } => self.of_put(key, value),
+            Operation::Txn(txn) => {
+                let then = self.of_list(&txn.then);
+                // Only one list runs, so both may delete the same keys.
+                self.deleted.clear();
+                then.max(self.of_list(&txn.or_else))
+            }
+            _ => 0,
+        };
+        u64::try_from(change).unwrap_or(0)
+    }
+
+    fn of_list(&mut self, operations: &[TxnOperation]) -> i64 {
+        let changes = operations.iter().map(|operation| match operation {
+            TxnOperation::Delete(selection) => self.of_delete(selection),
+            TxnOperation::Get(_) => 0,
+            TxnOperation::Put { key, value, .. } => self.of_put(key, value),
+            TxnOperation::Txn(Txn { then, or_else, .. }) => {
+                self.of_list(then).max(self.of_list(or_else))
+            }
+        });
+        changes.sum()
+    }
+
+    fn of_put(&self, key: &[u8], value: &[u8]) -> i64 {
+        if !self.counts(key) {
+            return 0;
+        }
+        stored_bytes(key, value).cast_signed() - self.machine.bytes_of_key(key).cast_signed()
+    }
+
+    fn of_delete(&mut self, selection: &Selection) -> i64 {
+        let records = self.machine.records(selection, None, self.machine.revision());
+        let mut change = 0;
+        for record in records.into_iter().flatten().take(self.deletions_left) {
+            self.deletions_left -= 1;
+            if self.counts(&record.key) && self.deleted.insert(record.key.clone()) {
+                change -= stored_bytes(&record.key, &record.value).cast_signed();
+            }
+        }
+        change
+    }
+
+    fn counts(&self, key: &[u8]) -> bool {
+        self.counted.iter().any(|selection| selection.contains(key))
+    }
+}

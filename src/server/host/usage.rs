@@ -1,0 +1,50 @@
+//! Describes how much of a limited resource is in use, and by whom.
+
+use std::fmt;
+use std::sync::OnceLock;
+
+/// The use of one limited resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// What is limited, in the plural.
+    pub limit: &'static str,
+    /// The amount in use.
+    pub used: u64,
+    /// The limit for applications.
+    pub max: u64,
+    /// The user who has most.
+    pub largest: Option<Consumer>,
+}
+
+/// A user of a limited resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Consumer {
+    /// The id of the user.
+    pub uid: u32,
+    /// The user's process that has most, if it is known.
+    pub pid: Option<u32>,
+    /// What all processes of the user have together.
+    pub used: u64,
+}
+
+impl fmt::Display for Usage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {} {} are used", self.used, self.max, self.limit)?;
+        let Some(Consumer { uid, pid, used }) = self.largest else { return Ok(()) };
+        write!(f, "; the largest consumer is user {uid} with {used}")?;
+        pid.map_or(Ok(()), |pid| write!(f, ", led by process {pid}"))
+    }
+}
+
+/// Counts the resources of the API server.
+pub type CountUsage = Box<dyn Fn() -> Vec<Usage> + Send + Sync>;
+
+/// Empty until the API server runs. Other members can request the status earlier.
+#[derive(Default)]
+pub(super) struct UsageSource(pub(super) OnceLock<CountUsage>);
+
+impl fmt::Debug for UsageSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("UsageSource")
+    }
+}
