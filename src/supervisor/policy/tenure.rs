@@ -9,6 +9,8 @@ use crate::supervisor::timing::{Validity, WorkKind};
 
 /// Even under the shortest lease, a holder waits this long for its carrier.
 const CARRIER_WAIT_MIN: Duration = Duration::from_millis(500);
+/// A loss of the carrier is forgotten after this many times as much time with a carrier.
+const CARRIER_PER_LOSS: u32 = 9;
 /// A holder yields when its virtual IPs have been missing for this long in total. A single gap
 /// between renewals ends the lease sooner, so only renewals that keep coming late get here.
 const DOWNTIME_MAX: Duration = Duration::from_secs(2);
@@ -75,7 +77,7 @@ pub struct Tenure {
     /// When the work would begin to stop without another renewal.
     stop_at: BootInstant,
     lost_carrier: Option<LostCarrier>,
-    /// When the carrier will have been back for as long as it was away.
+    /// When all losses of the carrier will be forgotten.
     carrier_settles_at: BootInstant,
     /// The first reason to yield.
     cause: Option<StopCause>,
@@ -136,8 +138,8 @@ impl Tenure {
         match observation {
             Observation::CarrierReturned => {
                 if let Some(LostCarrier { since, .. }) = self.lost_carrier.take() {
-                    self.carrier_settles_at =
-                        self.carrier_settles_at.max(since) + now.since(since) * 2;
+                    let earlier = self.carrier_settles_at.since(since);
+                    self.carrier_settles_at = now + earlier + now.since(since) * CARRIER_PER_LOSS;
                 }
             }
             Observation::Lease(kind, validity) => self.lease_changed(now, kind, validity),
@@ -150,7 +152,7 @@ impl Tenure {
             Observation::Unmet(Obstacle { kind: ObstacleKind::NoCarrier, reason }) => {
                 // A lost carrier gets as much time as a partition would. Renewals through another
                 // interface do not add to that time, and recent losses are taken from it.
-                let recent = self.carrier_settles_at.since(now);
+                let recent = self.carrier_settles_at.since(now) / CARRIER_PER_LOSS;
                 let yield_at = self.stop_at.max(now + CARRIER_WAIT_MIN) - recent;
                 mutant!(FlapStopsWork, let yield_at = now);
                 self.lost_carrier.get_or_insert(LostCarrier { since: now, yield_at, reason });
