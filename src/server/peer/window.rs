@@ -124,9 +124,12 @@ impl Window {
         let unrequested = WireError::Malformed("a receipt that was not requested");
         let (requested_at, bytes) = self.requests.pop_front().ok_or(unrequested)?;
         let took = now.duration_since(requested_at);
-        if self.probes_left.take_if(|left| *left == 0).is_some() {
+
+        // The fastest probe counts, because a busy host can delay any single one.
+        if self.probes_left == Some(PROBES - 1) {
             self.fastest = None;
         }
+        self.probes_left.take_if(|left| *left == 0);
 
         let fastest = self.fastest.map_or(took, |fastest| fastest.min(took));
         if took > fastest + DELAY_MAX {
@@ -225,6 +228,23 @@ mod tests {
             let (longest, busy) = flood(peers, 100, Duration::ZERO, Duration::from_millis(80));
             let is_good = longest < Duration::from_millis(150) && busy > 0.8;
             assert!(is_good, "{peers} peers: {longest:?} in the queue, busy {busy:.2}");
+        }
+    }
+
+    #[test]
+    fn one_delayed_probe_is_not_taken_for_the_route() {
+        let route = Duration::from_millis(80);
+        for delays in [[route, 5 * route], [5 * route, route]] {
+            let mut now = Instant::now();
+            let fastest = Some(Duration::ZERO);
+            let mut window = Window { fastest, probes_left: Some(PROBES), ..Window::new(now) };
+            for delay in delays {
+                assert!(window.take_request(now));
+                now += delay;
+                window.receipt(SHARED_BYTES, now).unwrap();
+            }
+            assert_eq!(window.fastest, Some(route));
+            assert!(window.allowance().is_some());
         }
     }
 
