@@ -45,7 +45,12 @@ impl Pause {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let client = &session.client;
         let name = plain_name(client, &self.name).await;
-        refuse_if_unmanaged(client, &name).await?;
+
+        // The pause would stop nothing, and yet promise that the service runs on no host.
+        if let Some(obstacle) = maintenance_obstacle(client, &name).await? {
+            return Err(Failure::new(CONDITION_FAILED, obstacle));
+        }
+
         let job = Bytes::from([JOB_KEY_PREFIX.as_bytes(), &name].concat());
         // The name may be too long for a job, or the access rules may hide the jobs.
         let is_job = matches!(client.get(&job).await, Ok(Some(_)));
@@ -97,15 +102,11 @@ impl Pause {
     }
 }
 
-/// A pause would stop nothing, and yet promise that the service runs on no host.
-async fn refuse_if_unmanaged(client: &Client, name: &[u8]) -> Result<(), Failure> {
+/// Says what to do if the service with this name is unmanaged.
+async fn maintenance_obstacle(client: &Client, name: &[u8]) -> Result<Option<String>, Failure> {
     let name = String::from_utf8_lossy(name).into_owned();
     let id = ServiceId::parse(&name).unwrap_or(ServiceId { kind: ServiceKind::Service, name });
-    match manage::obstacle(client, &id).await {
-        Ok(None) => Ok(()),
-        Ok(Some(obstacle)) => Err(Failure::new(CONDITION_FAILED, obstacle)),
-        Err(error) => Err(Failure::from(error).into_read_failure()),
-    }
+    manage::obstacle(client, &id).await.map_err(|error| Failure::from(error).into_read_failure())
 }
 
 async fn step_of(client: &Client, election: &[u8]) -> Option<String> {
@@ -144,13 +145,19 @@ impl Resume {
             Err(error) if error.code() == Some(Code::KeyNotFound) => None,
             response => Some(response?).filter(|response| response.deleted > 0),
         };
+        let obstacle = maintenance_obstacle(&session.client, &name).await.unwrap_or_default();
         let name = escaped(&name);
         let Some(response) = response else {
             let message =
                 format!("\"{name}\" is not paused: `quorumctl status` shows what is paused");
             return Err(Failure::new(NOT_FOUND, message));
         };
-        session.output.print(&response, format!("\"{name}\" may run again"))?;
+
+        let line = match obstacle {
+            Some(obstacle) => format!("\"{name}\" is no longer paused, but {obstacle}"),
+            None => format!("\"{name}\" may run again"),
+        };
+        session.output.print(&response, line)?;
         Ok(SUCCESS)
     }
 }

@@ -60,7 +60,12 @@ impl Unmanage {
         let hosts = holders(client, &id).await?;
         let host = hosts.first().map_or("its host", String::as_str);
         match record.as_ref().map(|record| (record.stage, record)) {
-            Some((Stage::Confirmed, _)) => {}
+            Some((Stage::Confirmed, record)) => {
+                if self.reason.is_some_and(|reason| !record.note.ends_with(&reason)) {
+                    let note = escaped(record.note.as_bytes());
+                    print_note(&format!("{name} keeps its earlier record: unmanaged {note}"));
+                }
+            }
             Some((Stage::Requested, record)) => {
                 client.manage_step(&id, ManageStep::Manage, record).await?;
                 return refuse(format!(

@@ -81,7 +81,8 @@ fn without_a_holder_no_host_starts_before_all_have_stopped() {
     fs::write(site.path("n2.a.service"), "started by hand").unwrap();
     fs::write(site.path("n2.stuck"), "").unwrap();
 
-    site.expect(0, "resume db");
+    assert!(site.expect(0, "unmanage db --reason other").contains("keeps its earlier record"));
+    assert!(site.expect(0, "resume db").contains("is unmanaged"));
     assert!(site.expect(4, "manage db --wait 1s").contains("n2 has confirmed"));
     assert_eq!(site.log(), "n1 +a, n1 -a, ");
 
