@@ -74,6 +74,10 @@ features! {
     BehindHosts = 4,
     /// A service report describes the file that its supervisor runs, and the TTL that it needs.
     FullReports = 4,
+    /// The records about a member and a joining host name the first key of its certificate.
+    FirstKeys = 4,
+    /// A member reports when its certificate begins.
+    CertificateStarts = 4,
 
     // These exist only between peers. The code for older formats is likewise needed only for
     // rolling upgrades.
@@ -97,6 +101,10 @@ features! {
     UnfitReasons = 3,
     /// Voters ping each other, to find out whether the leader is slow.
     Pings = 4,
+    /// Peers announce their addresses, and voters relay those of the other voters.
+    Addresses = 4,
+    /// A forwarded request says how much of the reserves it may use.
+    Priorities = 4,
 }
 
 impl Feature {

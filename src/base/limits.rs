@@ -42,8 +42,10 @@ pub const TXN_DEPTH_MAX: usize = 8;
 pub const NAME_BYTES_MAX: usize = 1024;
 /// Maximum length in bytes of the free text `info` of a lease.
 pub const INFO_BYTES_MAX: usize = 1024;
-/// Maximum number of services, jobs and file sets on which one host reports.
+/// Maximum number of reports of one kind, such as jobs, that one user has on one host.
 pub const SERVICES_OF_HOST_MAX: usize = 500;
+/// Number of reports of one kind on one host from which only root can add more.
+pub const REPORTS_OF_KIND_MAX: usize = 5_000;
 /// Maximum size in bytes of one such report.
 pub const SERVICE_REPORT_BYTES_MAX: usize = 8 * 1024;
 /// Maximum number of units, of addresses, or of other items in a list of a service file.
@@ -90,10 +92,18 @@ pub const TXN_READ_KEYS_MAX: usize = 10_000;
 /// replicas.
 pub const TXN_READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Size in bytes of keys, values and history above which writes are refused with 507.
+/// Size in bytes of keys and values above which new data is refused with 507.
 pub const STORE_BYTES_MAX_DEFAULT: u64 = 1024 * 1024 * 1024;
-/// Maximum number of leases.
+/// Size in bytes by which applications can exceed that quota: enough for a lock under each lease.
+pub const OVER_QUOTA_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Further bytes for the queue entries and records of supervisors, jobs and administration.
+pub const STORE_BYTES_RESERVE: usize = 64 * 1024 * 1024;
+/// Maximum length in bytes of an election value that a full store still accepts.
+pub const SMALL_VALUE_BYTES_MAX: usize = 16 * 1024;
+/// Number of leases at which applications get no more.
 pub const LEASES_MAX: usize = 100_000;
+/// Further leases for supervisors, jobs and administration.
+pub const LEASES_RESERVE: usize = 20_000;
 /// Maximum number of keys that are attached to one lease, because the entry that ends the lease
 /// deletes them all. Must be equal on all replicas.
 pub const LEASE_KEYS_MAX: usize = 10_000;
@@ -108,6 +118,8 @@ pub const ENDED_CHANGES_MAX: usize = 500;
 pub const VERSION_OVERHEAD_BYTES: usize = 512;
 /// Maximum number of waiters and holders in the queue of a lock or election.
 pub const QUEUE_LENGTH_MAX: usize = 10_000;
+/// Further entries in each queue for supervisors and jobs. Each half has one for every member.
+pub const QUEUE_LENGTH_RESERVE: usize = 2 * MEMBERS_MAX;
 /// Maximum number of past holders that are remembered for each lock and election. Must be equal on
 /// all replicas.
 pub const PAST_HOLDS_OF_QUEUE_MAX: usize = 10;
@@ -128,6 +140,8 @@ pub const IDEMPOTENCY_MILLIS_MIN: u64 = 11 * 60 * 1_000;
 /// enough for 10,000 writes a second. When all keys of a user are younger than the minimum time, a
 /// request of this user with a new key is refused with 429.
 pub const IDEMPOTENCY_KEYS_MAX: usize = 7_500_000;
+/// Further idempotency keys for supervisors, jobs and administration.
+pub const IDEMPOTENCY_KEYS_RESERVE: usize = 500_000;
 /// Maximum size in bytes of the records that a transaction returns, for its results to be stored
 /// with its idempotency key.
 pub const IDEMPOTENCY_OUTCOME_BYTES_MAX: u64 = 64 * 1024;
@@ -288,6 +302,8 @@ pub const RENDERED_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const RENDER_FUEL: u64 = 2_000_000;
 /// Maximum length of a template in bytes.
 pub const TEMPLATE_BYTES_MAX: usize = 256 * 1024;
+/// Maximum number of operators that are chained in one expression of a template.
+pub const TEMPLATE_OPERATORS_MAX: usize = 2_000;
 /// Maximum length in bytes of the name of a rendered file. The temporary file beside it has a name
 /// that is 26 bytes longer, and file systems allow 255.
 pub const RENDERED_NAME_BYTES_MAX: usize = 200;
@@ -303,6 +319,8 @@ pub const PUBLISHED_NAME_BYTES_MAX: usize = 64;
 /// Maximum number of requests on one node that wait for their outcome. Further ones are refused
 /// with 429.
 pub const PENDING_REQUESTS_MAX: usize = 16_384;
+/// Number of further requests, and of further events, that applications cannot use.
+pub const PENDING_REQUESTS_RESERVE: usize = CONNECTIONS_RESERVE;
 /// Maximum number of events that wait for the replica thread: two for each pending request, and as
 /// many again for messages of peers.
 pub const MAILBOX_EVENTS_MAX: usize = 65_536;
@@ -378,6 +396,9 @@ pub const JOIN_TOKEN_LIFE_MAX: Span = Span::from_secs(24 * 60 * 60);
 
 /// Maximum number of connections to the local socket.
 pub const CONNECTIONS_MAX: usize = 8_192;
+/// Number of further connections, and of further streams, that applications cannot use: eight for
+/// each service of a host, which all reconnect after a restart of the daemon.
+pub const CONNECTIONS_RESERVE: usize = 4_096;
 /// Maximum length of a request's header section in bytes.
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of header fields of a request.

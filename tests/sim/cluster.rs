@@ -583,7 +583,10 @@ impl Cluster {
             }
             Action::Save(rows) => self.work_on_state(node, StateWork::Save(rows.changes())),
             Action::Snapshot(job) => self.work_on_state(node, StateWork::Snapshot(job)),
-            Action::Send { to, message } => self.send(node, to, message),
+            Action::Send { to, message } => {
+                self.check_readable(node, &message);
+                self.send(node, to, message);
+            }
             Action::Write { token, batch } => {
                 if self.upgrade == Upgrade::DONE {
                     self.oracle.times.writes(&batch, self.nodes[node].clock.now(self.now).wall);

@@ -1,6 +1,6 @@
 //! Serves `/v1/lead` as `server/api/lead/` does. The daemon's own `Steps` makes all decisions.
 
-use quorumd::base::{Feature, Instant, LeaseId};
+use quorumd::base::{Feature, Instant, LeaseId, Priority};
 use quorumd::engine::replica::{Event, Handover, RequestError, StepAction, StepRequest, Ticket};
 use quorumd::engine::state::{Operation, Outcome};
 
@@ -158,7 +158,14 @@ impl Cluster {
             }
             Work::Write(operation) => {
                 self.oracle.histories.begin(ticket.0, Requested::Other);
-                Event::Submit { ticket, operation, idempotency: None, uid: None, deadline }
+                Event::Submit {
+                    ticket,
+                    operation,
+                    idempotency: None,
+                    uid: None,
+                    priority: Priority::Application,
+                    deadline,
+                }
             }
         };
 

@@ -1,7 +1,7 @@
 //! Simulates an operator who drains hosts and moves the work of `supervisors/`. The real
 //! [`Placement`] decides which host obeys.
 
-use quorumd::base::{DRAINED_KEY, MOVE_PREFIX, Token};
+use quorumd::base::{DRAINED_KEY, MOVE_PREFIX, Priority, Token};
 use quorumd::client::ServiceKind;
 use quorumd::engine::replica::{Event, Ticket};
 use quorumd::engine::state::{Condition, Operation, Selection};
@@ -33,7 +33,14 @@ impl Cluster {
         process.waiting.insert(ticket);
         self.handle(
             node,
-            Event::Submit { ticket, operation, idempotency: None, uid: None, deadline },
+            Event::Submit {
+                ticket,
+                operation,
+                idempotency: None,
+                uid: None,
+                priority: Priority::System,
+                deadline,
+            },
         );
     }
 

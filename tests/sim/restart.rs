@@ -1,6 +1,6 @@
 //! Stops daemons by the real [`PlannedRestart`], and checks that a planned restart loses no lease.
 
-use quorumd::base::{Instant, LeaseId, Span};
+use quorumd::base::{Instant, LeaseId, Priority, Span};
 use quorumd::engine::replica::{Event, PlannedRestart, RestartStep, Ticket};
 use quorumd::engine::state::{Bind, NewLease, Operation};
 
@@ -199,7 +199,14 @@ impl Cluster {
 
     fn submit_unobserved(&mut self, node: usize, operation: Operation) {
         let (ticket, deadline) = self.unobserved_ticket(node);
-        let event = Event::Submit { ticket, operation, idempotency: None, uid: None, deadline };
+        let event = Event::Submit {
+            ticket,
+            operation,
+            idempotency: None,
+            uid: None,
+            priority: Priority::System,
+            deadline,
+        };
         self.handle(node, event);
     }
 

@@ -2,8 +2,8 @@
 //! which can read the newest format. Nodes of the old version stop if they find the new format
 //! (`Action::Fatal`), which fails the run.
 
-use quorumd::base::Rng;
-use quorumd::engine::wire::FORMAT;
+use quorumd::base::{Feature, Priority, Rng};
+use quorumd::engine::wire::{FORMAT, PeerMessage};
 
 use crate::cluster::{Cluster, SimEvent};
 
@@ -50,6 +50,17 @@ impl Cluster {
     pub(crate) fn readable_format(&self) -> u32 {
         let is_old = self.upgrade.begins.is_some_and(|begins| self.now < begins);
         if is_old { self.upgrade.from } else { FORMAT }
+    }
+
+    /// Checks that a node forwards no priority while its leader may be unable to read one.
+    pub(crate) fn check_readable(&self, node: usize, message: &PeerMessage) {
+        if let PeerMessage::Forward { commands, .. } = message
+            && let Some(process) = &self.nodes[node].process
+            && commands.iter().any(|command| command.priority != Priority::Application)
+        {
+            let format = process.replica.status().format;
+            assert!(Feature::Priorities.is_in(format), "a priority was sent in format {format}");
+        }
     }
 
     /// Restarts a node with the next version, unless it runs that already.

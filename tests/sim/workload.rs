@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
-use quorumd::base::{LeaseId, Revision, Rng, Span};
+use quorumd::base::{LeaseId, Priority, Revision, Rng, Span};
 use quorumd::engine::raft::Membership;
 use quorumd::engine::replica::{Event, Guards, RequestError, Ticket, View};
 use quorumd::engine::state::{
@@ -330,7 +330,9 @@ impl Cluster {
         self.log(|| format!("c{client} asks n{} {ticket:?}: {operation:?}", self.nodes[node].id));
         let deadline = self.deadline(node);
         let uid = Some(client as u32);
-        self.handle(node, Event::Submit { ticket, operation, idempotency, uid, deadline });
+        let priority = [Priority::Application, Priority::Supervisor, Priority::System][client % 3];
+        let event = Event::Submit { ticket, operation, idempotency, uid, priority, deadline };
+        self.handle(node, event);
     }
 
     fn linearizable_read(&mut self, client: usize, node: usize, op: u64, key: Bytes) {

@@ -34,7 +34,7 @@ use super::{
     Action, Event, KnownPeers, MemberStatus, Now, Options, Published, ReplicaStatus, RequestError,
     Ticket, UnavailableReason, View,
 };
-use crate::base::{Boot, ClusterId, Feature, Index, Instant, NodeId, ReadContext, Term};
+use crate::base::{Boot, ClusterId, Feature, Index, Instant, NodeId, Priority, ReadContext, Term};
 use crate::engine::raft::{Body, HardState, Message, Raft, Role};
 use crate::engine::state::{IdempotencyKey, Operation, Outcome};
 use crate::engine::wire::{ForwardRefusal, PeerMessage, Unfitness};
@@ -165,6 +165,7 @@ impl Replica {
                     Some(error) => self.members_answer(ticket, Err(error)),
                 }
             }
+            Event::AddressesChanged(changes) => self.change_addresses(at, changes),
             Event::PeerDown { peer } => self.raft.leader_lost(at, peer),
             Event::PeerMessage { from, message } => self.peer_message(at, from, message),
             Event::RemovalReported { removed } => self.removal_reported(removed),
@@ -176,9 +177,9 @@ impl Replica {
             }
             Event::Saved => self.checkpoint.saved(),
             Event::Snapshot(done) => self.snapshot_done(at, done),
-            Event::Submit { ticket, operation, idempotency, uid, deadline } => {
+            Event::Submit { ticket, operation, idempotency, uid, priority, deadline } => {
                 if self.admit(ticket, deadline) {
-                    self.submit(ticket, operation, idempotency, uid, at);
+                    self.submit(ticket, operation, idempotency, uid, priority, at);
                 }
             }
             Event::Timeout => {}
@@ -381,13 +382,14 @@ impl Replica {
         operation: Operation,
         idempotency: Option<IdempotencyKey>,
         uid: Option<u32>,
+        priority: Priority,
         now: Instant,
     ) {
         let uid = uid.filter(|_| Feature::Authors.is_in(self.format.current));
         // The others would apply the write, and this node would not learn its outcome.
         let submitted = match self.falls_behind() {
             Some(reason) if !needs_no_outcome(&operation) => Err(RequestError::Unavailable(reason)),
-            _ => self.requests.submit(ticket, operation, idempotency, uid, now),
+            _ => self.requests.submit(ticket, operation, idempotency, uid, priority, now),
         };
         if let Err(error) = submitted {
             self.answer(ticket, Err(error));
@@ -457,6 +459,8 @@ impl Replica {
             PeerMessage::MembersAnswer(answer) => {
                 self.receive_change_reply(answer.context, answer.reply);
             }
+            // Only the code that dials needs them.
+            PeerMessage::Addresses { .. } => {}
             PeerMessage::Ping { context } => self.receive_ping(now, from, context),
             PeerMessage::Pong { context, latency } => self.receive_pong(from, context, latency),
             PeerMessage::Snapshot(message) => self.snapshot_message(now, from, message),

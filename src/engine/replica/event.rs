@@ -1,7 +1,7 @@
 //! The events that a replica handles: a closed list.
 
-use super::SnapshotDone;
-use crate::base::{Instant, LeaseId, NodeId, Revision, Token, WallMillis};
+use super::{AddressChange, SnapshotDone};
+use crate::base::{Instant, LeaseId, NodeId, Priority, Revision, Token, WallMillis};
 use crate::engine::raft::PersistToken;
 use crate::engine::state::{IdempotencyKey, Operation, QueueName};
 use crate::engine::wire::{MembersAction, PeerMessage};
@@ -97,6 +97,8 @@ pub enum Event {
         /// The message to handle.
         message: PeerMessage,
     },
+    /// These members have moved. Ignored unless this node leads and can append a configuration.
+    AddressesChanged(Vec<AddressChange>),
     /// So many voters refuse this node as removed that the others are no quorum, or one of these
     /// voters accepts the node again.
     RemovalReported {
@@ -130,6 +132,8 @@ pub enum Event {
         idempotency: Option<IdempotencyKey>,
         /// The user whom the changed keys remember.
         uid: Option<u32>,
+        /// How much of the reserves the write may use.
+        priority: Priority,
         /// The time at which the request times out.
         deadline: Instant,
     },

@@ -12,7 +12,7 @@ pub struct Options {
     pub format: u32,
     /// Settings of the consensus core.
     pub raft: crate::engine::raft::Options,
-    /// Bytes of keys, values and history above which writes that add to the store are rejected.
+    /// Bytes of keys and values above which new data is rejected. The history gets what is left.
     pub store_bytes_max: u64,
     /// Number of past revisions that the history keeps.
     pub history_revisions: u64,

@@ -4,7 +4,7 @@
 //! (etcd#11352). `state/` decides what a compaction removes.
 
 use super::{Now, Options};
-use crate::base::{Instant, Revision, Span, WallMillis};
+use crate::base::{Instant, Revision, Span, WallMillis, limits};
 use crate::engine::state::StateMachine;
 
 /// Schedules the checks of the history. A check is cheap, but a compaction is an entry in the log.
@@ -19,6 +19,16 @@ pub(super) struct Retention {
 
 /// Short enough that compaction keeps up with any rate of writes.
 const INTERVAL: Span = Span::from_millis(200);
+
+/// Returns the bytes that old versions may take. They yield to the current keys, so that they never
+/// keep the store full.
+fn history_budget(machine: &StateMachine, options: &Options) -> u64 {
+    let free = options.store_bytes_max.saturating_sub(machine.live_bytes());
+
+    // Backups, paged lists and resumed watches need some history even in a full store.
+    let least = (options.store_bytes_max / 8).min(limits::OVER_QUOTA_BYTES_MAX as u64 / 2);
+    options.history_bytes.min(free.max(least))
+}
 
 impl Retention {
     /// Returns the revision to compact to, or `None` if there is nothing to compact.
@@ -46,7 +56,7 @@ impl Retention {
         if kept > options.history_revisions + options.history_revisions / 10 {
             target = target.max(Revision(revision.get() - options.history_revisions));
         }
-        if machine.history_bytes() - machine.live_bytes() > options.history_bytes {
+        if machine.history_bytes() - machine.live_bytes() > history_budget(machine, options) {
             // The size of a single revision is unknown. Removing the older half reaches the limit
             // quickly.
             target = target.max(Revision(machine.compact_revision().get() + kept.div_ceil(2)));

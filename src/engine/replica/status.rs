@@ -157,9 +157,8 @@ pub enum RequestError {
     OutcomeUnknown,
     /// Not applied: the store has reached its quota.
     #[error(
-        "the store has reached its quota, which counts old versions and deletions until they are \
-         compacted: delete keys, then run `quorumctl compact REVISION` with the revision of the \
-         deletion; or raise quota.store_bytes and restart the daemons"
+        "the store has reached its quota: delete keys, or raise quota.store_bytes and restart the \
+         daemons; `quorumctl doctor` names the largest consumer"
     )]
     QuotaExceeded,
     /// A read, a keepalive, a member report or a leadership transfer was not confirmed in time.

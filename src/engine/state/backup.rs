@@ -85,10 +85,13 @@ impl Content {
 
 impl StateMachine {
     /// Returns the memory in bytes that the keys of an unfinished restore take after the next
-    /// entry, which has the stamp `next`.
+    /// entry, which has the stamp `next`. The records of jobs are left out as far as they may have
+    /// exceeded the quota, so that a full store can restore its own backup.
     pub fn staged_bytes(&self, next: WallMillis) -> u64 {
         let staged = self.staged.as_ref().filter(|staged| !staged.restore.is_abandoned(next));
-        staged.map_or(0, |staged| staged.keys.history_bytes)
+        let Some(Staged { keys, .. }) = staged else { return 0 };
+        let over_quota = (limits::OVER_QUOTA_BYTES_MAX + limits::STORE_BYTES_RESERVE) as u64;
+        keys.history_bytes - keys.coordination_bytes.min(over_quota)
     }
 
     /// Applies `Operation::BeginRestoreAt`.

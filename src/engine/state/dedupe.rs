@@ -17,7 +17,9 @@ use super::digest::{Digest, idempotency_hash, requests_hash, sequence_hash, sinc
 use super::fingerprint::fingerprint;
 use super::idempotency::{is_overdue, outcome_bytes};
 use super::{Command, IdempotencyKey, Outcome, Refusal, Remembered, Row, RowKey, StateMachine};
-use crate::base::{Boot, Feature, Index, NodeId, RequestId, Sequence, WallMillis, limits};
+use crate::base::{
+    Boot, Feature, Index, NodeId, Priority, RequestId, Sequence, WallMillis, limits,
+};
 
 /// The applied requests of one boot of one node.
 ///
@@ -216,9 +218,9 @@ impl StateMachine {
 
     /// Returns true if a write with this new key may be proposed at `now`: the user has not used up
     /// the share of one user, or the entry itself frees an overdue key.
-    pub fn has_room_for(&self, key: &IdempotencyKey, now: WallMillis) -> bool {
+    pub fn has_room_for(&self, key: &IdempotencyKey, priority: Priority, now: WallMillis) -> bool {
         let frees = self.idempotency.oldest().is_some_and(|oldest| is_overdue(oldest, now));
-        frees || self.idempotency.has_room(key.uid)
+        frees || self.idempotency.has_room(key.uid, priority)
     }
 
     /// Returns the number of remembered idempotency keys.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{IdempotencyKey, Outcome, Record, TxnResult};
-use crate::base::{Revision, WallMillis, limits};
+use crate::base::{Priority, Revision, WallMillis, limits};
 
 /// What is remembered of a request with an idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,8 +102,8 @@ impl Idempotency {
     }
 
     /// Returns true if this user may store one more outcome.
-    pub(super) fn has_room(&self, uid: u32) -> bool {
-        has_room(self.users.get(&uid).copied().unwrap_or_default(), self.len())
+    pub(super) fn has_room(&self, uid: u32, priority: Priority) -> bool {
+        has_room(self.users.get(&uid).copied().unwrap_or_default(), self.len(), priority)
     }
 
     /// Stores an outcome under a new key.
@@ -138,9 +138,12 @@ impl Idempotency {
 /// Returns true if a user who has `own` of `all` stored outcomes may store one more. A user may
 /// have eight times as many outcomes as can still be stored. So one user leaves a ninth of the
 /// space to the others, and two users leave a seventeenth.
-fn has_room(own: usize, all: usize) -> bool {
-    let free = limits::IDEMPOTENCY_KEYS_MAX.saturating_sub(all);
-    free > 0 && own < 8 * free
+fn has_room(own: usize, all: usize, priority: Priority) -> bool {
+    let max = priority.limit(limits::IDEMPOTENCY_KEYS_MAX, limits::IDEMPOTENCY_KEYS_RESERVE);
+    let free = max.saturating_sub(all);
+
+    // Root's supervisors must not depend on the share that root's applications have left.
+    free > 0 && (own < 8 * free || priority == Priority::System)
 }
 
 /// Returns true if an outcome with this stamp need not be kept any more.
@@ -169,11 +172,20 @@ fn result_bytes(result: &TxnResult) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::{Idempotency, Remembered, has_room};
-    use crate::base::{Revision, WallMillis, limits};
+    use crate::base::{Priority, Revision, WallMillis, limits};
     use crate::engine::state::{IdempotencyKey, Outcome};
 
     #[test]
+    fn applications_leave_room_for_supervisors() {
+        let most = limits::IDEMPOTENCY_KEYS_MAX / 9 * 8 + 8;
+        assert!(!has_room(most, most, Priority::Application));
+        assert!(has_room(most, most, Priority::Supervisor));
+        assert!(has_room(most, limits::IDEMPOTENCY_KEYS_MAX, Priority::System));
+    }
+
+    #[test]
     fn one_user_leaves_room_for_the_others() {
+        let has_room = |own, all| has_room(own, all, Priority::Application);
         let wanted = 10 * limits::IDEMPOTENCY_MILLIS_MIN as usize;
         assert!(has_room(wanted, wanted), "{wanted} keys of one user");
         let most = (0..).step_by(1_000).find(|&own| !has_room(own, own)).unwrap();

@@ -52,7 +52,7 @@ fn check_history(state: &StateMachine) {
     assert!(newest >= Revision(1), "revision {newest} is before the empty store");
     assert!(compacted <= newest, "compacted to {compacted} beyond {newest}");
     let mut changed: BTreeMap<Revision, Vec<Bytes>> = BTreeMap::new();
-    let (mut live, mut all) = (0, 0);
+    let (mut live, mut coordination, mut all) = (0, 0, 0);
     for (key, history) in state.keys.all() {
         let mut last = None;
         for version in history.versions() {
@@ -70,10 +70,15 @@ fn check_history(state: &StateMachine) {
         }
         if history.newest().content.is_some() {
             live += history.newest().bytes(key);
+            coordination += history.newest().coordination_bytes(key);
         }
     }
     assert_eq!(state.live_bytes(), live, "live bytes");
+    assert_eq!(state.coordination_bytes(), coordination, "bytes of coordination keys");
     assert_eq!(state.history_bytes(), all, "history bytes");
+    let unreserved = state.keys.all().filter(|(key, _)| !crate::base::is_reserved(key));
+    let unreserved_bytes: u64 = unreserved.map(|(key, _)| state.bytes_of_key(key)).sum();
+    assert_eq!(state.bytes_under(&Bytes::new()), unreserved_bytes, "bytes under a prefix");
     let first = state.first_retained();
     let keys = |events: &RevisionEvents| {
         events.events.iter().map(|event| event.record.key.clone()).collect::<Vec<Bytes>>()

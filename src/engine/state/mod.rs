@@ -76,6 +76,7 @@ mod rows;
 #[cfg(test)]
 mod tests;
 mod unsaved;
+mod usage;
 
 pub use backup::PendingRestore;
 pub use changes::{Applied, Event, EventKind, LeaseChange, RevisionEvents};
@@ -88,6 +89,7 @@ pub use epoch::EpochStart;
 pub use idempotency::Remembered;
 pub use invariants::check;
 pub use keys::author::{Author, Cause};
+pub use keys::coordination::is_coordination;
 pub use keys::query::{Page, PageReader, QueryError, RangeContent, RangeQuery};
 pub use keys::trail::KeyChange;
 pub use machine::StateMachine;
@@ -101,5 +103,6 @@ pub use records::{Lease, QueueEntry, QueueView, Record};
 pub use restore::{RestoreError, Restorer};
 pub use rows::{Meta, Row, RowChange, RowKey};
 pub use unsaved::UnsavedRows;
+pub use usage::{UserTotals, stored_bytes};
 /// The released name of [`QueuePosition`].
 pub type Place = QueuePosition;

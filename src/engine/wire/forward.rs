@@ -7,12 +7,19 @@ use bytes::Bytes;
 
 use super::codec::{codes, message};
 use super::{DigestReport, MembersAnswer, MembersRequest, SnapshotMessage};
-use crate::base::{Index, LeaseId, Sequence, Span, limits};
-use crate::engine::raft::Message;
+use crate::base::{Index, LeaseId, Priority, Sequence, Span, limits};
+use crate::engine::raft::{Member, Message};
 
 /// A message from one replica to another. The transport knows the sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
+    /// Where members can be dialed; see `server/node/addresses.rs`. Format 4.
+    Addresses {
+        /// The sender's address in its own configuration file.
+        own: String,
+        /// The addresses that other voters have announced to the sender, if the sender is a voter.
+        voters: Vec<Member>,
+    },
     /// The digest of the sender's state, which the receiver compares with its own.
     Digest(DigestReport),
     /// Requests from the sender's clients, for the leader to append.
@@ -149,6 +156,8 @@ pub struct ForwardedCommand {
     pub attempt: u32,
     /// The encoded command.
     pub command: Bytes,
+    /// How much of the reserves the request may use. Peers send `Application` before format 4.
+    pub priority: Priority,
 }
 
 /// The reason why a forwarded request was not appended.
@@ -208,7 +217,7 @@ pub struct KeepaliveAnswer {
 
 message! {
     QuorumLatency { 1 mean, 2 jitter }
-    ForwardedCommand { 1 sequence, 2 attempt, 3 command: 0..=limits::FRAME_BYTES_MAX }
+    ForwardedCommand { 1 sequence, 2 attempt, 3 command: 0..=limits::FRAME_BYTES_MAX, 4 priority }
     KeepaliveRequest {
         1 context,
         2 leases: 0..=limits::LEASES_MAX,
@@ -226,6 +235,7 @@ message! {
 }
 
 codes! {
+    Priority { 0 Application, 1 Supervisor, 2 System }
     Unfitness { 1 Witness, 2 DiskLow, 3 CannotWrite }
     ForwardRefusal {
         1 DiskFull,

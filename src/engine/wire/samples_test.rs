@@ -12,8 +12,8 @@ use super::{
     encode_command, encode_row, encode_row_key,
 };
 use crate::base::{
-    Boot, ClusterId, Epoch, Index, LeaseId, NodeId, ReadContext, RequestId, Revision, Rng,
-    Sequence, Span, Term, Token, WallMillis, limits,
+    Boot, ClusterId, Epoch, Index, LeaseId, NodeId, Priority, ReadContext, RequestId, Revision,
+    Rng, Sequence, Span, Term, Token, WallMillis, limits,
 };
 use crate::engine::raft::{
     AppendRejection, Body, Campaign, Entry, Goal, HardState, LogStart, Member, Membership, Message,
@@ -716,6 +716,7 @@ pub(crate) fn peer_message(rng: &mut Rng) -> PeerMessage {
                 sequence: Sequence(number(rng)),
                 attempt: rng.next_u64() as u32,
                 command: encode_command(&command(rng)),
+                priority: Priority::Application,
             }),
             applied: Index(0),
         },

@@ -13,5 +13,7 @@ pub mod never_back;
 pub mod partition;
 pub mod pause;
 pub mod recover;
+pub mod renumber;
 pub mod snapshot;
+pub mod store_full;
 pub mod upgrade;

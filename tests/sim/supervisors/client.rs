@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumd::base::{LeaseId, Span, Token};
+use quorumd::base::{LeaseId, Priority, Span, Token};
 use quorumd::client::{BootInstant, Condition, HexId, HoldState, Loss, Place, StopCause};
 use quorumd::engine::replica::{self, RequestError, Ticket};
 use quorumd::engine::state::{Bind, Holder, Mode, NewLease, Operation, Outcome, WaitPolicy};
@@ -135,9 +135,14 @@ impl Cluster {
         };
         let event = match call {
             Call::Keepalive(lease) => replica::Event::Keepalive { ticket, lease, deadline },
-            Call::Submit(operation) => {
-                replica::Event::Submit { ticket, operation, idempotency: None, uid: None, deadline }
-            }
+            Call::Submit(operation) => replica::Event::Submit {
+                ticket,
+                operation,
+                idempotency: None,
+                uid: None,
+                priority: Priority::Supervisor,
+                deadline,
+            },
         };
         self.handle(node, event);
     }

@@ -5,32 +5,27 @@
 //! the log but not yet applied is not appended again, however often it is sent. One that was
 //! already applied is dropped by `state/`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::backlog::{Backlog, is_urgent};
+use super::backlog::{Backlog, skips_backlog};
+use super::capacity::{Demand, InFlight};
 use super::group_commit::Group;
 use super::reservations::{Origin, PREFIX, Reservations};
 use crate::base::{
-    Feature, Instant, LeaseId, NodeId, ReadContext, RequestId, WallMillis, is_activity_record,
-    limits,
+    Feature, Instant, LeaseId, NodeId, Priority, ReadContext, RequestId, WallMillis,
 };
 use crate::engine::replica::Now;
 use crate::engine::replica::log_clock::LogClock;
 use crate::engine::replica::members::upgrade::exceeds_format_1;
-use crate::engine::state::{
-    Command, Holder, Operation, RevisionEvents, StateMachine, Txn, TxnOperation,
-};
+use crate::engine::state::{Command, Operation, RevisionEvents, StateMachine};
 use crate::engine::wire::{ForwardRefusal, ForwardedCommand, KeepaliveRequest, decode_command};
 
 /// Requests and keepalives that a leader is processing in its term.
-///
-/// Invariants:
-/// - `in_log` holds the requests that this leader accepted and has not applied yet.
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
-    in_log: BTreeSet<RequestId>,
+    in_flight: InFlight,
     /// The commands of the next append.
     accepted: Vec<Accepted>,
     backlog: Backlog,
@@ -95,32 +90,40 @@ impl Admission {
         // only make the log longer, and the member lag more.
         let is_finished = machine.is_finished(command.request);
         mutant!(AppliedRequestAppended, let is_finished = false);
-        if is_finished || self.in_log.contains(&command.request) {
+        if is_finished || self.in_flight.contains(&command.request) {
             return Ok(());
         }
-        self.check(origin, &command, machine, pressure)?;
+
+        // A rolling upgrade announces restarts before the format can carry their priority.
+        let priority = match &command.operation {
+            Operation::GrantLease(lease) if lease.bind.is_of_daemon() => Priority::System,
+            _ => forwarded.priority,
+        };
+        let demand = self.check(origin, &command, priority, machine, pressure)?;
 
         let request = command.request;
         let accepted =
             Accepted { request, attempt: forwarded.attempt, command: forwarded.command.clone() };
-        if is_urgent(&command.operation) {
+        if !demand.adds_data() && skips_backlog(forwarded, &command.operation) {
             self.accepted.push(accepted);
         } else if self.backlog.is_full() {
             return Err(ForwardRefusal::Overloaded);
         } else {
             self.accepted.extend(self.backlog.pass_or_queue(accepted));
         }
-        self.in_log.insert(request);
+        self.in_flight.insert(request, demand);
         Ok(())
     }
 
+    /// Returns what the command can add to the state, or why it is refused.
     fn check(
         &mut self,
         origin: Origin<'_>,
         command: &Command,
+        priority: Priority,
         machine: &StateMachine,
         pressure: Pressure,
-    ) -> Result<(), ForwardRefusal> {
+    ) -> Result<Demand, ForwardRefusal> {
         if !Feature::EtcdLimits.is_in(machine.format()) && exceeds_format_1(&command.operation) {
             return Err(ForwardRefusal::Malformed);
         }
@@ -144,10 +147,12 @@ impl Admission {
         if key.is_some_and(|key| machine.idempotent_outcome(key).is_some()) {
             // The entry will change nothing and repeat the former outcome. A refusal would claim
             // that the write was not applied, although it was.
-            return Ok(());
+            return Ok(Demand::default());
         }
-        // The reserve is there for locks, leases, jobs, reboots, and what frees space.
-        if pressure.disk_low && adds_data(&command.operation, |key| !is_activity_record(key)) {
+        // The disk's reserve is there for coordination, and for what frees space.
+        let demand = Demand::of(origin.node, &command.operation, machine);
+        let is_restore = matches!(command.operation, Operation::RestoreKeys { .. });
+        if pressure.disk_low && (demand.adds_data() || is_restore) {
             return Err(ForwardRefusal::DiskFull);
         }
         mutant!(
@@ -162,18 +167,14 @@ impl Admission {
         let now = self.clock.steady(machine.wall(), pressure.now);
         // A backup replaces the current keys, so each of the two has the whole quota. It gets an
         // eighth more, because the last writes to a full store have exceeded the quota.
-        let stored_bytes = match command.operation {
-            Operation::RestoreKeys { .. } => machine.staged_bytes(now) / 9 * 8,
-            _ => machine.history_bytes(),
-        };
-        if stored_bytes >= pressure.store_bytes_max && adds_data(&command.operation, |_| true) {
+        if is_restore && machine.staged_bytes(now) / 9 * 8 >= pressure.store_bytes_max {
             return Err(ForwardRefusal::Quota);
         }
-        check_room(command, machine)?;
-        if key.is_some_and(|key| !machine.has_room_for(key, now)) {
+        self.in_flight.check_room(&demand, priority, machine, pressure.store_bytes_max)?;
+        if key.is_some_and(|key| !machine.has_room_for(key, priority, now)) {
             return Err(ForwardRefusal::IdempotencyKeys);
         }
-        Ok(())
+        Ok(demand)
     }
 
     /// Returns the reservations in force.
@@ -227,14 +228,14 @@ impl Admission {
         let mut rejected = std::mem::take(&mut self.accepted);
         rejected.extend(self.backlog.take_all());
         for accepted in &rejected {
-            self.in_log.remove(&accepted.request);
+            self.in_flight.remove(&accepted.request);
         }
         rejected
     }
 
     /// Notes that the entry of this request was applied.
     pub(crate) fn applied(&mut self, request: &RequestId) {
-        self.in_log.remove(request);
+        self.in_flight.remove(request);
     }
 
     /// Queues a keepalive.
@@ -267,73 +268,4 @@ impl Admission {
     pub(crate) fn reset(&mut self) {
         *self = Self::default();
     }
-}
-
-/// Returns true if one of the lists of a transaction sets a key that `counts`.
-fn puts_key(txn: &Txn, counts: fn(&[u8]) -> bool) -> bool {
-    txn.then.iter().chain(&txn.or_else).any(|operation| match operation {
-        TxnOperation::Delete(_) | TxnOperation::Get(_) => false,
-        TxnOperation::Put { key, .. } => counts(key),
-        TxnOperation::Txn(txn) => puts_key(txn, counts),
-    })
-}
-
-fn adds_data(operation: &Operation, counts: fn(&[u8]) -> bool) -> bool {
-    match operation {
-        Operation::Proclaim { .. } | Operation::RestoreKeys { .. } => true,
-        Operation::Put { key, .. } => counts(key),
-        Operation::Txn(txn) => puts_key(txn, counts),
-        // Locks and leases must stay usable when configuration has filled the store or the disk,
-        // and operations that free space must always be possible.
-        Operation::AbortRestore { .. }
-        | Operation::Acquire(_)
-        | Operation::AdoptLeases { .. }
-        | Operation::BeginRestore { .. }
-        | Operation::BeginRestoreAt { .. }
-        | Operation::BindLease { .. }
-        | Operation::CancelWait { .. }
-        | Operation::Compact { .. }
-        | Operation::Delete { .. }
-        | Operation::DeleteRest { .. }
-        | Operation::ExpireLeases { .. }
-        | Operation::FinishRestore { .. }
-        | Operation::Forget { .. }
-        | Operation::GrantChosenLease { .. }
-        | Operation::GrantLease(_)
-        | Operation::Lead(_)
-        | Operation::Manage(_)
-        | Operation::NodeBooted
-        | Operation::RaiseFormat { .. }
-        | Operation::Release { .. }
-        | Operation::RevokeLeases { .. }
-        | Operation::RevokeWithCause { .. }
-        | Operation::StartEpoch { .. }
-        | Operation::Withdraw { .. } => false,
-    }
-}
-
-/// Refuses a new lease or a new queue entry beyond their limits.
-fn check_room(command: &Command, machine: &StateMachine) -> Result<(), ForwardRefusal> {
-    let (grants_lease, queue_length) = match &command.operation {
-        Operation::Acquire(acquire) => {
-            (matches!(acquire.holder, Holder::New(_)), machine.queue_length(&acquire.queue))
-        }
-        Operation::GrantChosenLease { .. } | Operation::GrantLease(_) => (true, 0),
-        Operation::Lead(candidacy) => {
-            let queue = candidacy.queue();
-            if machine.candidate(command.request.node, &queue, &candidacy.identity).is_some() {
-                return Ok(());
-            }
-            (true, machine.queue_length(&queue))
-        }
-        _ => return Ok(()),
-    };
-
-    if grants_lease && machine.lease_count() >= limits::LEASES_MAX {
-        return Err(ForwardRefusal::Leases);
-    }
-    if queue_length >= limits::QUEUE_LENGTH_MAX {
-        return Err(ForwardRefusal::Queue);
-    }
-    Ok(())
 }

@@ -7,9 +7,10 @@
 use std::collections::VecDeque;
 
 use super::admission::Accepted;
-use crate::base::{Instant, Span, limits};
+use crate::base::{Instant, Priority, Span, limits};
 use crate::engine::replica::Replica;
 use crate::engine::state::Operation;
+use crate::engine::wire::ForwardedCommand;
 
 /// The time that the uncommitted entries should need to commit.
 const COMMIT_TIME: Span = Span::from_millis(500);
@@ -80,9 +81,16 @@ impl Backlog {
     }
 }
 
+/// Returns true if a request that stores no data overtakes the waiting writes. So an application
+/// that floods the leader neither delays jobs and administration, nor gets them refused.
+pub(super) fn skips_backlog(request: &ForwardedCommand, operation: &Operation) -> bool {
+    let is_small = (request.command.len() as u64) < BULK_BYTES;
+    is_urgent(operation) || (request.priority > Priority::Application && is_small)
+}
+
 /// Returns true if a lock or a lease waits for this operation, so that it skips the backlog.
 /// A new format skips it too, because it was checked against the current members.
-pub(super) fn is_urgent(operation: &Operation) -> bool {
+fn is_urgent(operation: &Operation) -> bool {
     matches!(
         operation,
         Operation::Acquire(_)

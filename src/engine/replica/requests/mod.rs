@@ -12,6 +12,9 @@
 pub(super) mod admission;
 mod backlog;
 pub(super) mod callers;
+mod capacity;
+#[cfg(test)]
+mod capacity_test;
 #[cfg(test)]
 mod forwarded_test;
 pub(super) mod group_commit;
@@ -30,7 +33,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use crate::base::{Boot, Instant, NodeId, RequestId, Sequence, Span, limits};
+use crate::base::{Boot, Instant, NodeId, Priority, RequestId, Sequence, Span, limits};
 use crate::engine::raft::transfer_time;
 use crate::engine::replica::{RequestError, Ticket, UnavailableReason};
 use crate::engine::state::{Command, IdempotencyKey, Operation};
@@ -61,6 +64,7 @@ struct Pending {
     /// succeed.
     ticket: Option<Ticket>,
     command: Bytes,
+    priority: Priority,
     received: Instant,
     attempts: u32,
     /// The numbers of the attempts that were sent and not rejected.
@@ -110,15 +114,15 @@ impl PendingRequests {
         operation: Operation,
         idempotency: Option<IdempotencyKey>,
         uid: Option<u32>,
+        priority: Priority,
         now: Instant,
     ) -> Result<(), RequestError> {
         let window = self.next.get() - self.floor().get();
-        if self.pending.len() >= limits::PENDING_REQUESTS_MAX
-            || window >= limits::DEDUPE_WINDOW_MAX as u64
-        {
+        let max = priority.limit(limits::PENDING_REQUESTS_MAX, limits::PENDING_REQUESTS_RESERVE);
+        if self.pending.len() >= max || window >= limits::DEDUPE_WINDOW_MAX as u64 {
             return Err(RequestError::TooManyRequests);
         }
-        self.add(operation, idempotency, uid, now, Some(ticket));
+        self.add(operation, idempotency, uid, priority, now, Some(ticket));
         Ok(())
     }
 
@@ -133,7 +137,9 @@ impl PendingRequests {
         now: Instant,
     ) {
         let ticket = settled.and_then(|settled| settled.ticket);
-        let sequence = self.add(rest, part.idempotency.clone(), part.uid, now, ticket);
+        // No limit may stop a request of which a part is applied.
+        let priority = Priority::System;
+        let sequence = self.add(rest, part.idempotency.clone(), part.uid, priority, now, ticket);
         let pending = self.pending.get_mut(&sequence).expect("the request was just added");
         if ticket.is_some() {
             pending.open_attempts.push(0);
@@ -142,7 +148,7 @@ impl PendingRequests {
 
     /// Adds a request of the node itself, which is retried until it has an outcome.
     pub(super) fn submit_own(&mut self, operation: Operation, now: Instant) {
-        self.add(operation, None, None, now, None);
+        self.add(operation, None, None, Priority::System, now, None);
     }
 
     /// Returns the id that the next request will get.
@@ -155,6 +161,7 @@ impl PendingRequests {
         operation: Operation,
         idempotency: Option<IdempotencyKey>,
         uid: Option<u32>,
+        priority: Priority,
         now: Instant,
         ticket: Option<Ticket>,
     ) -> Sequence {
@@ -166,6 +173,7 @@ impl PendingRequests {
         let pending = Pending {
             ticket,
             command: encode_command(&command),
+            priority,
             received: now,
             attempts: 0,
             open_attempts: Vec::new(),
@@ -201,7 +209,9 @@ impl PendingRequests {
                 continue;
             };
             bytes += pending.command.len() + 32;
-            if bytes > bytes_max && !taken.is_empty() {
+            // With the reserve, more requests can be pending than one message may have.
+            let is_full = bytes > bytes_max || taken.len() == limits::PENDING_REQUESTS_MAX;
+            if is_full && !taken.is_empty() {
                 break;
             }
             self.queue.pop_front();
@@ -214,6 +224,7 @@ impl PendingRequests {
                 sequence,
                 attempt: pending.attempts,
                 command: pending.command.clone(),
+                priority: pending.priority,
             });
         }
         taken
@@ -343,7 +354,7 @@ impl PendingRequests {
 #[cfg(test)]
 mod tests {
     use super::PendingRequests;
-    use crate::base::{Boot, Instant, NodeId};
+    use crate::base::{Boot, Instant, NodeId, Priority, limits};
     use crate::engine::replica::{RequestError, Ticket};
     use crate::engine::state::Operation;
     use crate::engine::wire::ForwardRefusal;
@@ -351,10 +362,27 @@ mod tests {
     fn handed_over(boot: u64) -> (PendingRequests, crate::engine::wire::ForwardedCommand) {
         let mut requests = PendingRequests::new(NodeId(1), Boot(boot));
         let operation = Operation::NodeBooted;
-        requests.submit(Ticket(1), operation, None, None, Instant::ZERO).expect("there is room");
+        requests
+            .submit(Ticket(1), operation, None, None, Priority::Application, Instant::ZERO)
+            .expect("there is room");
         let mut taken = requests.take_queued(usize::MAX, Instant::ZERO);
         let taken = taken.pop().expect("it waited");
         (requests, taken)
+    }
+
+    #[test]
+    fn pending_requests_of_applications_leave_a_reserve() {
+        let mut requests = PendingRequests::new(NodeId(1), Boot(1));
+        let mut tickets = (1..).map(Ticket);
+        let accepted = [Priority::Application, Priority::Supervisor, Priority::System].map(|it| {
+            let submit = |ticket| {
+                requests.submit(ticket, Operation::NodeBooted, None, None, it, Instant::ZERO).ok()
+            };
+            tickets.by_ref().map_while(submit).count()
+        });
+        assert_eq!(accepted, [16_384, 2_048, 2_048]);
+        let message = requests.take_queued(usize::MAX, Instant::ZERO);
+        assert_eq!(message.len(), limits::PENDING_REQUESTS_MAX);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Tests that the state forgets the requests of a removed node, and still applies each one once.
 
 use super::first_number;
-use crate::base::{Index, NodeId, RequestId, Sequence, Span};
+use crate::base::{Index, NodeId, Priority, RequestId, Sequence, Span};
 use crate::engine::replica::tests::cluster::{Cluster, put};
 use crate::engine::replica::{Event, Options, RequestError, Ticket};
 use crate::engine::state::{Command, Outcome};
@@ -87,7 +87,12 @@ impl Scene {
         let (request, operation) = (self.request(), put("once", "v"));
         let sequence = request.sequence;
         let command = Command { request, floor: sequence, idempotency: None, uid: None, operation };
-        let copy = ForwardedCommand { sequence, attempt: 1, command: encode_command(&command) };
+        let copy = ForwardedCommand {
+            sequence,
+            attempt: 1,
+            command: encode_command(&command),
+            priority: Priority::Application,
+        };
         let message = PeerMessage::Forward { commands: vec![copy], applied: self.applied };
         self.cluster.event(self.leader, Event::PeerMessage { from: self.node, message });
         self.cluster.settle();

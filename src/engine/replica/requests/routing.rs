@@ -5,10 +5,11 @@ use std::sync::PoisonError;
 
 use super::admission::{Accepted, Pressure};
 use super::reservations::Origin;
-use crate::base::{Index, Instant, NodeId, Sequence, Span, WallMillis, limits};
+use crate::base::{Feature, Index, Instant, NodeId, Priority, Sequence, Span, WallMillis, limits};
 use crate::engine::raft::{Payload, ProposeError, Raft, Role};
 use crate::engine::replica::core::{CAUGHT_UP, Leadership, NEVER};
 use crate::engine::replica::log_clock::stamp;
+use crate::engine::replica::retention::Retention;
 use crate::engine::replica::{Action, Now, Replica, RequestError, Ticket};
 use crate::engine::state::{Operation, Outcome, StateMachine};
 use crate::engine::wire::{
@@ -29,6 +30,8 @@ impl Replica {
             if !leads {
                 self.admission.reset();
                 self.expiry = None;
+                // The next leader may refuse this node's compaction, so nothing must wait for it.
+                self.retention = Retention::default();
             }
             if (current.leads, current.term) != (self.leadership.leads, self.leadership.term) {
                 self.restart_snapshots();
@@ -111,7 +114,10 @@ impl Replica {
                 return;
             }
             self.release_backlog(now.instant);
-            let commands = self.requests.take_queued(usize::MAX, now.instant);
+            let mut commands = Vec::new();
+            while self.requests.has_queued() {
+                commands.extend(self.requests.take_queued(usize::MAX, now.instant));
+            }
             let node = self.node;
             self.receive_forwarded(node, &commands, self.forwarded_index());
             self.append_accepted(now);
@@ -122,9 +128,14 @@ impl Replica {
             return;
         }
         while self.requests.has_queued() {
-            let commands = self.requests.take_queued(limits::APPEND_BYTES_MAX, now.instant);
+            let mut commands = self.requests.take_queued(limits::APPEND_BYTES_MAX, now.instant);
             if commands.is_empty() {
                 break;
+            }
+            if !Feature::Priorities.is_in(self.format.current) {
+                for command in &mut commands {
+                    command.priority = Priority::Application;
+                }
             }
             self.send(leader, PeerMessage::Forward { commands, applied: self.forwarded_index() });
         }

@@ -1,6 +1,6 @@
 //! Tests requests whose responses take longer than the interval after which they are sent again.
 
-use crate::base::{Instant, LeaseId, NodeId, Span};
+use crate::base::{Instant, LeaseId, NodeId, Priority, Span};
 use crate::engine::replica::tests::cluster::{Cluster, lease, put};
 use crate::engine::replica::{Event, Ticket};
 use crate::engine::state::{Bind, Operation, Outcome};
@@ -68,6 +68,7 @@ fn write() {
         operation: put("k", "v"),
         idempotency: None,
         uid: None,
+        priority: Priority::Application,
         deadline,
     });
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use crate::base::{
-    Boot, ClusterId, Index, Instant, LeaseId, NodeId, Revision, Rng, Span, WallMillis,
+    Boot, ClusterId, Index, Instant, LeaseId, NodeId, Priority, Revision, Rng, Span, WallMillis,
 };
 use crate::engine::raft::{HardState, Member, Role};
 use crate::engine::replica::{
@@ -411,7 +411,17 @@ impl Cluster {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let deadline = self.now + timeout;
-        self.event(node, Event::Submit { ticket, operation, idempotency, uid: None, deadline });
+        self.event(
+            node,
+            Event::Submit {
+                ticket,
+                operation,
+                idempotency,
+                uid: None,
+                priority: Priority::Application,
+                deadline,
+            },
+        );
         ticket
     }
 

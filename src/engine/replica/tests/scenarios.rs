@@ -3,7 +3,8 @@
 
 use super::cluster::{Cluster, blank_log, lease, lock, put};
 use crate::base::{
-    Boot, Index, Instant, LeaseId, NodeId, RequestId, Rng, Sequence, Span, Term, WallMillis,
+    Boot, Index, Instant, LeaseId, NodeId, Priority, RequestId, Rng, Sequence, Span, Term,
+    WallMillis,
 };
 use crate::engine::raft::{Body, Entry, HardState, Payload};
 use crate::engine::replica::{
@@ -157,7 +158,17 @@ fn new_leader_continues_from_unapplied_time_stamps() {
     let now = Now { instant: Instant::ZERO, wall: WallMillis(1_700_000_000_000) };
     let (ticket, idempotency, deadline) = (Ticket(1), None, Instant::ZERO + TIMEOUT);
     let operation = put("k", "2");
-    replica.handle(now, Event::Submit { ticket, operation, idempotency, uid: None, deadline });
+    replica.handle(
+        now,
+        Event::Submit {
+            ticket,
+            operation,
+            idempotency,
+            uid: None,
+            priority: Priority::Application,
+            deadline,
+        },
+    );
     while replica.raft().last_index() < Index(3) {
         for action in replica.poll(now) {
             if let Action::Write { token, .. } = action {

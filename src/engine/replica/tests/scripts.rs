@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::cluster::{lease, put};
 use super::script_hosts::{Hosts, Shown, text};
 use crate::base::scripts_test::run_all;
-use crate::base::{LeaseId, NodeId, Revision, Span, Token};
+use crate::base::{LeaseId, NodeId, Priority, Revision, Span, Token};
 use crate::engine::replica::{Event, Options, Ticket, View};
 use crate::engine::state::{
     Acquire, Bind, Condition, Holder, IdempotencyKey, Mode, Operation, QueueEntry, QueueKind,
@@ -240,7 +240,14 @@ impl Script {
         let (node, ticket) = (NodeId(host), self.ticket());
         let deadline = self.hosts.now_of(node) + millis(timeout.unwrap_or(5_000));
         let idempotency = idempotency.map(|key| IdempotencyKey::new(0, key));
-        let event = Event::Submit { ticket, operation, idempotency, uid: None, deadline };
+        let event = Event::Submit {
+            ticket,
+            operation,
+            idempotency,
+            uid: None,
+            priority: Priority::Application,
+            deadline,
+        };
         Ok(self.hosts.event(node, event)?)
     }
 

@@ -10,6 +10,7 @@
 
 pub(super) mod author;
 pub(super) mod compact;
+pub(super) mod coordination;
 pub(super) mod query;
 mod reallocate;
 pub(super) mod trail;
@@ -27,6 +28,7 @@ use bytes::Bytes;
 use super::digest::{Digest, version_hash};
 use super::lease::Leases;
 use super::machine::Effects;
+use super::usage::KeyUsage;
 use crate::base::{LeaseId, RESERVED_END, RESERVED_START, Revision, limits};
 use crate::engine::state::{
     Author, Condition, Event, EventKind, Operation, Outcome, Record, Refusal, Selection,
@@ -185,6 +187,9 @@ pub(super) struct Keys {
     /// Histories are boxed, because up to half of the slots of the tree are empty.
     map: BTreeMap<Bytes, Box<History>>,
     pub(super) live_bytes: u64,
+    /// The part of `live_bytes` that coordination keys take.
+    pub(super) coordination_bytes: u64,
+    pub(super) usage: KeyUsage,
     pub(super) history_bytes: u64,
     pub(super) digest: Digest,
 }
@@ -290,9 +295,13 @@ impl Keys {
         self.digest.add(version.hash);
         if version.content.is_some() {
             self.live_bytes += bytes;
+            self.coordination_bytes += version.coordination_bytes(entry.key());
+            self.usage.add(entry.key(), &version);
         }
         if let Some(newest) = newest.filter(|newest| newest.content.is_some()) {
             self.live_bytes -= newest.bytes(entry.key());
+            self.coordination_bytes -= newest.coordination_bytes(entry.key());
+            self.usage.remove(entry.key(), newest);
         }
         let event = event_of(entry.key(), &version, previous);
         match entry {
@@ -310,12 +319,16 @@ impl Keys {
         assert!(version.content.is_some(), "{key:?} is set to a tombstone");
         let bytes = version.bytes(&key);
         self.live_bytes += bytes;
+        self.coordination_bytes += version.coordination_bytes(&key);
+        self.usage.add(&key, &version);
         self.history_bytes += bytes;
         self.digest.add(version.hash);
         let Some(former) = self.map.insert(key.clone(), History::of(version)) else { return false };
         assert!(former.older.is_none(), "{key:?} had {} older versions", former.older().len());
         let bytes = former.newest.bytes(&key);
         self.live_bytes -= bytes;
+        self.coordination_bytes -= former.newest.coordination_bytes(&key);
+        self.usage.remove(&key, &former.newest);
         self.history_bytes -= bytes;
         self.digest.subtract(former.newest.hash);
         true

@@ -53,7 +53,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
 /// Returns the raised alarms, and that of this node if it is full.
 pub(super) fn all(call: &Call) -> impl Iterator<Item = AlarmMember> {
     let (status, raised) = (call.context.node.status(), raised(call));
-    let is_full = status.replica.disk_full || status.history_bytes >= status.store_bytes_max;
+    let is_full = status.replica.disk_full || status.live_bytes >= status.store_bytes_max;
     let own = AlarmMember { memberID: status.replica.node.get(), alarm: NO_SPACE };
     (is_full && !raised.contains(&own)).then_some(own).into_iter().chain(raised)
 }

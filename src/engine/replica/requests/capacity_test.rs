@@ -1,0 +1,158 @@
+//! Tests that applications cannot use up the reserves of the replicated state.
+
+use super::capacity::{Demand, InFlight};
+use crate::base::Priority::{self, Application, Supervisor, System};
+use crate::base::{Boot, Epoch, NodeId, RequestId, Sequence, Span, limits};
+use crate::engine::replica::tests::cluster::{Cluster, lease, put};
+use crate::engine::replica::{Event, Options, RequestError, Ticket, UnavailableReason};
+use crate::engine::state::{
+    Acquire, Bind, Condition, Holder, Mode, Operation, Outcome, QueueKind, QueueName, Selection,
+    StateMachine, WaitPolicy,
+};
+use crate::engine::wire::{FORMAT, ForwardRefusal};
+
+const TTL: Span = Span::from_secs(600);
+const QUOTA: usize = 100_000;
+
+fn campaign_as(holder: Holder, value_bytes: usize) -> Operation {
+    Operation::Acquire(Acquire {
+        queue: QueueName { kind: QueueKind::Election, name: "web".into() },
+        holder,
+        slots: 1,
+        mode: Mode::Exclusive,
+        value: vec![0; value_bytes].into(),
+        wait_policy: WaitPolicy::Wait,
+    })
+}
+
+fn campaign(value_bytes: usize) -> Operation {
+    campaign_as(Holder::New(lease(TTL, Bind::None)), value_bytes)
+}
+
+/// Repeats an operation at each priority until it is refused, and applies nothing. Returns how many
+/// were accepted at each priority.
+fn burst(operation: &Operation, expected: ForwardRefusal) -> [u64; 3] {
+    let machine = StateMachine::new(Epoch(1));
+    let request = |number| RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(number) };
+    let demand = || Demand::of(NodeId(1), operation, &machine);
+    let check = |all: &InFlight, priority| all.check_room(&demand(), priority, &machine, 1 << 20);
+
+    let mut in_flight = InFlight::default();
+    let mut total = 0;
+    let accepted = [Application, Supervisor, System].map(|priority| {
+        let before = total;
+        while check(&in_flight, priority).is_ok() {
+            in_flight.insert(request(total), demand());
+            total += 1;
+        }
+        assert_eq!(check(&in_flight, priority), Err(expected));
+        total - before
+    });
+
+    in_flight.remove(&request(0));
+    assert_eq!(check(&in_flight, System), Ok(()), "a finished request still counts");
+    accepted
+}
+
+#[test]
+fn a_burst_stops_at_the_limit_of_its_priority() {
+    let grant = Operation::GrantLease(lease(TTL, Bind::None));
+    assert_eq!(burst(&grant, ForwardRefusal::Leases), [100_000, 10_000, 10_000]);
+    assert_eq!(burst(&campaign(0), ForwardRefusal::Queue), [10_000, 1_000, 1_000]);
+
+    let mebibyte = "v".repeat(1 << 20);
+    assert_eq!(burst(&put("quorumd-once/job", &mebibyte), ForwardRefusal::Quota), [65, 32, 32]);
+    assert_eq!(burst(&put("data", &mebibyte), ForwardRefusal::Quota), [65, 0, 0]);
+    assert_eq!(burst(&campaign(1 << 20), ForwardRefusal::Quota), [65, 0, 0]);
+
+    let small_values = burst(&campaign(limits::SMALL_VALUE_BYTES_MAX), ForwardRefusal::Quota);
+    assert!(small_values.iter().all(|&count| count > 1_000), "{small_values:?}");
+}
+
+/// Two members with a small quota, which start in format 3.
+struct Pair {
+    cluster: Cluster,
+    leader: NodeId,
+    follower: NodeId,
+}
+
+impl Pair {
+    fn new() -> Self {
+        let options = Options { store_bytes_max: QUOTA as u64, ..Options::default() };
+        let mut cluster = Cluster::with(2, &options);
+        let leader = cluster.elect();
+        let mut pair = Self { follower: cluster.node_other_than(leader), leader, cluster };
+        pair.raise_format(3);
+        pair
+    }
+
+    fn raise_format(&mut self, format: u32) {
+        let term = self.cluster.replicas[&self.leader].raft().term();
+        self.cluster.submit(self.leader, Operation::RaiseFormat { term, format }, TTL);
+        self.cluster.advance(Span::from_secs(1));
+        assert_eq!(self.cluster.replicas[&self.follower].status().format, format);
+    }
+
+    /// Submits an operation through the follower.
+    fn run(&mut self, priority: Priority, operation: Operation) -> Result<Outcome, RequestError> {
+        let ticket = Ticket(u64::from(u32::MAX) + self.cluster.answers.len() as u64);
+        let deadline = self.cluster.now + TTL;
+        let event =
+            Event::Submit { ticket, operation, idempotency: None, uid: None, priority, deadline };
+        self.cluster.event(self.follower, event);
+        self.cluster.advance(Span::from_millis(20));
+        self.cluster.answer(self.follower, ticket).expect("the request has ended").clone()
+    }
+}
+
+#[test]
+fn a_full_store_refuses_only_data_and_raises_its_format() {
+    let mut pair = Pair::new();
+    pair.run(Application, put("data", &"v".repeat(QUOTA))).unwrap();
+    for operation in [put("more", "v"), campaign(limits::SMALL_VALUE_BYTES_MAX + 1)] {
+        assert_eq!(pair.run(System, operation), Err(RequestError::QuotaExceeded));
+    }
+
+    // Released supervisors claim no priority.
+    for key in ["quorumd-reboot", "quorumd-once/job", "_moves/web", "_tokens/1", "_ca/rotation"] {
+        pair.run(Application, put(key, "v")).unwrap();
+    }
+    pair.run(Application, campaign(limits::SMALL_VALUE_BYTES_MAX)).unwrap();
+    pair.raise_format(FORMAT);
+
+    let selection = Selection::Key("data".into());
+    pair.run(Application, Operation::Delete { selection, condition: Condition::None }).unwrap();
+    pair.run(Application, put("more", "v")).unwrap();
+}
+
+#[test]
+fn history_yields_to_writes() {
+    let mut pair = Pair::new();
+    for _ in 0..40 {
+        pair.run(Application, put("data", &"v".repeat(QUOTA / 4))).unwrap();
+    }
+    pair.cluster.advance(Span::from_secs(3));
+    assert!(pair.cluster.replicas[&pair.leader].view().machine.history_bytes() <= QUOTA as u64);
+}
+
+#[test]
+fn a_full_queue_admits_its_holder_and_from_format_4_on_a_forwarded_supervisor() {
+    let mut pair = Pair::new();
+    let Ok(Outcome::Acquired { lease, .. }) = pair.run(Application, campaign(0)) else {
+        panic!("the election is free");
+    };
+    for _ in 0..limits::QUEUE_LENGTH_MAX + limits::QUEUE_LENGTH_RESERVE {
+        pair.cluster.submit(pair.leader, campaign(0), TTL);
+    }
+    pair.cluster.advance(Span::from_millis(100));
+
+    let found = pair.run(Application, campaign_as(Holder::Existing(lease), 0));
+    assert!(matches!(found, Ok(Outcome::Acquired { ahead: 0, .. })), "{found:?}");
+    let full = Err(RequestError::Unavailable(UnavailableReason::Queue));
+    assert_eq!(pair.run(System, campaign(0)), full, "a released leader cannot read a priority");
+
+    pair.raise_format(FORMAT);
+    assert_eq!(pair.run(Application, campaign(0)), full);
+    let queued = pair.run(Supervisor, campaign(0));
+    assert!(matches!(queued, Ok(Outcome::Acquired { ahead: 10_000, .. })), "{queued:?}");
+}
