@@ -98,7 +98,7 @@ pub const STORE_BYTES_MAX_DEFAULT: u64 = 1024 * 1024 * 1024;
 pub const OVER_QUOTA_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Further bytes for the queue entries and records of supervisors, jobs and administration.
 pub const STORE_BYTES_RESERVE: usize = 64 * 1024 * 1024;
-/// Maximum length in bytes of an election value that a full store still accepts.
+/// Maximum length in bytes of an election value or a job record that a full store still accepts.
 pub const SMALL_VALUE_BYTES_MAX: usize = 16 * 1024;
 /// Number of leases at which applications get no more.
 pub const LEASES_MAX: usize = 100_000;

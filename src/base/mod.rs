@@ -16,6 +16,7 @@ mod ids;
 pub mod limits;
 mod maintenance;
 mod names;
+mod priority;
 mod rng;
 #[cfg(test)]
 pub(crate) mod scripts_test;
@@ -32,9 +33,11 @@ pub use names::{
     REBOOT_KEY, RESERVED_END, RESERVED_START, SERVICE_REPORT_PREFIX, is_activity_record,
     is_node_name, is_reserved, is_reserved_prefix,
 };
+pub use priority::{Priority, RESERVE_HEADER};
 pub use rng::Rng;
 #[cfg(feature = "daemon")]
 pub(crate) use rng::{mix, unmix};
+pub(crate) use time::age_ms;
 pub use time::{Instant, KernelClocks, Span, WallMillis};
 
 /// The version that the programs print. That of a package names its commit (`packaging/version`).

@@ -190,3 +190,14 @@ impl WallMillis {
         self.0.saturating_sub(earlier.0)
     }
 }
+
+/// Returns how long ago something was recorded. A time far in the future was recorded under a wrong
+/// clock, and counts as long ago: it would otherwise stay recent for weeks.
+pub(crate) fn age_ms(recorded_ms: u64, now_ms: u64) -> u64 {
+    const CLOCK_DIFFERENCE_MAX_MS: u64 = 5 * 60_000;
+
+    if recorded_ms.saturating_sub(now_ms) > CLOCK_DIFFERENCE_MAX_MS {
+        return u64::MAX;
+    }
+    now_ms.saturating_sub(recorded_ms)
+}

@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::needed_ttl::needed_ttl;
+use super::reporter::Reporter;
 use super::timing::WorkKind;
 use super::unit::systemctl;
 use crate::client::messages::{FileReport, FullReport};
@@ -215,16 +216,36 @@ pub(crate) fn clipped(text: &str) -> String {
     if end < line.len() { format!("{}...", &line[..end]) } else { line }
 }
 
+/// Returns true if a rule or a limit keeps the report out of the list. An outage, or a cluster that
+/// is too old to have the list, is visible anyway.
+fn is_refusal(error: &Error) -> bool {
+    error.problem().is_some_and(|problem| matches!(problem.status, 403 | 413 | 429 | 507))
+}
+
 /// Sends one request at a time, so that no report can overtake the removal.
 async fn send(client: Client, id: ServiceId, listing: Listing, mut end: oneshot::Receiver<bool>) {
     let mut is_last = false;
+    let mut reporter = None;
+    let mut has_warned = false;
     loop {
         let mut reports = listing.0.report.subscribe();
         let mut impairments = listing.0.impairment.subscribe();
         let mut files = listing.0.file.subscribe();
         let lacks_work = files.borrow().as_ref().is_some_and(|file| !file.has_work);
 
-        let pause = match listing.send_once(&client, &id).await {
+        let sent = listing.send_once(&client, &id).await;
+        match &sent {
+            Ok(()) => has_warned = false,
+            Err(error) if is_refusal(error) && !has_warned => {
+                has_warned = true;
+                let name = id.to_string();
+                let line = format!("cannot report {name:?} to `quorumctl services`: {error}");
+                reporter.get_or_insert_with(Reporter::start).print_note(&line);
+            }
+            Err(_) => {}
+        }
+
+        let pause = match sent {
             Err(error) if error.is_transient() => RETRY_PAUSE,
             Ok(()) if lacks_work => COMPARE_EVERY,
             _ => REPEAT_EVERY,

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{EndReason, PastHolder};
+use crate::base::age_ms;
 
 /// Everything that should run in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -257,6 +258,12 @@ impl ServiceId {
         Some(Self { kind, name: name.to_owned() })
     }
 
+    /// Returns how the supervisor of a service file describes its lease.
+    #[doc(hidden)]
+    pub fn supervisor_info(&self) -> Option<String> {
+        (self.kind == ServiceKind::Service).then(|| format!("service {}", self.name))
+    }
+
     /// Returns the name of the lock or election under which it runs, if there is one.
     pub fn queue_name(&self) -> Option<String> {
         match self.kind {
@@ -319,7 +326,7 @@ impl ServiceView {
             return 0;
         }
 
-        let is_recent = |past: &&PastHolder| now_ms.saturating_sub(past.until_ms) < 3_600_000;
+        let is_recent = |past: &&PastHolder| age_ms(past.until_ms, now_ms) < 3_600_000;
         let is_failure = |past: &&PastHolder| match past.end {
             EndReason::Released => past.cause.as_deref() == Some(Self::RENEWED_LATE),
             EndReason::Revoked => false,

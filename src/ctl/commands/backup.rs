@@ -142,7 +142,8 @@ impl Save {
         drop(progress);
         session.output.print(&summary, format!("{}: {saved}", path.display()))?;
         if let Some(keep) = self.keep {
-            delete_old(&self.file, keep as usize).map_err(|error| failed(&self.file, &error))?;
+            delete_old(&self.file, &path, keep as usize)
+                .map_err(|error| failed(&self.file, &error))?;
         }
         Ok(SUCCESS)
     }
@@ -251,12 +252,15 @@ fn failed(path: &Path, error: &io::Error) -> Failure {
 }
 
 /// Deletes all but the newest backups in a directory. Their names sort by time.
-fn delete_old(directory: &Path, keep: usize) -> io::Result<()> {
+///
+/// If a backup is dated after the one that was just `saved`, either date may be the wrong one. Such
+/// a backup is neither counted nor deleted.
+fn delete_old(directory: &Path, saved: &Path, keep: usize) -> io::Result<()> {
     let mut backups = Vec::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with("quorumd-") && name.ends_with(ENDING) {
+        if name.starts_with("quorumd-") && name.ends_with(ENDING) && path.as_path() <= saved {
             backups.push(path);
         }
     }

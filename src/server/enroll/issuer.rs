@@ -4,7 +4,7 @@
 //! `add_members.rs` then makes the hosts with new certificates members.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::enrolment::LiveOptions;
 use super::keyring::{Keyring, Signer};
+use super::ownership::{self, Owner};
 use super::records::{
     JOINS, JoinRecord, NODES, NodeRecord, Role, SIGNERS, SignerRecord, TOKENS, TokenRecord,
     TokenState,
@@ -23,13 +24,14 @@ use crate::base::{Revision, Span, limits};
 use crate::engine::replica::MemberStatus;
 use crate::engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 use crate::server::node::{Member, Node, NodeStatus};
-use crate::server::peer::JoinRequester;
+use crate::server::peer::{JoinRequester, is_member_address};
 use crate::server::pki::{CheckedRequest, Identity, is_token_id, is_valid_proof, read_pem};
 use crate::support::os::millis_since_1970;
 
 /// How long a host with a new certificate may take to start and be added.
 const PENDING_MS: u64 = 24 * 60 * 60 * 1_000;
-/// How long after its start a signer renews expired certificates although it has a leader.
+/// How long after its start, or a step of its clock, a signer renews expired certificates although
+/// it has a leader.
 const RETURN_PERIOD: Span = Span::from_secs(24 * 60 * 60);
 /// Number of attempts to find a token that has not been replicated to this node yet.
 const TOKEN_READ_ATTEMPTS: usize = 10;
@@ -58,7 +60,7 @@ impl Issuer {
         let status = self.node.status();
         match (request, self.keyring.signer(&self.node, &status)) {
             (JoinRequest::Status, _) => {
-                member_of(requester, &status)?;
+                self.member_of(requester, &status)?;
                 match requester.expired {
                     Some(_) => Err(JoinRefusal::NotMember),
                     None => Ok(JoinAnswer::Status { json: own_status() }),
@@ -166,20 +168,21 @@ impl Issuer {
         }
         let role = check_token(&token, order, &own_key, now)?;
         if token.state != TokenState::Open {
-            // The same host retries, perhaps with a corrected command line.
-            let Some(Stored { record, revision }) = present else { return Ok(Some(role)) };
+            // The same host retries, perhaps with a corrected command line. It gets nothing once
+            // its join has ended, because it may have been cancelled or removed.
+            let pending =
+                present.filter(|it| it.record.token == order.token && it.record.added.is_none());
+            let Stored { record, revision } = pending.ok_or(JoinRefusal::Used)?;
             let join = JoinRecord { address: order.address.clone(), role, ..record.clone() };
-            if record.token != order.token || record.added.is_some() || join == record {
+            if join == record {
                 return Ok(Some(role));
             }
             let change = Change::default().only_if(&join_key, revision).put(&join_key, &join);
             let made = change.submit_to(&self.node).await.map_err(|_| JoinRefusal::NotReady)?;
             return Ok(made.then_some(role));
         }
-        if present
-            .as_ref()
-            .is_some_and(|it| !has_expired(it.record.expires_ms, now) && !token.replace)
-        {
+        let is_pending = |it: &JoinRecord| it.added.is_none() && !has_expired(it.expires_ms, now);
+        if !token.replace && present.as_ref().is_some_and(|it| is_pending(&it.record)) {
             return Err(JoinRefusal::NameJoining);
         }
         let status = self.node.status();
@@ -187,11 +190,12 @@ impl Issuer {
         if member.is_some() && !token.replace {
             return Err(JoinRefusal::NameTaken);
         }
+        let names_key = token.more_hosts > 0 || ownership::is_recorded(&self.node);
         let join = JoinRecord {
             address: order.address.clone(),
             role,
             token: order.token.clone(),
-            key: (token.more_hosts > 0).then(|| own_key.clone()),
+            key: names_key.then(|| own_key.clone()),
             replaces: member.map(|member| member.node.get()),
             added: None,
             expires_ms: now.saturating_add(PENDING_MS),
@@ -225,9 +229,21 @@ impl Issuer {
             self.wait_until_current().await?;
         }
         let status = self.node.status();
-        let member = member_of(requester, &status)?;
+        let (member, owner) = self.member_of(requester, &status)?;
+        let is_own = match owner {
+            Owner::Member => true,
+            Owner::OtherHost | Owner::Predecessor => false,
+            // The certificate of a removed host is older than that of its successor.
+            Owner::Unknown => requester
+                .not_after
+                .is_some_and(|end| !self.has_newer_certificate(&member.name, end)),
+        };
+        if !is_own {
+            return Err(JoinRefusal::NotMember);
+        }
         if let Some(end) = requester.expired {
-            let is_after_outage = !has_leader || status.uptime < RETURN_PERIOD;
+            let steady_for = self.keyring.clock_steps.observe(Instant::now(), SystemTime::now());
+            let is_after_outage = !has_leader || steady_for < RETURN_PERIOD.as_duration();
             if !is_after_outage || self.has_newer_certificate(&member.name, end) {
                 return Err(JoinRefusal::NotMember);
             }
@@ -235,14 +251,37 @@ impl Issuer {
         }
         let role = if member.voter { Role::Voter } else { Role::Learner };
         tracing::info!(name = %member.name, "renewing the certificate of a member");
-        self.issue(signer, &request, &member.name, role).await
+        self.issue(signer, &request.renewing(requester.first_key), &member.name, role).await
+    }
+
+    /// Returns the member that the certificate of the requester names, unless the certificate is
+    /// known to be that of another host.
+    fn member_of<'a>(
+        &self,
+        requester: &JoinRequester,
+        status: &'a NodeStatus,
+    ) -> Result<(&'a MemberStatus, Owner), JoinRefusal> {
+        let name = requester.identity.as_ref().map(Identity::name);
+        let (name, first_key) = name.zip(requester.first_key).ok_or(JoinRefusal::NotMember)?;
+
+        // While a member is being replaced, two members have its name.
+        let named = status.replica.members.iter().filter(|member| member.name == name);
+        named
+            .map(|member| (member, ownership::owner(&self.node, name, member.node, first_key)))
+            .filter(|(_, owner)| *owner != Owner::OtherHost)
+            .max_by_key(|(_, owner)| *owner == Owner::Member)
+            .ok_or(JoinRefusal::NotMember)
     }
 
     /// Returns true if a member has reported a certificate that ends after `end`. Whoever shows the
     /// older one has a copy, such as a backup of the host.
     fn has_newer_certificate(&self, name: &str, end: SystemTime) -> bool {
         let reported = find::<NodeRecord>(&self.node, &format!("{NODES}{name}"));
-        reported.is_some_and(|it| it.record.not_after_ms > millis_since_1970(end))
+
+        // A certificate that has not begun was issued under a wrong clock, and replaces nothing.
+        let now = millis_since_1970(SystemTime::now());
+        let begun = reported.filter(|it| it.record.not_before_ms.is_none_or(|start| start <= now));
+        begun.is_some_and(|it| it.record.not_after_ms > millis_since_1970(end))
     }
 
     async fn issue(
@@ -280,16 +319,6 @@ impl Issuer {
     }
 }
 
-/// Returns the member that the certificate of the requester names. Refuses all other hosts.
-fn member_of<'a>(
-    requester: &JoinRequester,
-    status: &'a NodeStatus,
-) -> Result<&'a MemberStatus, JoinRefusal> {
-    let name = requester.identity.as_ref().map(Identity::name);
-    let mut members = status.replica.members.iter();
-    members.find(|member| name == Some(&member.name)).ok_or(JoinRefusal::NotMember)
-}
-
 /// Returns the role that the token allows for this host now, or the reason for refusing it.
 fn check_token(
     token: &TokenRecord,
@@ -315,15 +344,6 @@ fn check_token(
         (Role::Voter, true) => Ok(Role::Voter),
         (_, false) => Ok(Role::Learner),
     }
-}
-
-/// Returns true if members can dial this address.
-fn is_member_address(address: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-[]:".contains(&byte);
-    let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-    address.len() <= limits::ADDRESS_BYTES_MAX
-        && address.bytes().all(plain)
-        && port.and_then(|(_, port)| port.parse::<u16>().ok()).is_some_and(|port| port > 0)
 }
 
 #[cfg(test)]

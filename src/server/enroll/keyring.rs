@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use super::clock_steps::ClockSteps;
 use super::enrolment::{AuthorityOptions, LiveOptions};
 use super::rotation::pin_in_force;
 use crate::server::node::{Node, NodeStatus};
@@ -55,11 +56,13 @@ pub(super) struct Keyring {
     options: LiveOptions,
     /// Keeps readers out of `next` while it is removed.
     files: Mutex<()>,
+    /// The steps of the clock by which certificates are dated.
+    pub(super) clock_steps: ClockSteps,
 }
 
 impl Keyring {
     pub(super) fn new(options: LiveOptions) -> Self {
-        Self { options, files: Mutex::default() }
+        Self { options, files: Mutex::default(), clock_steps: ClockSteps::new() }
     }
 
     /// Reads the key that the configuration names, if it names one.

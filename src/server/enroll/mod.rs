@@ -15,14 +15,19 @@
 //!    key until the token expires.
 //! 4. The host starts with an empty data directory, and waits to be added. The leader reads
 //!    `_joins/<name>`, dials the host, and adds it as a learner (`add_members.rs`). If requested,
-//!    the host becomes a voter when it has caught up.
+//!    the host becomes a voter when it has caught up. Until the host is added, an administrator can
+//!    cancel the join (`joins.rs`).
 //!
 //! # Renewal
 //!
 //! A node whose certificate was made by `init` or `join` requests its next certificate after two
 //! thirds of the current one's life. It uses the same protocol, and authenticates with the current
 //! certificate (`renew.rs`). After an outage this may have expired: a signer accepts the newest
-//! certificate of a member while it has no leader, and for a day after its own start.
+//! certificate of a member while it has no leader, and for a day after its own start or a step of
+//! its clock.
+//!
+//! A certificate is renewed only for the member that owns it, not for a removed host whose name is
+//! in use again (`ownership.rs`).
 //!
 //! # Status of other members
 //!
@@ -53,13 +58,16 @@
 //! may create tokens.
 
 mod add_members;
+mod clock_steps;
 mod enrolment;
 mod error;
 mod issuer;
+mod joins;
 mod keyring;
 mod listed;
 mod member_file;
 mod member_status;
+mod ownership;
 mod records;
 mod renew;
 mod rotation;
@@ -69,6 +77,7 @@ mod tokens;
 
 pub use enrolment::{AuthorityOptions, CaMember, CaStatus, EnrollOptions, Enrolment};
 pub use error::EnrollError;
+pub(crate) use joins::{PendingJoin, cancel_join, list_joins, record_added_hosts};
 pub use member_file::{MemberFile, past};
 pub use records::{Phase, Role, TokenState};
 pub use tokens::{NewToken, TokenInfo, create_token, list_tokens, revoke_token};

@@ -7,6 +7,9 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::base::NodeId;
+use crate::server::node::Membership;
+
 /// Prefix of the records of tokens, by id.
 pub(super) const TOKENS: &str = "_tokens/";
 /// Prefix of the records of hosts that have a certificate but are not members yet, by name.
@@ -88,18 +91,29 @@ pub(super) struct JoinRecord {
     pub role: Role,
     /// The id of the token that the host used.
     pub token: String,
-    /// The pin of the host's key, if the token admits further hosts and so does not name this one.
+    /// The pin of the host's key. Before `Feature::FirstKeys`, absent if the token names this host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The incarnation that the host replaces, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
     /// The incarnation that was added as a member. From then on only operators can add or remove
-    /// the host.
+    /// the host. [`NOBODY`](Self::NOBODY) if the join was cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub added: Option<u64>,
     /// When the host is no longer waited for, in milliseconds since 1970.
     pub expires_ms: u64,
+}
+
+impl JoinRecord {
+    /// Marks a cancelled join in `added`. Older versions take the host for removed, and give up.
+    pub(super) const NOBODY: u64 = 0;
+
+    /// Returns the member that the host `name` has become, if any.
+    pub(super) fn member(&self, name: &str, membership: &Membership) -> Option<NodeId> {
+        let named = membership.members().iter().filter(|(_, member)| member.name == name);
+        named.map(|(node, _)| *node).find(|node| Some(node.get()) != self.replaces)
+    }
 }
 
 /// The record of a member that can sign, `_ca/signers/<name>`.
@@ -159,6 +173,15 @@ pub(super) struct NodeRecord {
     pub issuer: Option<String>,
     /// When the member's certificate expires, in milliseconds since 1970.
     pub not_after_ms: u64,
+    /// The incarnation that wrote this record. Absent before `Feature::FirstKeys`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<u64>,
+    /// The pin of the certificate's first key. Absent before `Feature::FirstKeys`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_key: Option<String>,
+    /// When the certificate begins. `None` before format 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_before_ms: Option<u64>,
 }
 
 /// Encodes a record as JSON.

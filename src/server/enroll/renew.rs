@@ -6,11 +6,12 @@
 //! certificate.
 //!
 //! Key and certificate are in one file, which is replaced in one step. So a crash leaves either the
-//! old pair or the new one.
+//! old pair or the new one. A node whose certificate is not valid first tries its previous ones
+//! (`pki/previous.rs`), which needs neither a signer nor a leader.
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use tokio::task::block_in_place;
@@ -23,15 +24,17 @@ use super::store::list;
 use crate::engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{
-    CheckedRequest, Credentials, KeyRequest, Renewal, read_pem, replace_file, replace_obstacle,
+    CheckedRequest, Credentials, KeyRequest, Pair, PkiError, PreviousCertificates, Renewal,
+    read_pem, replace_file, replace_obstacle,
 };
 
 /// Longest wait between two checks of the certificate. Timers notice neither a suspended host nor
-/// a corrected clock, so one long wait could end too late.
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// a corrected clock, so one long wait could end too late. After a correction, the node must change
+/// its certificate before its peers close their links (`limits::PEER_DISTRUSTED_AGE_MAX`).
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// Shortest wait between two checks, and before the next attempt.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// After a failed attempt, the node waits for this fraction of the certificate's remaining life, so
+/// After an attempt, the node waits for this fraction of the certificate's remaining life, so
 /// that there is always time for more attempts.
 const RETRY_PART: u32 = 20;
 
@@ -39,6 +42,7 @@ const RETRY_PART: u32 = 20;
 pub(super) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions) {
     let mut has_failed = false;
     loop {
+        keyring.clock_steps.observe(Instant::now(), SystemTime::now());
         let options = live.borrow_and_update().clone();
         let (renewal, wait) = match &options.renewed {
             Some(own) => renew_if_due(&node, &keyring, own, &options.roots).await,
@@ -64,9 +68,15 @@ async fn renew_if_due(
     own: &Path,
     roots: &Path,
 ) -> (Renewal, Duration) {
+    if node.tls().credentials().check_dates(own).is_err()
+        && let Err(error) = block_in_place(|| return_to_previous(node, own, roots))
+    {
+        return (Renewal::Failed(error.to_string()), CHECK_INTERVAL_MAX);
+    }
+
     let (credentials, now) = (node.tls().credentials(), SystemTime::now());
     let status = node.status();
-    // A signer whose clock was ahead has given itself a certificate that begins in the future.
+    // Only a signer can replace a certificate that begins in the future: no peer accepts it.
     let is_early = now < credentials.not_before() && keyring.signer(node, &status).is_some();
     if !is_early && let Ok(left) = due(&credentials, status.replica.node.get()).duration_since(now)
     {
@@ -74,13 +84,35 @@ async fn renew_if_due(
         let obstacle = block_in_place(|| replace_obstacle(own));
         return (obstacle.map_or(Renewal::Automatic, Renewal::Failed), left);
     }
-    match renew(node, keyring, own, roots).await {
-        Ok(()) => (Renewal::Automatic, CHECK_INTERVAL_MIN),
-        Err(reason) => {
-            let left = credentials.not_after().duration_since(now).unwrap_or_default();
-            (Renewal::Failed(reason), left / RETRY_PART)
-        }
+    let renewed = renew(node, keyring, own, roots).await;
+
+    // Even a new certificate is due, if the signer's clock is far behind this one.
+    let left = node.tls().credentials().not_after().duration_since(now).unwrap_or_default();
+    (renewed.map_or_else(Renewal::Failed, |()| Renewal::Automatic), left / RETRY_PART)
+}
+
+/// Changes to a previous certificate, if one fits the clock better than the current one.
+fn return_to_previous(node: &Node, own: &Path, roots: &Path) -> Result<(), PkiError> {
+    let trusted = read_pem(roots)?;
+    let previous = PreviousCertificates::read(own, &trusted);
+    if let Some(pair) = previous.better_than(&node.tls().credentials(), SystemTime::now()) {
+        install(node, own, &trusted, &pair)?;
+        tracing::warn!("a clock is or was wrong: this node has returned to a previous certificate");
     }
+    Ok(())
+}
+
+/// Replaces the file, and uses the pair for new connections.
+fn install(node: &Node, own: &Path, trusted: &str, pair: &Pair) -> Result<(), PkiError> {
+    node.tls().accepts(&pair.credentials)?;
+
+    let kept = read_pem(own).and_then(|pem| PreviousCertificates::read(own, trusted).keep(&pem));
+    if let Err(error) = kept {
+        tracing::warn!(%error, "cannot keep the previous certificate of this node");
+    }
+
+    replace_file(own, 0o600, &pair.pem)?;
+    node.tls().replace(&pair.credentials)
 }
 
 /// Returns when the certificate must be renewed: after two thirds of its life, minus up to a
@@ -110,6 +142,7 @@ pub(super) async fn renew(
         Some(signer) => {
             let request =
                 CheckedRequest::read(key.der()).ok_or("this node's own request is invalid")?;
+            let request = request.renewing(node.tls().credentials().first_key());
             signer.sign(&request, &status.name).map_err(|error| error.to_string())?
         }
         None => ask(node, &status, &key).await?,
@@ -118,10 +151,8 @@ pub(super) async fn renew(
     let key = key.key_pem();
     let credentials = Credentials::from_pem(&certificate, &key, &trusted, SystemTime::now());
     let credentials = credentials.map_err(|error| error.to_string())?;
-    node.tls().accepts(&credentials).map_err(|error| error.to_string())?;
-    let replaced = block_in_place(|| replace_file(own, 0o600, &(certificate + &key)));
-    replaced.map_err(|error| error.to_string())?;
-    node.tls().replace(&credentials).map_err(|error| error.to_string())?;
+    let pair = Pair { pem: certificate + &key, credentials };
+    block_in_place(|| install(node, own, &trusted, &pair)).map_err(|error| error.to_string())?;
     tracing::info!("the certificate of this node has been renewed");
     Ok(())
 }

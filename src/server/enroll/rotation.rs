@@ -26,8 +26,8 @@ use super::records::{
     SignerRecord,
 };
 use super::store::{Change, Stored, find, list, wait_until_current};
-use super::{EnrollError, renew, tokens};
-use crate::base::Revision;
+use super::{EnrollError, ownership, renew, tokens};
+use crate::base::{Feature, Revision};
 use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{Credentials, Pin, is_signed_successor, read_pem, replace_file};
 use crate::support::os::millis_since_1970;
@@ -52,8 +52,9 @@ pub(super) async fn follow(
         if node.status().replica.ready {
             let options = options.borrow().clone();
             let done = async {
-                update_certificates(&node, &keyring, &options).await?;
-                report(&node, &own_key).await?;
+                // A renewal may fail only because this node has not reported its first key yet.
+                let updated = update_certificates(&node, &keyring, &options).await;
+                updated.and(report(&node, &own_key).await)?;
                 start_next_phase(&node, &keyring).await
             };
             let reason = done.await.err();
@@ -143,16 +144,23 @@ fn check_successor(rotation: &RotationRecord, trusted_pem: &str) -> Result<(), S
 /// Keeps the record `_ca/nodes/<name>` up to date. Does nothing in a cluster without a CA
 /// of its own: nobody reads the record there, and only requests of callers should create revisions.
 async fn report(node: &Node, key: &str) -> Result<(), String> {
-    if list::<SignerRecord>(node, SIGNERS).is_empty() {
+    // An outdated record would make this node's certificate look like that of another host.
+    let reported = find::<NodeRecord>(node, key).map(|found| found.record);
+    if reported.is_none() && list::<SignerRecord>(node, SIGNERS).is_empty() {
         return Ok(());
     }
     let credentials = node.tls().credentials();
+    let reports_start = Feature::CertificateStarts.is_in(node.view().machine.format());
+    let first_key = credentials.first_key().filter(|_| ownership::is_recorded(node));
     let record = NodeRecord {
         trusts: credentials.trusted().iter().map(Pin::to_string).collect(),
         issuer: credentials.issuer().map(|pin| pin.to_string()),
         not_after_ms: millis_since_1970(credentials.not_after()),
+        node: first_key.map(|_| node.status().replica.node.get()),
+        first_key: first_key.map(|pin| pin.to_string()),
+        not_before_ms: reports_start.then(|| millis_since_1970(credentials.not_before())),
     };
-    if find::<NodeRecord>(node, key).map(|found| found.record).as_ref() == Some(&record) {
+    if reported.as_ref() == Some(&record) {
         return Ok(());
     }
     let made = Change::default().put(key, &record).submit_to(node).await;

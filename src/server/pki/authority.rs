@@ -140,7 +140,7 @@ impl Authority {
     pub fn issue(&self, name: &str, validity: Validity) -> Result<Issued, PkiError> {
         let key = KeyPair::generate()
             .map_err(|source| PkiError::Creation { subject: name.to_owned(), source })?;
-        let certificate_pem = self.certify(name, &key, validity)?;
+        let certificate_pem = self.certify(name, &key, None, validity)?;
         Ok(Issued { certificate_pem, key_pem: key.serialize_pem() })
     }
 
@@ -152,7 +152,7 @@ impl Authority {
         name: &str,
         validity: Validity,
     ) -> Result<String, PkiError> {
-        self.certify(name, &request.parsed.public_key, validity)
+        self.certify(name, &request.parsed.public_key, request.first_key, validity)
     }
 
     /// Returns the pin of the CA key.
@@ -172,12 +172,14 @@ impl Authority {
         &self,
         name: &str,
         key: &impl PublicKeyData,
+        first_key: Option<Pin>,
         validity: Validity,
     ) -> Result<String, PkiError> {
         let identity = Identity::new(&self.cluster, name)?;
         let creation_error = |source| PkiError::Creation { subject: identity.to_string(), source };
         let mut params =
             params_with(&identity.to_string(), name, validity).map_err(creation_error)?;
+        super::first_key::inherit(&mut params.distinguished_name, first_key);
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

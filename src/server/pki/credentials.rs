@@ -47,6 +47,16 @@ struct Sources {
     authority: PathBuf,
 }
 
+impl Sources {
+    fn in_memory() -> Self {
+        Self {
+            certificate: PathBuf::from("(certificate in memory)"),
+            key: PathBuf::from("(key in memory)"),
+            authority: PathBuf::from("(CA in memory)"),
+        }
+    }
+}
+
 impl Credentials {
     /// Reads three PEM files: the chain (own certificate first), its key, and one or more trusted
     /// roots.
@@ -69,13 +79,19 @@ impl Credentials {
             key: key.to_owned(),
             authority: authority.to_owned(),
         };
-        let (certificate_pem, key_pem, authority_pem) =
-            (files::read_pem(certificate)?, files::read_pem(key)?, files::read_pem(authority)?);
+
+        // A renewal between two reads of one file would give the key of another certificate.
+        let certificate_pem = files::read_pem(certificate)?;
+        let key_pem =
+            if key == certificate { certificate_pem.clone() } else { files::read_pem(key)? };
+        let authority_pem = files::read_pem(authority)?;
         let texts = [&certificate_pem, &key_pem, &authority_pem].map(String::as_bytes);
-        let now = SystemTime::now();
-        let dates = validity(&certificates(texts[0], certificate)?[0]);
-        let nearest = dates.map_or(now, |(first, last)| now.max(first).min(last));
-        check_credentials(&sources, texts, nearest)
+        check_undated(&sources, texts)
+    }
+
+    /// Like [`load_undated`](Self::load_undated), for a certificate and its key in one text.
+    pub(super) fn from_undated_pair(pair: &str, authority: &str) -> Result<Self, PkiError> {
+        check_undated(&Sources::in_memory(), [pair, pair, authority].map(str::as_bytes))
     }
 
     /// Fails if the certificate, which was read from `path`, is not valid now.
@@ -94,16 +110,8 @@ impl Credentials {
         authority: &str,
         now: SystemTime,
     ) -> Result<Self, PkiError> {
-        let sources = Sources {
-            certificate: PathBuf::from("(certificate in memory)"),
-            key: PathBuf::from("(key in memory)"),
-            authority: PathBuf::from("(CA in memory)"),
-        };
-        check_credentials(
-            &sources,
-            [certificate.as_bytes(), key.as_bytes(), authority.as_bytes()],
-            now,
-        )
+        let texts = [certificate, key, authority].map(str::as_bytes);
+        check_credentials(&Sources::in_memory(), texts, now)
     }
 
     /// The node that the certificate names.
@@ -166,6 +174,14 @@ impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("identity", &self.identity).finish_non_exhaustive()
     }
+}
+
+/// Checks credentials at the moment of their validity that is nearest to now.
+fn check_undated(sources: &Sources, texts: [&[u8]; 3]) -> Result<Credentials, PkiError> {
+    let now = SystemTime::now();
+    let dates = validity(&certificates(texts[0], &sources.certificate)?[0]);
+    let nearest = dates.map_or(now, |(first, last)| now.max(first).min(last));
+    check_credentials(sources, texts, nearest)
 }
 
 /// Checks certificate chain, key and roots, each as PEM.

@@ -20,7 +20,7 @@ pub fn read_pem(path: &Path) -> Result<String, PkiError> {
     pem::strict(&content).map_err(|why| PkiError::Form { path: path.to_owned(), why })
 }
 
-fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+pub(super) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut content)?;
     if content.len() as u64 > FILE_BYTES_MAX {

@@ -35,6 +35,7 @@ mod error;
 mod expiry;
 mod exposure;
 mod files;
+mod first_key;
 #[cfg(test)]
 mod hostile_test;
 mod identity;
@@ -42,6 +43,7 @@ mod join_token;
 mod pem;
 mod pin;
 mod pinned;
+mod previous;
 mod reload;
 #[cfg(test)]
 mod reload_test;
@@ -57,10 +59,12 @@ pub use error::{IdentityFault, PkiError, TokenFault};
 pub use expiry::{EXPIRY_WARNING, Expiry, ExpiryKind, Renewal, not_after};
 pub use exposure::GuardedFiles;
 pub use files::{read_pem, replace_file, replace_obstacle};
+pub(crate) use first_key::first_key;
 pub use identity::{Identity, peer_identity};
 pub use join_token::{JoinToken, is_token_id, is_valid_proof};
 pub use pin::Pin;
 pub use pinned::pinned_client;
+pub(crate) use previous::{Pair, PreviousCertificates};
 pub use reload::{LiveTls, TlsFollower};
 pub use request::{CheckedRequest, KeyRequest};
 pub use tls::{ALPN, ALPN_JOIN, TlsConfigs};

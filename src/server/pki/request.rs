@@ -55,6 +55,7 @@ fn creation_error(source: rcgen::Error) -> PkiError {
 pub struct CheckedRequest {
     pub(super) parsed: CertificateSigningRequestParams,
     pin: Pin,
+    pub(super) first_key: Option<Pin>,
 }
 
 impl CheckedRequest {
@@ -68,7 +69,12 @@ impl CheckedRequest {
         let der = CertificateSigningRequestDer::from(der);
         let parsed = CertificateSigningRequestParams::from_der(&der).ok()?;
         let is_p256 = *parsed.public_key.algorithm() == PKCS_ECDSA_P256_SHA256;
-        is_p256.then_some(CheckedRequest { parsed, pin })
+        is_p256.then_some(CheckedRequest { parsed, pin, first_key: None })
+    }
+
+    /// Makes this a request to renew a certificate that has this first key.
+    pub(crate) fn renewing(self, first_key: Option<Pin>) -> Self {
+        Self { first_key, ..self }
     }
 
     /// Returns the pin of the key, which is the same in every request for this key.

@@ -202,7 +202,11 @@ fn wrong_and_interrupted_backups_change_nothing() {
     for name in ["quorumd-2020-01-01.backup", "quorumd-2020-01-02.backup", "other"] {
         fs::write(directory.join(name), "").unwrap();
     }
+    // Backups that were made under a wrong clock stay, and displace no others.
+    let misdated = [2998, 2999].map(|year| directory.join(format!("quorumd-{year}-01-01.backup")));
+    misdated.iter().for_each(|path| fs::write(path, "").unwrap());
     expect_success(socket, &["save", "--keep", "2", directory.to_str().unwrap()]);
+    misdated.iter().for_each(|path| fs::remove_file(path).unwrap());
     let names = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().file_name());
     let mut names: Vec<_> = names.map(|name| name.into_string().unwrap()).collect();
     names.sort();

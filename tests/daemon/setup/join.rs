@@ -5,7 +5,9 @@ pub mod hosts;
 mod hung_disk;
 pub mod messages;
 mod recoveries;
+mod revocation;
 mod unattended;
+mod wrong_clocks;
 
 use std::fs;
 use std::io::{Read, Write};

@@ -177,3 +177,20 @@ fn a_clock_that_is_a_year_behind_doubles_nothing_that_must_run_at_most_once() {
     }
     assert_eq!(Vec::from_iter(world.ends.into_values()), [[State::Skipped], [OK], [OK]]);
 }
+
+#[test]
+fn a_clock_that_was_two_weeks_ahead_leaves_no_gap_two_weeks_later() {
+    for (guarantee, runs) in [(AT_LEAST_ONCE, 20), (Guarantee::AtMostOnce, 19)] {
+        let mut world = World::new(Schedule::Every(Duration::from_hours(24)), guarantee);
+        let first = night(date(2027, 6, 1));
+        for ahead in [0, 14 * DAY, 0, -400 * DAY, 0] {
+            world.start(first, ahead, 1, OK);
+        }
+        assert_eq!(world.token, 3, "today's run is not repeated");
+
+        for day in (1..=20).flat_map(|day| [day, day]) {
+            world.start(first + seconds(day * DAY), 0, 1, OK);
+        }
+        assert_eq!(world.token - 3, runs, "{guarantee:?}");
+    }
+}

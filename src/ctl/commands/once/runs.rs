@@ -89,14 +89,13 @@ impl Runs {
         now: Timestamp,
         guarantee: Guarantee,
     ) -> Option<&Run> {
-        self.latest_run_for(due, now).filter(|run| !self.must_repeat(run, guarantee))
+        self.latest_run_for(due, now, guarantee).filter(|run| !self.must_repeat(run, guarantee))
     }
 
     pub(super) fn decide(&self, moment: &Moment, guarantee: Guarantee) -> Decision {
         let Moment { now, started_for, due, forgotten_until } = *moment;
-        if let Some(run) =
-            self.latest_run_for(started_for, now).or_else(|| self.latest_run_for(due, now))
-        {
+        let latest_run_for = |due| self.latest_run_for(due, now, guarantee);
+        if let Some(run) = latest_run_for(started_for).or_else(|| latest_run_for(due)) {
             let repeats = self.must_repeat(run, guarantee);
             return if repeats { Decision::Run(run.due) } else { Decision::Done };
         }
@@ -112,9 +111,20 @@ impl Runs {
     /// Returns the last run if it was for `due` or later, or else an earlier one for just `due`.
     /// Runs in the future do not count as the last one, because a clock that was a year ahead once
     /// would then stop the job for a year.
-    fn latest_run_for(&self, due: Timestamp, now: Timestamp) -> Option<&Run> {
+    fn latest_run_for(&self, due: Timestamp, now: Timestamp, guarantee: Guarantee) -> Option<&Run> {
         let last = self.runs.iter().find(|run| run.due.duration_since(now) <= CLOCK_DIFFERENCE_MAX);
-        last.filter(|run| run.due >= due).or_else(|| self.runs.iter().find(|run| run.due == due))
+        last.filter(|run| run.due >= due).or_else(|| self.earlier_run_for(due, guarantee))
+    }
+
+    /// Returns the run for `due`, unless a clock that was ahead has started it an interval or more
+    /// too early. Such a run would leave a gap in the schedule when its date comes.
+    fn earlier_run_for(&self, due: Timestamp, guarantee: Guarantee) -> Option<&Run> {
+        let position = self.runs.iter().position(|run| run.due == due)?;
+
+        // A single later run for an earlier time may as well come from a clock that was behind.
+        let mut since = self.runs[..position].iter().filter(|run| run.due < due);
+        let was_early = since.next().is_some_and(|last| since.any(|run| run.due < last.due));
+        (!was_early || guarantee == Guarantee::AtMostOnce).then(|| &self.runs[position])
     }
 
     fn must_repeat(&self, run: &Run, guarantee: Guarantee) -> bool {

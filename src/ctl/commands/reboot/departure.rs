@@ -27,7 +27,7 @@ const MOVE_WITHIN: Duration = Duration::from_secs(15 * 60);
 /// The pauses after all standbys have failed. Each attempt interrupts the service.
 const PAUSES: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(60 * 60));
 /// How long a host that is ready to reboot starts no jobs, in case the reboot does not happen.
-const NO_JOBS_MS: u64 = 2 * 60_000;
+pub(super) const NO_JOBS_MS: u64 = 2 * 60_000;
 
 /// Remembers the services that could not be moved.
 #[derive(Default)]
@@ -197,8 +197,8 @@ impl Departure {
 fn close_for_jobs(reboots: &mut Reboots, node: &str) {
     let now = now_ms();
     for slot in reboots.rebooting.iter_mut().filter(|slot| slot.node == node) {
-        // The time is written again only when half of it has passed.
-        slot.no_jobs_until_ms.take_if(|until| *until < now + NO_JOBS_MS / 2);
+        // The time is written again only when half of it has passed, or the clock was set back.
+        slot.no_jobs_until_ms.take_if(|until| until.abs_diff(now + NO_JOBS_MS) > NO_JOBS_MS / 2);
         slot.no_jobs_until_ms.get_or_insert(now + NO_JOBS_MS);
     }
 }

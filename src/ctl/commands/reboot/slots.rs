@@ -58,8 +58,11 @@ pub(crate) async fn is_about_to_reboot(client: &Client) -> Result<bool, Failure>
     // The user of a job may have no right to this key.
     let Ok(Reboots { mut rebooting, .. }) = key(client).read().await else { return Ok(false) };
     let boot = boot_id()?;
-    rebooting
-        .retain(|it| it.boot == boot && it.no_jobs_until_ms.is_some_and(|until| now_ms() < until));
+
+    // A time that is further ahead was written under a wrong clock.
+    let now = now_ms();
+    let is_in_force = |until| now < until && until < now + 2 * super::departure::NO_JOBS_MS;
+    rebooting.retain(|it| it.boot == boot && it.no_jobs_until_ms.is_some_and(is_in_force));
     if rebooting.is_empty() {
         return Ok(false);
     }

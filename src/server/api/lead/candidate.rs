@@ -98,7 +98,7 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
         }
         None => false,
     };
-    applications::unlist_if_last(node, &service, timeout).await?;
+    applications::unlist_if_last(node, request.caller.uid, &service, timeout).await?;
 
     let version = StoreVersion::of(&node.view());
     Ok(json(StatusCode::OK, &LeaveAnswer { released, revision: version.revision.get() }, version))

@@ -116,10 +116,10 @@ impl Campaign<'_> {
         let node = &self.context.node;
         check_not_split(self.context).await?;
         self.check_format().await?;
-        applications::check_room(self.context, &self.candidate.service)?;
+        applications::check_room(self.context, self.uid, &self.candidate.service)?;
 
         let decision = self.decide(request).await?;
-        applications::list(node, &self.candidate.service, self.timeout).await?;
+        applications::list(node, self.uid, &self.candidate.service, self.timeout).await?;
         match decision {
             Decision::Granted(token) => Ok(leads(node, &self.candidate.queue, token)),
             Decision::Refused(_) if self.wait == Span::ZERO => Err(self.refusal()),
@@ -162,6 +162,8 @@ impl Campaign<'_> {
                     }
                 }
                 StepAction::Submit(operation) => {
+                    let requester = self.permit.requester(left);
+                    let _claims = self.context.claim_quotas(&requester, &operation).await?;
                     match node.submit(operation, None, left).await? {
                         // The entry has left meanwhile, so the next action joins again.
                         Outcome::Refused(Refusal::NotHeld | Refusal::LeaseNotFound { .. }) => {}
@@ -170,7 +172,7 @@ impl Campaign<'_> {
                     self.context.candidate_joined.notify_one();
 
                     // The report precedes the first step, so that no drain overlooks a leader.
-                    applications::list(node, &self.candidate.service, left).await?;
+                    applications::list(node, self.uid, &self.candidate.service, left).await?;
                 }
             }
         }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{Entry, Hosts};
+use crate::base::age_ms;
 use crate::client::messages::FileReport;
 
 /// A difference or an edit that is older than this is no longer part of a rollout.
@@ -86,7 +87,7 @@ impl<'a> Files<'a> {
     }
 
     fn outlasts_rollout(&self, since_ms: u64) -> bool {
-        self.now_ms.saturating_sub(since_ms) > ROLLOUT_MS
+        age_ms(since_ms, self.now_ms) > ROLLOUT_MS
     }
 }
 

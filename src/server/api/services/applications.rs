@@ -5,8 +5,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::facts::{self, report_key, report_of, reports_of_host};
-use crate::base::{Span, limits};
+use super::facts::{self, report_key, report_of};
+use super::room::{Counts, Group};
+use crate::base::Span;
 use crate::client::messages::{CandidateState, DurationText, ServiceId, ServiceReport};
 use crate::engine::replica::RequestError;
 use crate::engine::state::{Condition, Lease, Operation, StateMachine};
@@ -38,33 +39,32 @@ fn is_listed(node: &Node, id: &ServiceId) -> bool {
 }
 
 /// Refuses an election in which this host could not be listed.
-pub(crate) fn check_room(context: &Context, id: &ServiceId) -> Result<(), ApiError> {
+pub(crate) fn check_room(context: &Context, uid: u32, id: &ServiceId) -> Result<(), ApiError> {
     let node = &context.node;
     if is_listed(node, id) {
         return Ok(());
     }
 
-    // Applications have a limit of their own, so that they cannot crowd out the supervisors.
-    let status = node.status();
-    context.check_key(&report_key(&status.name, id))?;
-    let max = limits::SERVICES_OF_HOST_MAX;
-    if reports_of_host(node, &status.name).filter(ServiceReport::is_of_application).count() >= max {
-        return Err(ApiError::precondition_unmet(format!(
-            "applications on this host campaign in {max} elections, which is the limit: leave \
-             unused ones with DELETE, or run `quorumctl services remove`"
-        )));
+    context.check_key(&report_key(&node.status().name, id))?;
+    match Counts::of(node).obstacle(Group::Applications, uid) {
+        Some(obstacle) => Err(ApiError::precondition_unmet(obstacle)),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// Adds this host to the list of services, unless it is there.
-pub(crate) async fn list(node: &Node, id: &ServiceId, timeout: Span) -> Result<(), RequestError> {
+pub(crate) async fn list(
+    node: &Node,
+    uid: u32,
+    id: &ServiceId,
+    timeout: Span,
+) -> Result<(), RequestError> {
     if is_listed(node, id) {
         return Ok(());
     }
 
     let report = super::put(&node.status().name, id, standby_report(), Condition::Absent);
-    match node.submit(report, None, timeout).await {
+    match node.submit_as(Some(uid), report, None, timeout).await {
         // Elections must go on when the store is full. The next request tries again.
         Ok(_) | Err(RequestError::QuotaExceeded) => Ok(()),
         Err(error) => Err(error),
@@ -74,6 +74,7 @@ pub(crate) async fn list(node: &Node, id: &ServiceId, timeout: Span) -> Result<(
 /// Removes this host from the list of services if none of its candidates is left in the queue.
 pub(crate) async fn unlist_if_last(
     node: &Node,
+    uid: u32,
     id: &ServiceId,
     timeout: Span,
 ) -> Result<(), RequestError> {
@@ -92,7 +93,7 @@ pub(crate) async fn unlist_if_last(
 
     // A candidate that has joined meanwhile has still seen the report.
     if has_candidates() {
-        list(node, id, timeout).await?;
+        list(node, uid, id, timeout).await?;
     }
     Ok(())
 }

@@ -90,12 +90,13 @@ async fn request_handovers(context: &Context, status: &NodeStatus) -> Option<Vec
 /// repeats its report regularly anyway, but would retry an unknown outcome twice a second.
 pub(super) async fn write(
     context: &Context,
+    uid: u32,
     operation: Operation,
     time_limit: Span,
 ) -> Result<(), ApiError> {
     let is_behind = context.node.status().replica.behind.is_some();
     let time_limit = if is_behind { time_limit.min(SEND_FOR) } else { time_limit };
-    match context.node.submit(operation, None, time_limit).await {
+    match context.node.submit_as(Some(uid), operation, None, time_limit).await {
         Err(RequestError::OutcomeUnknown) if is_behind => Ok(()),
         outcome => context.accepted_outcome(outcome?).map(drop),
     }

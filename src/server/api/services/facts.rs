@@ -122,14 +122,9 @@ impl Entry {
         entry.waiters = queue.waiters.iter().filter_map(host).map(|(host, _)| host).collect();
 
         // Any program may campaign in the election of a service file.
-        let description = format!("service {}", entry.id.name);
-        let is_supervisor = |holder: &QueueEntry| {
-            entry_view(view, status, name.kind, holder).info.ends_with(&description)
-        };
-        entry.holder_reports =
-            entry.id.kind == ServiceKind::Service && queue.holders.iter().any(is_supervisor);
-
         if let Some(lease) = queue.holders.first().and_then(|leader| machine.lease(leader.lease)) {
+            let info = entry.id.supervisor_info();
+            entry.holder_reports = info.is_some_and(|info| lease.info.ends_with(&info));
             entry.describe_application(lease, machine, status);
         }
         entry
@@ -188,11 +183,6 @@ pub(super) fn report_key(host: &str, id: &ServiceId) -> Bytes {
 
 pub(super) fn report_of(machine: &StateMachine, host: &str, id: &ServiceId) -> Option<FullReport> {
     serde_json::from_slice(&machine.get(&report_key(host, id), None).ok()??.value).ok()
-}
-
-pub(super) fn reports_of_host(node: &Node, host: &str) -> impl Iterator<Item = ServiceReport> {
-    let records = records(&node.view().machine, format!("{SERVICE_REPORT_PREFIX}{host}/").into());
-    records.into_iter().filter_map(|record| Some(parse(&record)?.1.report))
 }
 
 /// Returns whether the file of another member has work, or `None` if none of them reports a file.

@@ -8,6 +8,7 @@ mod agreement;
 pub(super) mod applications;
 pub(super) mod behind;
 mod facts;
+pub(super) mod room;
 mod verdict;
 #[cfg(test)]
 mod verdict_test;
@@ -19,7 +20,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use self::behind::write;
-use self::facts::{queue_of, report_key, report_of, reports_of_host};
+use self::facts::{queue_of, report_key, report_of};
+use self::room::{Counts, Group};
 use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::params::path_bytes;
@@ -29,12 +31,17 @@ use super::shared::context::Context;
 use super::shared::permit::{read_key, read_prefix, read_queues, use_queue};
 use crate::base::{DRAINED_KEY, Feature, Span, limits};
 use crate::client::messages::{
-    FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceKind, ServiceReport,
-    ServicesAnswer,
+    FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceKind, ServicesAnswer,
 };
-use crate::engine::state::{Condition, Operation, QueueKind, Selection};
+use crate::engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
 use crate::server::host::RequiredRight;
 use crate::server::node::Node;
+
+/// Returns the locks and elections of all listed services.
+pub(super) fn listed_queues(node: &Node) -> Vec<QueueName> {
+    let (_, entries) = facts::collect(node);
+    entries.iter().filter_map(|entry| queue_of(&entry.id)).collect()
+}
 
 /// `GET /v1/services`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
@@ -69,7 +76,7 @@ pub(super) async fn remove(context: &Context, request: ApiRequest) -> ApiResult 
         hosts.extend(gone.cloned());
     }
     for host in &hosts {
-        write(context, delete(host, &id), params.timeout()?).await?;
+        write(context, request.caller.uid, delete(host, &id), params.timeout()?).await?;
     }
     Ok(changed(context, hosts))
 }
@@ -84,7 +91,7 @@ pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiRes
     }
 
     let lacks_work = full.file.as_ref().is_some_and(|file| !file.has_work);
-    let hosts = store_report(context, &id, full, timeout).await?;
+    let hosts = store_report(context, request.caller.uid, &id, full, timeout).await?;
     let others_have_work =
         if lacks_work { facts::others_have_work(&context.node, &id) } else { None };
     let response = FullReportAnswer {
@@ -109,17 +116,16 @@ fn renewal_delay_ms(node: &Node) -> Option<u64> {
 /// Returns this host if its report has changed.
 async fn store_report(
     context: &Context,
+    uid: u32,
     id: &ServiceId,
     mut full: FullReport,
     timeout: Span,
 ) -> Result<Vec<String>, ApiError> {
     let host = context.node.status().name.clone();
     let before = report_of(&context.node.view().machine, &host, id);
-    let max = limits::SERVICES_OF_HOST_MAX;
-    let is_of_application = full.report.is_of_application();
-    let shares_limit = |other: &ServiceReport| other.is_of_application() == is_of_application;
+    let group = Group::of(id.kind, &full.report);
 
-    match before.filter(|before| shares_limit(&before.report)) {
+    match before.filter(|before| Group::of(id.kind, &before.report) == group) {
         Some(before) => {
             full.report.failure = full.report.failure.or(before.report.failure.clone());
             // A crash or a reboot does not begin a new rollout.
@@ -133,13 +139,13 @@ async fn store_report(
                 return Ok(Vec::new());
             }
         }
-        None if reports_of_host(&context.node, &host).filter(shares_limit).count() >= max => {
-            let detail = format!("this host already reports on {max} services, which is the limit");
-            return Err(ApiError::too_many(detail));
+        None => {
+            if let Some(obstacle) = Counts::of(&context.node).obstacle(group, uid) {
+                return Err(ApiError::too_many(obstacle));
+            }
         }
-        None => {}
     }
-    write(context, put(&host, id, full, Condition::None), timeout).await?;
+    write(context, uid, put(&host, id, full, Condition::None), timeout).await?;
     Ok(vec![host])
 }
 
@@ -147,7 +153,7 @@ async fn store_report(
 pub(super) async fn delete_report(context: &Context, request: ApiRequest) -> ApiResult {
     let (id, timeout) = permitted_report(context, &request)?;
     let host = context.node.status().name.clone();
-    write(context, delete(&host, &id), timeout).await?;
+    write(context, request.caller.uid, delete(&host, &id), timeout).await?;
     Ok(changed(context, vec![host]))
 }
 
@@ -191,12 +197,15 @@ fn permitted_report(
     request: &ApiRequest,
 ) -> Result<(ServiceId, Span), ApiError> {
     let (id, timeout) = (id_of(request)?, request.params(&[])?.timeout()?);
-    let right = match queue_of(&id) {
-        Some(queue) => use_queue(&queue),
-        None if id.kind == ServiceKind::Files => any_right(),
-        None => RequiredRight::Admin,
+    let rights = match queue_of(&id) {
+        Some(queue) => vec![use_queue(&queue)],
+        None if id.kind != ServiceKind::Files => vec![RequiredRight::Admin],
+        // Whoever may write may use leases, and may publish a directory without reading anything.
+        None if context.may(&request.subject, RequiredRight::Lease) => Vec::new(),
+        None => vec![any_right()],
     };
-    context.permit(&request.subject, vec![right])?;
+    context.permit(&request.subject, rights)?;
+    let id = room::entry_of_user(&context.node, id, request.caller.uid);
     context.check_key(&report_key(&context.node.status().name, &id))?;
     if !Feature::Services.is_in(context.node.view().machine.format()) {
         return Err(ApiError::precondition_unmet(

@@ -2,6 +2,7 @@
 
 use super::agreement::Files;
 use super::facts::{Entry, HostReport, Hosts};
+use crate::base::age_ms;
 use crate::client::messages::{
     CandidateState, CandidateView, EndReason, FileReport, ServiceKind, ServiceProblem,
     ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
@@ -221,7 +222,8 @@ fn stuck(host: &str, entry: &Entry, now_ms: u64) -> Option<String> {
     }
 
     // The report may be from before the host has acquired the service.
-    let since_ms = report.map(|report| report.since_ms).max(entry.held_since(host))?;
+    let changes = report.map(|report| report.since_ms).into_iter().chain(entry.held_since(host));
+    let unchanged_ms = changes.map(|at_ms| age_ms(at_ms, now_ms)).min()?;
     let (limit_ms, text) = match report.map(|report| report.state) {
         Some(CandidateState::Stopping) => {
             (STUCK_MS, format!("it does not stop on {host}, so no other host can start it"))
@@ -233,15 +235,17 @@ fn stuck(host: &str, entry: &Entry, now_ms: u64) -> Option<String> {
         _ if entry.waiters.iter().any(|waiter| waiter == host) => return None,
         _ => (SILENT_MS, format!("{host} has acquired it, but does not report that it runs")),
     };
-    (now_ms.saturating_sub(since_ms) > limit_ms).then_some(text)
+    (unchanged_ms > limit_ms).then_some(text)
 }
 
 /// Describes an application whose candidates are gone by the time they are first in the queue.
 fn turns_are_missed(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<String> {
     let is_starting = view.leading_application()?.state == CandidateState::Starting;
-    let have_expired = entry.history.get(..MISSED_TURNS_MAX)?.iter().all(|past| {
-        past.end == EndReason::Expired && now_ms.saturating_sub(past.until_ms) < 60_000
-    });
+    let have_expired = entry
+        .history
+        .get(..MISSED_TURNS_MAX)?
+        .iter()
+        .all(|past| past.end == EndReason::Expired && age_ms(past.until_ms, now_ms) < 60_000);
 
     let text = "its candidates stop calling before their turn: each copy of the application must \
                 keep its process or its `id`";
@@ -266,7 +270,7 @@ fn candidates(entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Vec<CandidateV
 fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> CandidateView {
     use CandidateState::*;
     let report = entry.report(host);
-    let age_ms = report.map_or(0, |it| hosts.now_ms.saturating_sub(it.since_ms));
+    let age_ms = report.map_or(0, |it| age_ms(it.since_ms, hosts.now_ms));
     let state = match report.map(|it| it.state) {
         Some(state @ (Running | Stopping)) if entry.is_held_by(host) => state,
         // A program on the API, or a supervisor from before there were service files.
@@ -306,9 +310,9 @@ fn fails_everywhere(view: &ServiceView, entry: &Entry, now_ms: u64) -> bool {
     }
 
     let has_failed = |host: &&CandidateView| {
-        host.failure.as_ref().is_some_and(|it| now_ms.saturating_sub(it.at_ms) < RECENT_FAILURE_MS)
+        host.failure.as_ref().is_some_and(|it| age_ms(it.at_ms, now_ms) < RECENT_FAILURE_MS)
     };
-    let is_stable = view.since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= STABLE_MS)
+    let is_stable = view.since_ms.is_some_and(|since| age_ms(since, now_ms) >= STABLE_MS)
         && !in_states(view, &[Running]).is_empty();
     let able = in_states(view, &[Running, Starting, Stopping, Standby]);
     !is_stable && !view.hosts.is_empty() && able.iter().all(has_failed)

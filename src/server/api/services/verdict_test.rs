@@ -11,7 +11,7 @@ const NOW_MS: u64 = 100_000_000;
 /// `reports` has each host's state, followed by its marks: `holds`, `waits`, `drained`, `slot` (to
 /// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`,
 /// `stuck` (in a stop), `broken`, `behind`, `silent` (without a report), `new` (as a holder),
-/// `program` (instead of a supervisor), `edited`, and `=UNITS` for its file.
+/// `program` (instead of a supervisor), `edited`, `future` (by a day), and `=UNITS` for its file.
 fn verdict(id: &str, reports: &str) -> String {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
     entry.holder_reports = id.starts_with("service/") && !reports.contains("program");
@@ -21,6 +21,7 @@ fn verdict(id: &str, reports: &str) -> String {
         let words: Vec<&str> = line.split(' ').collect();
         let host_if = |mark| words.contains(&mark).then(|| host.to_owned());
         let since_ms = NOW_MS - if words.contains(&"old") { 3_600_000 } else { 1_000 };
+        let since_ms = since_ms + if words.contains(&"future") { 86_400_000 } else { 0 };
         let report = ServiceReport {
             state: serde_json::from_value(words[0].into()).unwrap(),
             since_ms,
@@ -107,6 +108,10 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
 fn a_host_counts_only_as_what_it_is_known_to_be() {
     for (reports, wanted) in [
         ("standby holds old, standby waits", "starting down!"),
+        ("starting holds future, standby waits", "starting down!"),
+        ("standby holds future new, standby waits", "starting"),
+        ("running holds failed future, standby waits failed", "running"),
+        ("running holds, rebooting future", "running no_standby!"),
         ("unfit holds old, standby waits", "starting down!"),
         ("standby holds old new, standby waits", "starting"),
         ("running holds silent, standby waits", "starting"),
