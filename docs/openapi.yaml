@@ -447,6 +447,38 @@ paths:
                     contentMediaType: application/json
                     contentSchema: {$ref: "#/components/schemas/LeaseMessage"}
         default: {$ref: "#/components/responses/Problem"}
+    delete:
+      operationId: revokeUserLeases
+      tags: [leases]
+      summary: Revoke the leases of a user
+      description: >-
+        Keeps the leases that have queue entries or keys of quorumd itself, and those that are
+        granted during the request. The request is not atomic, and takes at least two seconds if
+        the user has leases. `timeout` applies to each of its log entries.
+      x-access: administrator
+      parameters:
+        - name: uid
+          in: query
+          required: true
+          description: The id of the user, on all hosts.
+          schema: {type: integer, format: int64, minimum: 0, maximum: 4294967295}
+        - name: locks
+          in: query
+          description: >-
+            If true, also revokes leases with queue entries, except those of listed supervisors and
+            of jobs.
+          schema: {type: boolean}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The leases are revoked.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/RevokeLeasesAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
 
   /v1/leases/{lease}:
     parameters:
@@ -1736,7 +1768,7 @@ paths:
       operationId: revokeToken
       tags: [certificates]
       summary: Revoke a join token
-      description: If a host has used the token already, the state stays `used`.
+      description: Also cancels its pending joins. If its last host is a member, it stays `used`.
       x-access: administrator
       parameters:
         - {$ref: "#/components/parameters/timeout"}
@@ -1749,6 +1781,52 @@ paths:
           content:
             application/json:
               schema: {$ref: "#/components/schemas/TokenView"}
+        default: {$ref: "#/components/responses/Problem"}
+
+  /v1/joins:
+    get:
+      operationId: listJoins
+      tags: [certificates]
+      summary: List pending joins
+      x-access: anyone
+      parameters:
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The hosts that have used a token, but are not members yet.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/JoinsAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
+  /v1/joins/{name}:
+    parameters:
+      - name: name
+        in: path
+        required: true
+        description: The name of the host.
+        schema: {type: string}
+        example: web2
+    delete:
+      operationId: cancelJoin
+      tags: [certificates]
+      summary: Cancel a pending join
+      description: The response is 412 if no join of this host is pending.
+      x-access: administrator
+      parameters:
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The host will not be added.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/JoinView"}
         default: {$ref: "#/components/responses/Problem"}
 
   /healthz:
@@ -2494,7 +2572,7 @@ components:
     HealthNote:
       description: "A problem, or a note, that an operator should know about."
       properties:
-        code: {"description":"The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `key_exposed`, `leases_nearly_full`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
+        code: {"description":"The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `key_exposed`, `leases_nearly_full`, `limit_nearly_reached`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `reboot_overdue`, `reload_failed`, `removed`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
         detail: {"description":"A description for people, often with the command that helps.","type":"string"}
       required: ["code","detail"]
       type: "object"
@@ -2519,6 +2597,20 @@ components:
       pattern: "^[0-9a-f]{1,16}$"
       type: "string"
     Incarnation: {"description":"The identity of a node's data directory: 16 lower-case hexadecimal digits with leading zeros, so that two of them can be compared as text.","pattern":"^[0-9a-f]{16}$","type":"string"}
+    JoinView:
+      description: "A pending join: a host that has used a token, and becomes a member when its daemon responds."
+      properties:
+        address: {"description":"The address at which the leader dials the host.","type":"string"}
+        name: {"description":"The name of the host.","type":"string"}
+        token: {"description":"The id of the token that the host used.","type":"string"}
+      required: ["name","address","token"]
+      type: "object"
+    JoinsAnswer:
+      description: "The response to `GET /v1/joins`."
+      properties:
+        joins: {"description":"The pending joins, in order of their names.","items":{"$ref":"#/components/schemas/JoinView"},"type":"array"}
+      required: ["joins"]
+      type: "object"
     KeepaliveAnswer:
       description: "The response to `POST /v1/leases/{id}/keepalive`."
       examples:
@@ -3047,6 +3139,15 @@ components:
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that was revoked."}
         revision: {"description":"The store's revision after the lease was revoked.","format":"int64","type":"integer"}
       required: ["lease","revision"]
+      type: "object"
+    RevokeLeasesAnswer:
+      description: "The response to `DELETE /v1/leases`."
+      examples:
+      - {"kept":2,"revoked":99000}
+      properties:
+        kept: {"description":"The number of the user's leases that were kept.","format":"int64","type":"integer"}
+        revoked: {"description":"The number of leases that were revoked.","format":"int64","type":"integer"}
+      required: ["revoked","kept"]
       type: "object"
     Revoker:
       description: "The user who forcibly released another caller's lock."

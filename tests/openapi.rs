@@ -47,8 +47,9 @@ const ANSWERS: &[Root] = roots! {
     LeaseMessage LeaveAnswer
     LeaseView LeasesAnswer ListAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
+    JoinView JoinsAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
-    ForgetAnswer FullReportAnswer ServicesAnswer
+    ForgetAnswer RevokeLeasesAnswer FullReportAnswer ServicesAnswer
 };
 
 #[test]

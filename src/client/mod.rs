@@ -75,6 +75,7 @@ pub use crate::client::messages::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView,
 };
 pub use crate::client::messages::{KeyChange, KeyChangeKind, LogAnswer};
+pub use crate::client::messages::{JoinView, JoinsAnswer};
 pub use crate::client::messages::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
 pub use acquire::{AcquireOptions, Acquiring, CampaignOptions, Turn};
 pub use backup::Backup;
@@ -86,6 +87,8 @@ pub use error::Error;
 pub use hold::{Condition, Hold, HoldNote, HoldState, Loss, StopCause};
 pub use key_log::{LogOptions, UndoOptions, Undone};
 pub use kv::{DeleteOptions, GetOptions, ListOptions, PutCondition, PutOptions};
+#[cfg(feature = "daemon")]
+pub(crate) use lease::RevokeScope;
 pub use lease::{ElectionWatch, LeaseEvents, WithValidity};
 pub use node::MembersChange;
 #[cfg(test)]

@@ -4,7 +4,7 @@ use hyper::Method;
 
 use super::call::{Call, Client};
 use super::error::Error;
-use super::messages::{TokenAnswer, TokenRequest, TokenView, TokensAnswer};
+use super::messages::{JoinView, JoinsAnswer, TokenAnswer, TokenRequest, TokenView, TokensAnswer};
 
 impl Client {
     /// Creates a join token. If the response is lost, an unknown token may exist until it expires.
@@ -28,8 +28,18 @@ impl Client {
         self.json(&Call::new(Method::GET, "/v1/tokens")).await
     }
 
-    /// Revokes a join token. Has no effect if a host has already used it.
+    /// Revokes a join token, and cancels its pending joins. Hosts that are members stay members.
     pub async fn revoke_token(&self, id: &str) -> Result<TokenView, Error> {
         self.json(&Call::new(Method::DELETE, "/v1/tokens/").name(id.as_bytes())).await
+    }
+
+    /// Returns the hosts that have used a token, but are not members yet.
+    pub async fn joins(&self) -> Result<JoinsAnswer, Error> {
+        self.json(&Call::new(Method::GET, "/v1/joins")).await
+    }
+
+    /// Cancels the pending join of a host, so that it is not added when its daemon starts.
+    pub async fn cancel_join(&self, name: &str) -> Result<JoinView, Error> {
+        self.json(&Call::new(Method::DELETE, "/v1/joins/").name(name.as_bytes())).await
     }
 }

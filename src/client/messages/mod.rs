@@ -68,7 +68,7 @@ pub use queue::{
     AcquireRequest, Bind, CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer,
     GrantLeaseRequest, HeldAnswer, KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseState,
     LeaseView, LeasesAnswer, LockView, LocksAnswer, Mode, Place, PlaceMessage, ReleaseAnswer,
-    RevokeAnswer,
+    RevokeAnswer, RevokeLeasesAnswer,
 };
 #[cfg(feature = "daemon")]
 pub(crate) use reboots::{Reboot, Reboots};
@@ -78,5 +78,7 @@ pub use services::{
     ServiceProblem, ServiceProblemCode, ServiceReport, ServiceState, ServiceView, ServicesAnswer,
 };
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
-pub use tokens::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
+pub use tokens::{
+    JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
+};
 pub use watch::{WatchEvent, WatchEventKind, WatchMessage};

@@ -1,4 +1,4 @@
-//! The JSON of join tokens.
+//! The JSON of join tokens and pending joins.
 
 use serde::{Deserialize, Serialize};
 
@@ -86,4 +86,26 @@ pub enum TokenPhase {
 pub struct TokensAnswer {
     /// The tokens, in order of their ids.
     pub tokens: Vec<TokenView>,
+}
+
+/// A pending join: a host that has used a token, and becomes a member when its daemon responds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct JoinView {
+    /// The name of the host.
+    pub name: String,
+    /// The address at which the leader dials the host.
+    pub address: String,
+    /// The id of the token that the host used.
+    pub token: String,
+}
+
+/// The response to `GET /v1/joins`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct JoinsAnswer {
+    /// The pending joins, in order of their names.
+    pub joins: Vec<JoinView>,
 }

@@ -6,16 +6,17 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
+use serde::Serialize;
 
 use crate::client::{
-    ChangeDone, Error, Incarnation, MemberAddress, MemberRole, MemberView, MembersAnswer,
-    MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,
+    ChangeDone, Code, Error, Incarnation, JoinView, MemberAddress, MemberRole, MemberView,
+    MembersAnswer, MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,
 };
 use crate::ctl::confirm::{ask_to_continue, has_terminal};
 use crate::ctl::output::{Output, table};
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
-use crate::support::terminal::print_note;
+use crate::support::terminal::{escaped, print_note};
 
 /// Without a subcommand, the members are listed.
 #[derive(Args, Debug)]
@@ -51,7 +52,7 @@ Examples:
     /// Turn voters into learners, which receive the log but do not vote
     #[command(after_help = "Examples:\n  quorumctl members demote web1")]
     Demote(NamedMembers),
-    /// List the members
+    /// List the members and the pending joins
     #[command(after_help = "\
 Examples:
   quorumctl members list
@@ -60,7 +61,7 @@ Examples:
     /// Turn learners into voters as soon as they have caught up
     #[command(after_help = "Examples:\n  quorumctl members promote web4 web5")]
     Promote(NamedMembers),
-    /// Remove members from the cluster
+    /// Remove members from the cluster, or cancel pending joins
     #[command(after_help = "Examples:\n  quorumctl members remove web3")]
     Remove(NamedMembers),
     /// Replace a member that lost its data directory with a new node of the same name
@@ -127,6 +128,15 @@ struct ChangeArgs {
 /// The members to have after the change, by name: true for a voter, and an address to connect to.
 type Wanted = BTreeMap<String, (bool, Option<String>)>;
 
+/// The output of `members list`.
+#[derive(Serialize)]
+struct Listing {
+    #[serde(flatten)]
+    members: MembersAnswer,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    joins: Vec<JoinView>,
+}
+
 impl Members {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let client = &session.client;
@@ -145,6 +155,7 @@ impl Members {
                 session.output.print(&moved, text)?;
                 Ok(SUCCESS)
             }
+            Some(MembersCommand::Remove(named)) => remove(session, named).await,
             Some(command) => change(session, command).await,
         }
     }
@@ -160,8 +171,51 @@ async fn list(session: &Session) -> Result<u8, Failure> {
         text.push('\n');
         text.push_str(&newcomer_line(newcomer));
     }
-    session.output.print(&response, text)?;
+    let joins = pending_joins(session).await?;
+    text.push_str(&join_lines(&joins));
+    session.output.print(&Listing { members: response, joins }, text)?;
     Ok(SUCCESS)
+}
+
+/// Returns the pending joins, or none if the daemon is too old to list them.
+pub(super) async fn pending_joins(session: &Session) -> Result<Vec<JoinView>, Failure> {
+    match session.client.joins().await {
+        Ok(response) => Ok(response.joins),
+        Err(error) if error.code() == Some(Code::NoSuchRoute) => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns a line for each pending join, to append to a table.
+pub(super) fn join_lines(joins: &[JoinView]) -> String {
+    let mut text = String::new();
+    for JoinView { name, address, token } in joins {
+        let line = format!("pending join: {name} at {address}, with token {token}");
+        text.push('\n');
+        text.push_str(&escaped(line.as_bytes()));
+    }
+    text
+}
+
+/// Cancels the joins of the named hosts that are not members yet, and removes the other hosts.
+async fn remove(session: &Session, named: NamedMembers) -> Result<u8, Failure> {
+    // In this order, a host that is just being added is in at least one of the two lists.
+    let joins = pending_joins(session).await?;
+    let members = session.client.members().await?.members;
+    let is_member = |name: &String| members.iter().any(|member| member.name == *name);
+    let (names, joining): (Vec<_>, Vec<_>) = named.names.into_iter().partition(is_member);
+    if let Some(name) = joining.iter().find(|name| joins.iter().all(|join| join.name != **name)) {
+        return Err(no_member(name));
+    }
+
+    for name in joining {
+        let cancelled = session.client.cancel_join(&name).await?;
+        session.output.print(&cancelled, format!("cancelled the pending join of {name}"))?;
+    }
+    if names.is_empty() {
+        return Ok(SUCCESS);
+    }
+    change(session, MembersCommand::Remove(NamedMembers { names, how: named.how })).await
 }
 
 async fn change(session: &Session, command: MembersCommand) -> Result<u8, Failure> {

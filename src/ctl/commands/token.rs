@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
 
+use super::members::{join_lines, pending_joins};
 use crate::client::{DurationText, MemberRole, TokenPhase, TokenRequest, TokenView};
 use crate::ctl::output::table;
 use crate::ctl::session::{Session, duration};
@@ -40,10 +41,10 @@ Run `quorumd join` with the token on the new host")]
         #[arg(long, value_name = "N", default_value_t = 1)]
         hosts: u32,
     },
-    /// List the join tokens
+    /// List the join tokens and the pending joins
     #[command(after_help = "Examples:\n  quorumctl token list")]
     List,
-    /// Revoke a join token
+    /// Revoke a join token, and cancel its pending joins
     #[command(after_help = "Examples:\n  quorumctl token revoke 5f0c2a9be41d7736")]
     Revoke {
         /// Token ID, as shown by `quorumctl token list`
@@ -82,7 +83,9 @@ impl TokenCommand {
             Self::List => {
                 let response = session.client.tokens().await.map_err(Failure::from);
                 let response = response.map_err(Failure::into_read_failure)?;
-                session.output.print(&response, tokens_table(&response.tokens))?;
+                let joins = pending_joins(session).await.map_err(Failure::into_read_failure)?;
+                let text = tokens_table(&response.tokens) + &join_lines(&joins);
+                session.output.print(&response, text)?;
                 Ok(SUCCESS)
             }
             Self::Revoke { id } => {
@@ -91,7 +94,8 @@ impl TokenCommand {
                 if seen.state == TokenPhase::Used {
                     let by = seen.used_by.unwrap_or_default();
                     print_note(&format!(
-                        "the token was already used by {}",
+                        "the token was already used by {}; a member stays until you run \
+                         `quorumctl members remove`",
                         escaped(by.as_bytes())
                     ));
                     return Ok(CONDITION_FAILED);

@@ -25,6 +25,7 @@ use crate::client::messages::{
     MembersAnswer, MembersMessage, MembersRequest, NewcomerView, WantedMember,
 };
 use crate::engine::replica::RequestError;
+use crate::server::enroll::record_added_hosts;
 use crate::server::node::{
     ChangeReport, Goal, Member, MembersAction, MembersRefusal, MembersReply, Membership, Newcomer,
     NodeStatus, Topic, WantedMembers,
@@ -132,6 +133,7 @@ async fn request_change(
             )
         })?;
     }
+    record_added_hosts(&context.node).await;
     accepted_report(context, context.node.order(MembersAction::Change(wanted), timeout).await?)
 }
 

@@ -1,4 +1,4 @@
-//! Handles `/v1/tokens`: creates, lists and revokes join tokens.
+//! Handles `/v1/tokens` and `/v1/joins`: join tokens, and the pending joins of their hosts.
 //!
 //! `enroll/` decides what a token allows, and makes sure that it is used only once.
 
@@ -11,10 +11,12 @@ use super::http::request::ApiRequest;
 use super::shared::context::Context;
 use crate::base::Span;
 use crate::client::messages::{
-    DurationText, MemberRole, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
+    DurationText, JoinView, JoinsAnswer, MemberRole, TokenAnswer, TokenPhase, TokenRequest,
+    TokenView, TokensAnswer,
 };
 use crate::server::enroll::{
-    EnrollError, NewToken, Role, TokenInfo, TokenState, create_token, list_tokens, revoke_token,
+    EnrollError, NewToken, PendingJoin, Role, TokenInfo, TokenState, cancel_join, create_token,
+    list_joins, list_tokens, revoke_token,
 };
 
 /// The life of a token if the request contains none.
@@ -61,6 +63,24 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
     request.refuse_params()?;
     let seen = revoke_token(&context.node, &request.rest).await?;
     Ok(json(StatusCode::OK, &view(seen), stamp(context)))
+}
+
+/// `GET /v1/joins`: like the list of members, this needs no leader.
+pub(super) async fn joins(context: &Context, request: ApiRequest) -> ApiResult {
+    request.refuse_params()?;
+    let joins = list_joins(&context.node).into_iter().map(join_view).collect();
+    Ok(json(StatusCode::OK, &JoinsAnswer { joins }, stamp(context)))
+}
+
+/// `DELETE /v1/joins/{name}`
+pub(super) async fn cancel(context: &Context, request: ApiRequest) -> ApiResult {
+    request.refuse_params()?;
+    let cancelled = cancel_join(&context.node, &request.rest).await?;
+    Ok(json(StatusCode::OK, &join_view(cancelled), stamp(context)))
+}
+
+fn join_view(PendingJoin { name, address, token }: PendingJoin) -> JoinView {
+    JoinView { name, address, token }
 }
 
 fn stamp(context: &Context) -> StoreVersion {

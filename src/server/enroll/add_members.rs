@@ -3,7 +3,8 @@
 //! Each host is first added as a learner, which commits at once, unless it replaces a voter. It is
 //! promoted separately when it responds, so that a host that fails does not delay the others.
 //! Changes by operators take precedence: while one is in progress, nothing is added or promoted. A
-//! host that was removed after it had been added is not added again.
+//! host that was removed after it had been added is not added again, and neither is the
+//! replacement of a member that was removed meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -12,12 +13,14 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::records::{JOINS, JoinRecord, Role, TOKENS, TokenRecord};
-use super::store::{Change, has_expired, list, now_ms};
+use super::store::{
+    Change, RECORDS_PER_CHANGE, find, has_expired, list, now_ms, wait_until_current,
+};
+use super::{joins, ownership};
 use crate::base::{NodeId, Revision, Span};
 use crate::engine::raft;
 use crate::server::node::{
-    Member, MembersAction, MembersRefusal, MembersReply, Membership, Node, NodeStatus, Topic,
-    WantedMembers,
+    Member, MembersAction, MembersRefusal, MembersReply, Membership, Node, Topic, WantedMembers,
 };
 use crate::support::os::Backoff;
 
@@ -30,8 +33,6 @@ const PAUSE_LONGEST: Duration = Duration::from_secs(5);
 const ORDER_TIMEOUT: Span = Span::from_secs(10);
 /// Number of hosts that are dialed at the same time.
 const DIALS_MAX: usize = 16;
-/// Number of records that one transaction deletes.
-const DELETES_MAX: usize = 32;
 /// How long the record of an expired token is kept, so that a host that still uses the token
 /// receives the reason for the refusal.
 const EXPIRED_TOKEN_RETENTION_MS: u64 = 60 * 60 * 1_000;
@@ -62,12 +63,9 @@ pub(super) async fn run(node: Node) {
 
 /// Names the hosts that have a certificate and were not added yet, if there are any.
 pub(super) fn awaited(node: &Node) -> Option<String> {
-    let (status, joins) = (node.status(), list::<JoinRecord>(node, JOINS));
-    let hosts: Vec<String> = joins
-        .iter()
-        .filter(|(name, join)| step(&status, name, &join.record) == Step::Dial)
-        .map(|(name, join)| format!("{name} at {}", join.record.address))
-        .collect();
+    let pending = joins::list_joins(node).into_iter();
+    let hosts: Vec<String> =
+        pending.map(|join| format!("{} at {}", join.name, join.address)).collect();
     (!hosts.is_empty())
         .then(|| format!("joined, but not a member until its daemon answers: {}", hosts.join(", ")))
 }
@@ -96,8 +94,8 @@ enum Step {
     Delete,
     /// Dial the host to learn whether it is up, and its incarnation.
     Dial,
-    /// Record that the host was added with this incarnation.
-    Note(NodeId),
+    /// Record that the host was added with this incarnation, and the role that it still awaits.
+    Note(NodeId, Role),
     /// Make the host a voter.
     Promote(NodeId),
     /// Do nothing yet.
@@ -111,15 +109,14 @@ async fn process_joins(node: &Node, schedule: &mut DialSchedule) {
     let (mut due, mut finished) = (Vec::new(), Vec::new());
     for (name, found) in joins {
         let key = format!("{JOINS}{name}");
-        let status = node.status();
-        match step(&status, &name, &found.record) {
+        match step(node, &name, &found.record) {
             Step::Delete => finished.push((key, found.revision)),
             Step::Dial if schedule.is_due(&name, Instant::now()) && due.len() < DIALS_MAX => {
                 due.push((name, found.record));
             }
             Step::Dial | Step::Wait => {}
-            Step::Note(member) => {
-                let record = JoinRecord { added: Some(member.get()), ..found.record.clone() };
+            Step::Note(member, role) => {
+                let record = JoinRecord { added: Some(member.get()), role, ..found.record };
                 let change = Change::default().only_if(&key, found.revision).put(&key, &record);
                 submit(node, change).await;
             }
@@ -133,33 +130,48 @@ async fn process_joins(node: &Node, schedule: &mut DialSchedule) {
 }
 
 /// Returns the next step for the host `name`.
-fn step(status: &NodeStatus, name: &str, join: &JoinRecord) -> Step {
+fn step(node: &Node, name: &str, join: &JoinRecord) -> Step {
+    let status = node.status();
     let replica = &status.replica;
     let membership = &replica.membership;
-    let is_settled =
-        replica.membership_committed && !membership.is_joint() && membership.goal().is_none();
-    let mut members = membership.members().iter();
-    let present =
-        members.find(|(node, member)| member.name == name && Some(node.get()) != join.replaces);
-    match (present, join.added) {
-        (Some((node, _)), _) if join.role == Role::Voter => {
-            let votes = membership.voters().contains(node)
-                || membership.goal().is_some_and(|goal| goal.voters.contains(node));
-            let keeps_up = replica.members.iter().any(|member| {
-                member.node == *node && member.progress.is_some_and(|it| it.recent_active)
-            });
-            match (votes && replica.membership_committed, join.added) {
-                (true, _) => Step::Delete,
-                (false, None) if replica.membership_committed => Step::Note(*node),
-                (false, Some(_)) if is_settled && keeps_up => Step::Promote(*node),
-                (false, _) => Step::Wait,
-            }
+    if !replica.membership_committed {
+        return Step::Wait;
+    }
+    let is_settled = !membership.is_joint() && membership.goal().is_none();
+
+    let Some(member) = join.member(name, membership) else {
+        let was_removed = join.added.is_some()
+            || join.replaces.is_some_and(|old| !membership.members().contains_key(&NodeId(old)));
+        if was_removed || joins::is_cancelled(node, join) {
+            return Step::Delete;
         }
-        (Some(_), _) if replica.membership_committed => Step::Delete,
-        (Some(_), _) => Step::Wait,
-        (None, Some(_)) => Step::Delete,
-        (None, None) if is_settled => Step::Dial,
-        (None, None) => Step::Wait,
+        return if is_settled { Step::Dial } else { Step::Wait };
+    };
+
+    // The join was cancelled, or another host has taken the name.
+    if join.added.is_some_and(|added| added != member.get()) {
+        return Step::Delete;
+    }
+
+    let votes = membership.voters().contains(&member)
+        || membership.goal().is_some_and(|goal| goal.voters.contains(&member));
+    let awaited_role = if votes { Role::Learner } else { join.role };
+
+    // Until the member has reported its key, only this record says which certificate it owns.
+    if awaited_role == Role::Learner && !ownership::is_unreported(node, name, member) {
+        return Step::Delete;
+    }
+    if join.added.is_none() || join.role != awaited_role {
+        return Step::Note(member, awaited_role);
+    }
+
+    let keeps_up = replica.members.iter().any(|other| {
+        other.node == member && other.progress.is_some_and(|progress| progress.recent_active)
+    });
+    if awaited_role == Role::Voter && is_settled && keeps_up {
+        Step::Promote(member)
+    } else {
+        Step::Wait
     }
 }
 
@@ -173,7 +185,7 @@ async fn submit(node: &Node, change: Change) {
 /// Deletes records unless they have changed since the given revisions. Uses few transactions,
 /// because each one is written to the disks of all hosts.
 async fn delete_records(node: &Node, records: &[(String, Revision)]) {
-    for records in records.chunks(DELETES_MAX) {
+    for records in records.chunks(RECORDS_PER_CHANGE) {
         let delete = |change: Change, (key, revision): &(String, Revision)| {
             change.only_if(key, *revision).delete(key)
         };
@@ -181,31 +193,63 @@ async fn delete_records(node: &Node, records: &[(String, Revision)]) {
     }
 }
 
-/// Adds those of the hosts that respond when they are dialed.
-async fn add(node: &Node, schedule: &mut DialSchedule, due: Vec<(String, JoinRecord)>) {
+/// Dials the hosts, and returns those that respond, with their incarnations.
+async fn dial(
+    node: &Node,
+    schedule: &mut DialSchedule,
+    due: Vec<(String, JoinRecord)>,
+) -> Vec<(String, JoinRecord, NodeId)> {
     let mut dialing = JoinSet::new();
     for (name, join) in due {
         let node = node.clone();
         dialing.spawn(async move {
-            let introduced = node.introduce(&name, &join.address).await;
-            (name, join, introduced)
+            let identified = node.identify(&name, &join.address).await;
+            (name, join, identified)
         });
     }
-    let mut found = BTreeMap::new();
-    let mut leave = BTreeSet::new();
+    let mut responding = Vec::new();
     while let Some(dialed) = dialing.join_next().await {
         // A dial that panicked counts as failed, and is repeated.
-        let Ok((name, join, introduced)) = dialed else { continue };
-        match introduced {
-            Ok(introduced) => {
+        let Ok((name, join, identified)) = dialed else { continue };
+        match identified {
+            // A removed or cancelled host of the same name may still run at this address.
+            Ok((_, key)) if join.key.is_some() && join.key != key.map(|pin| pin.to_string()) => {
+                tracing::warn!(
+                    name,
+                    address = %join.address,
+                    "the daemon there does not have the key that joined, and is not added"
+                );
+                schedule.failed(name, Instant::now());
+            }
+            Ok((incarnation, _)) => {
                 schedule.next.remove(&name);
-                leave.extend(join.replaces.map(NodeId));
-                found.insert(introduced.node, Member { name, address: join.address });
+                responding.push((name, join, incarnation));
             }
             Err(error) => {
                 tracing::debug!(name, address = %join.address, %error, "joining host unreachable");
                 schedule.failed(name, Instant::now());
             }
+        }
+    }
+    responding
+}
+
+/// Adds those of the hosts that respond when they are dialed.
+async fn add(node: &Node, schedule: &mut DialSchedule, due: Vec<(String, JoinRecord)>) {
+    let responding = dial(node, schedule, due).await;
+    if responding.is_empty() || wait_until_current(node).await.is_err() {
+        return;
+    }
+
+    // Dialing can take seconds, in which a join may have been cancelled.
+    let mut found = BTreeMap::new();
+    let mut leave = BTreeSet::new();
+    for (name, join, incarnation) in responding {
+        let current = find::<JoinRecord>(node, &format!("{JOINS}{name}"));
+        let is_unchanged = current.is_some_and(|current| current.record == join);
+        if is_unchanged && step(node, &name, &join) == Step::Dial {
+            leave.extend(join.replaces.map(NodeId));
+            found.insert(incarnation, Member { name, address: join.address });
         }
     }
     if found.is_empty() {
@@ -285,8 +329,11 @@ async fn order(node: &Node, edit: impl Fn(&Membership, &mut WantedMembers)) -> b
 /// Deletes the records of tokens that expired long ago, and of hosts that never started.
 async fn delete_expired(node: &Node) {
     let (now, mut expired) = (now_ms(node), Vec::new());
+    let pending = joins::not_added(node);
     for (id, found) in list::<TokenRecord>(node, TOKENS) {
-        if is_forgotten(found.record.expires_ms, now) {
+        // A token must stay revocable while one of its joins is pending.
+        let is_in_use = || pending.iter().any(|(_, join)| join.record.token == id);
+        if is_forgotten(found.record.expires_ms, now) && !is_in_use() {
             expired.push((format!("{TOKENS}{id}"), found.revision));
         }
     }

@@ -20,6 +20,8 @@ use crate::support::os::millis_since_1970;
 
 /// Timeout of one read or change.
 pub(super) const TIMEOUT: Span = Span::from_secs(5);
+/// Number of records that one transaction changes.
+pub(super) const RECORDS_PER_CHANGE: usize = 32;
 
 /// A record, with the revision of its last change.
 #[derive(Clone, Debug)]

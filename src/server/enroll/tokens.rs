@@ -8,11 +8,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use tokio::time::sleep;
 
-use super::EnrollError;
 use super::records::{
     Phase, ROTATION, Role, RotationRecord, SIGNERS, SignerRecord, TOKENS, TokenRecord, TokenState,
 };
 use super::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
+use super::{EnrollError, joins};
 use crate::base::{Revision, Span, limits};
 use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{JoinToken, Pin, is_token_id};
@@ -171,7 +171,8 @@ fn signers(
     Ok((pin, addresses))
 }
 
-/// Returns all tokens in the store, ordered by id. Expired tokens stay there for an hour.
+/// Returns all tokens in the store, ordered by id. Expired tokens stay there for an hour, and
+/// while one of their joins is pending.
 pub async fn list_tokens(node: &Node) -> Result<Vec<TokenInfo>, EnrollError> {
     wait_until_current(node).await?;
     let now = now_ms(node);
@@ -179,26 +180,38 @@ pub async fn list_tokens(node: &Node) -> Result<Vec<TokenInfo>, EnrollError> {
     Ok(tokens.map(|(id, found)| token_info(id, found.record, now)).collect())
 }
 
-/// Revokes a token. A token that was used or revoked before is not changed.
+/// Revokes a token, and cancels the pending joins of the hosts that have used it. A used token
+/// keeps its state unless the join of its last host was pending.
 pub async fn revoke_token(node: &Node, id: &str) -> Result<TokenInfo, EnrollError> {
     if !is_token_id(id) {
         return Err(EnrollError::TokenNotFound);
     }
     let key = format!("{TOKENS}{id}");
     wait_until_current(node).await?;
-    loop {
+    let (record, pending) = loop {
         let Some(Stored { mut record, revision }) = find::<TokenRecord>(node, &key) else {
             return Err(EnrollError::TokenNotFound);
         };
-        if record.state != TokenState::Open {
-            return Ok(token_info(id.to_owned(), record, now_ms(node)));
+
+        // Each join changes the token, so the condition below proves that this list is complete.
+        let mut pending = joins::not_added(node);
+        pending.retain(|(_, join)| join.record.token == id);
+        let is_revocable = match &record.state {
+            TokenState::Open => true,
+            TokenState::Revoked => false,
+            TokenState::Used { name, .. } => pending.iter().any(|(joining, _)| joining == name),
+        };
+        if !is_revocable {
+            break (record, pending);
         }
         record.state = TokenState::Revoked;
         if Change::default().only_if(&key, revision).put(&key, &record).submit_to(node).await? {
             tracing::info!(token = %id, "join token revoked");
-            return Ok(token_info(id.to_owned(), record, now_ms(node)));
+            break (record, pending);
         }
-    }
+    };
+    joins::cancel(node, pending).await?;
+    Ok(token_info(id.to_owned(), record, now_ms(node)))
 }
 
 /// Revokes the open tokens from before the revision at which a new CA began to sign. They name the

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -18,8 +19,10 @@ use crate::engine::raft::Member;
 use crate::engine::wire::{
     Claim, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
 };
-use crate::server::peer::{JoinCall, PeerAuth, PeerError, PeerFault, introduce};
-use crate::server::pki::LiveTls;
+use crate::server::peer::{
+    AddressHints, JoinCall, PeerAuth, PeerError, PeerFault, Search, dial_member, identify,
+};
+use crate::server::pki::{LiveTls, Pin};
 
 /// The data with which this node introduces itself to others.
 pub(super) struct Introducer {
@@ -27,6 +30,9 @@ pub(super) struct Introducer {
     pub(super) cluster_name: String,
     pub(super) name: String,
     pub(super) peer_auth: Arc<NodePeerAuth>,
+    pub(super) hints: Arc<AddressHints>,
+    /// Holds a permit if the leader should compare the announced addresses with the recorded ones.
+    pub(super) address_announced: Notify,
     /// Time after which a leader counts a silent member as inactive.
     pub(super) member_timeout: Span,
 }
@@ -67,6 +73,16 @@ impl Node {
         name: &str,
         address: &str,
     ) -> Result<Introduced, IntroductionError> {
+        let (node, _) = self.identify(name, address).await?;
+        Ok(Introduced { node })
+    }
+
+    /// Like [`introduce`](Self::introduce), but also returns the first key of the certificate.
+    pub(crate) async fn identify(
+        &self,
+        name: &str,
+        address: &str,
+    ) -> Result<(NodeId, Option<Pin>), IntroductionError> {
         let Introducer { tls, cluster_name, name: own, peer_auth, .. } = &self.shared.introducer;
         let hello = Hello {
             class: LinkClass::Bootstrap,
@@ -76,14 +92,16 @@ impl Node {
             to_node: None,
             claim: peer_auth.claim(),
         };
-        match introduce(&tls.current(), address, &hello).await.map_err(IntroductionError::Peer)? {
+        let identified = identify(&tls.current(), address, &hello).await;
+        let (response, first_key) = identified.map_err(IntroductionError::Peer)?;
+        match response {
             HelloAnswer::Accepted { claim } | HelloAnswer::Blank { claim }
                 if claim.format < self.view().machine.format() =>
             {
                 Err(IntroductionError::Refused(HelloRefusal::Format))
             }
             HelloAnswer::Accepted { claim: Claim { node, .. } }
-            | HelloAnswer::Blank { claim: Claim { node, .. } } => Ok(Introduced { node }),
+            | HelloAnswer::Blank { claim: Claim { node, .. } } => Ok((node, first_key)),
             HelloAnswer::Genesis(_) => Err(IntroductionError::Odd),
             HelloAnswer::Refused(refusal) => Err(IntroductionError::Refused(refusal)),
         }
@@ -125,15 +143,33 @@ impl Node {
         address: &str,
         request: &JoinRequest,
     ) -> Result<JoinAnswer, PeerError> {
+        // A leader keeps the recorded addresses current. But a node whose certificate has expired
+        // during a move needs a new one before it can have a leader.
+        let status = self.status();
+        let member = status.replica.members.iter().find(|member| member.name == name);
+        let hints = &self.shared.introducer.hints;
+        let addresses = match member {
+            Some(member) if status.replica.leader.is_none() => {
+                hints.candidates(member.node, name, address.to_owned(), Search::Everywhere)
+            }
+            _ => vec![address.to_owned()],
+        };
+
+        let dial = |address| self.clone().call_member(name.to_owned(), address);
+        dial_member(addresses, dial).await?.ask(request).await
+    }
+
+    /// Opens a connection for one request, and checks that the certificate there carries `name`.
+    async fn call_member(self, name: String, address: String) -> Result<JoinCall, PeerError> {
         let Introducer { tls, cluster_name, .. } = &self.shared.introducer;
-        let call = JoinCall::dial(Arc::clone(&tls.current().join_client), address).await?;
+        let call = JoinCall::dial(Arc::clone(&tls.current().join_client), &address).await?;
         if call.identity().cluster() != cluster_name {
             return Err(PeerFault::HelloRefused(HelloRefusal::CertificateCluster).into());
         }
         if call.identity().name() != name {
             return Err(PeerFault::HelloRefused(HelloRefusal::CertificateName).into());
         }
-        call.ask(request).await
+        Ok(call)
     }
 
     /// Returns the current TLS settings, which may be replaced while the node runs.

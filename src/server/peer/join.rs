@@ -22,7 +22,7 @@ use crate::engine::wire::{
     HelloRefusal, JoinAnswer, JoinRefusal, JoinRequest, encode_join_answer, encode_join_request,
     read_join_answer, read_join_request,
 };
-use crate::server::pki::{ALPN_JOIN, Identity, not_after, peer_identity};
+use crate::server::pki::{ALPN_JOIN, Identity, first_key, not_after, peer_identity};
 
 /// How long a member may take to respond. It may have to ask the leader first.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,7 +98,13 @@ pub(super) async fn receive(
     }
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let expired = certificate.and_then(not_after).filter(|end| *end < SystemTime::now());
-    let requester = JoinRequester { identity, expired, exporter: exporter(&stream)? };
+    let requester = JoinRequester {
+        identity,
+        expired,
+        not_after: certificate.and_then(not_after),
+        first_key: certificate.and_then(first_key),
+        exporter: exporter(&stream)?,
+    };
     let request = first_frame(&mut stream, &mut BytesMut::new(), read_join_request).await?;
     Ok(ReceivedJoinRequest { stream, requester, request })
 }

@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::base::limits::JOINS_AT_ONCE_MAX;
 use crate::engine::wire::{JoinAnswer, JoinRequest};
-use crate::server::pki::Identity;
+use crate::server::pki::{Identity, Pin};
 
 /// The host that sent a request for a certificate.
 #[derive(Clone, Debug)]
@@ -17,6 +17,10 @@ pub struct JoinRequester {
     pub identity: Option<Identity>,
     /// The end of that certificate, if it has expired.
     pub expired: Option<SystemTime>,
+    /// The end of that certificate in any case.
+    pub not_after: Option<SystemTime>,
+    /// The pin of the key with which the owner of that certificate began, before any renewal.
+    pub first_key: Option<Pin>,
     /// A value that only the two ends of this connection can derive.
     pub exporter: [u8; 32],
 }

@@ -8,14 +8,16 @@ use matchit::Router;
 use tokio::time::Instant;
 
 use super::answer::StoreVersion;
-use super::foreign;
 use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
+use super::room::within_memory;
 use super::stream::Body;
+use super::{foreign, priority};
+use crate::base::Priority;
 use crate::server::api::shared::context::Context;
 use crate::server::api::{
     access, backup, barrier, ca, cluster, election, health, help, key_log, kv, lead, lease, lock,
-    management, members, metrics, services, status, tokens, txn, watch,
+    management, members, metrics, services, status, tokens, txn, user_leases, watch,
 };
 use crate::server::host::RequiredRight;
 
@@ -69,6 +71,7 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/watch"                     Rules         watch::watch;
     GET    "/v1/leases"                    Rules         lease::list;
     POST   "/v1/leases"                    Rules         lease::grant;
+    DELETE "/v1/leases"                    Administrator user_leases::revoke;
     GET    "/v1/leases/{rest}"             Rules         lease::get;
     DELETE "/v1/leases/{rest}"             Rules         lease::revoke;
     GET    "/v1/leases/{rest}/events"      Rules         lease::events;
@@ -113,6 +116,8 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/tokens"                    Administrator tokens::list;
     POST   "/v1/tokens"                    Administrator tokens::create;
     DELETE "/v1/tokens/{rest}"             Administrator tokens::revoke;
+    GET    "/v1/joins"                     Anyone        tokens::joins;
+    DELETE "/v1/joins/{rest}"              Administrator tokens::cancel;
     GET    "/healthz"                      Anyone        health::healthz;
     GET    "/readyz"                       Anyone        health::readyz;
     GET    "/metrics"                      Anyone        metrics::metrics;
@@ -156,6 +161,12 @@ fn allow(routes: &[&Route]) -> String {
     methods.join(", ")
 }
 
+/// Returns the priority with which a request would be handled.
+pub fn priority_of(context: &Context, request: &ApiRequest) -> Priority {
+    let found = find(&request.parts.method, request.parts.uri.path());
+    found.map_or(Priority::Application, |(route, _)| priority::of(context, request, route))
+}
+
 /// Handles a request.
 pub async fn answer(context: &Arc<Context>, mut request: ApiRequest) -> Response<Body> {
     let start = Instant::now();
@@ -170,7 +181,9 @@ pub async fn answer(context: &Arc<Context>, mut request: ApiRequest) -> Response
             return response;
         }
     };
-    let response = serve_route(context, request, route).await;
+    request.priority = priority::of(context, &request, route);
+    let context = &context.with_priority(request.priority);
+    let response = within_memory(request, |request| serve_route(context, request, route)).await;
 
     // On every standby this check returns 503, which the alerts would take for a failure.
     if route.method == Method::GET && route.pattern == "/v1/lead/{*rest}" {
