@@ -85,11 +85,16 @@ pub(crate) fn record_page(record: &Record) -> String {
     page
 }
 
-/// Formats rows of cells as aligned columns, two spaces apart.
+/// Maximum width of a column in characters.
+const COLUMN_WIDTH_MAX: usize = 256;
+
+/// Formats rows of cells as aligned columns, two spaces apart. A cell that is too long for a column
+/// is shown in full, and shifts only the rest of its own row.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
-        rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max()
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        cells.map(|cell| cell.chars().count()).filter(|width| *width <= COLUMN_WIDTH_MAX).max()
     };
     let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
     let mut text = Vec::new();
@@ -109,6 +114,13 @@ pub(crate) fn bytes_of(argument: &OsStr) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_cell_does_not_widen_the_other_rows() {
+        let long = "x".repeat(70_000);
+        let rows = [vec!["a".into(), "b".into()], vec![long.clone(), "c".into()]];
+        assert_eq!(table(&rows), format!("a  b\n{long}  c"));
+    }
 
     #[test]
     fn columns_line_up_and_lines_have_no_trailing_blanks() {

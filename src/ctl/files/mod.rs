@@ -10,6 +10,7 @@
 //! - `rendered_file.rs` has the steps for one file: it makes the content (`content.rs`,
 //!   `template.rs`, `variables.rs`), replaces the file (`target_file.rs`) and runs commands
 //!   (`command.rs`). `scripts.rs` finds out whether a command uses the paths that it is given.
+//!   `expression_depth.rs` refuses a template that would take too long to compile.
 //! - `follow.rs` repeats the turns of a published directory.
 //! - `publisher.rs` does one turn of a directory: it lists the files (`published_directory.rs`),
 //!   decides about each key (`publish_rule.rs`) and writes the keys. `publish_note.rs` knows which
@@ -26,6 +27,7 @@ mod config;
 #[cfg(test)]
 mod config_test;
 mod content;
+mod expression_depth;
 #[cfg(test)]
 mod files_test;
 mod follow;

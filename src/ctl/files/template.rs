@@ -3,21 +3,25 @@
 //! A template can read the keys of its entry and the list of services, and nothing else: no file,
 //! no program, no other template. The values of keys are data and are never run as templates.
 
-use std::fs;
 use std::io::{self, Read as _, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, panic, thread};
 
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Value;
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, context};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, Template, UndefinedBehavior, context};
 
+use super::expression_depth;
 use super::inputs::{Inputs, Listed};
 use crate::base::limits;
 use crate::support::os::decode_text;
 
 /// minijinja wants a name for each template.
 const NAME: &str = "template";
+/// Size of the stack on which minijinja runs. It recurses for each `elif`, of which the longest
+/// template has 26,000. Only the part of the stack that is used takes memory.
+const STACK_BYTES: usize = 128 * 1024 * 1024;
 
 /// Reads the text of a template.
 pub(super) fn read(path: &Path) -> Result<String, String> {
@@ -41,14 +45,14 @@ fn read_file(path: &Path) -> io::Result<String> {
 
 /// Checks the syntax of a template. The error names the line.
 pub(super) fn check(text: &str) -> Result<(), String> {
-    environment().template_from_named_str(NAME, text).map(|_| ()).map_err(|error| message(&error))
+    with_template(&environment(), text, |_| Ok(()))
 }
 
 /// Returns true if the template at `path` calls `services()`.
 pub(super) fn reads_services(path: &Path) -> bool {
-    let (environment, text) = (environment(), read(path).unwrap_or_default());
-    let template = environment.template_from_named_str(NAME, &text);
-    template.is_ok_and(|template| template.undeclared_variables(false).contains("services"))
+    let text = read(path).unwrap_or_default();
+    let names = with_template(&environment(), &text, |it| Ok(it.undeclared_variables(false)));
+    names.is_ok_and(|names| names.contains("services"))
 }
 
 /// Renders the template `text`.
@@ -75,14 +79,33 @@ pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String
     environment.add_function("services", move || {
         serde_json::to_value(&of.services).map(from_json).map_err(|it| refused(it.to_string()))
     });
-    let mut output = Bounded(Vec::new());
-    let template =
-        environment.template_from_named_str(NAME, text).map_err(|error| message(&error))?;
-    template.render_captured_to(context! {}, &mut output).map_err(|error| message(&error))?;
-    Ok(output.0)
+    with_template(&environment, text, |template| {
+        let mut output = Bounded(Vec::new());
+        template.render_captured_to(context! {}, &mut output)?;
+        Ok(output.0)
+    })
 }
 
-fn environment() -> Environment<'static> {
+/// Compiles `text` and passes it to `work`, on a stack that is large enough.
+fn with_template<'a, T: Send>(
+    environment: &Environment<'a>,
+    text: &'a str,
+    work: impl FnOnce(&Template<'_, '_>) -> Result<T, Error> + Send,
+) -> Result<T, String> {
+    expression_depth::check(text)?;
+
+    let run = || {
+        let template = environment.template_from_named_str(NAME, text);
+        template.and_then(|template| work(&template)).map_err(|error| message(&error))
+    };
+    thread::scope(|scope| {
+        let worker = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, run);
+        let worker = worker.map_err(|error| format!("cannot start a thread: {error}"))?;
+        worker.join().unwrap_or_else(|cause| panic::resume_unwind(cause))
+    })
+}
+
+fn environment<'a>() -> Environment<'a> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_auto_escape_callback(|_| AutoEscape::None);

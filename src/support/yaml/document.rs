@@ -4,6 +4,7 @@ use std::fs;
 use std::io::Read as _;
 use std::path::Path;
 
+use super::prepare::prepare;
 use super::report::{ConfigError, Finding};
 use super::section::Report;
 use super::source::{self, LineColumn, Node, NodeIndex};
@@ -53,8 +54,11 @@ pub fn parse<T>(
     }
     let text = decode_text(bytes)
         .map_err(|error| invalid(vec![((error.line, error.column), error.why.to_owned())]))?;
-    let root = source::parse(text).map_err(|error| {
-        // The parser stumbles at a slip, or only in the next line.
+    let prepared = prepare(text)
+        .map_err(|(position, why)| invalid(vec![(position, format!("not valid YAML: {why}"))]))?;
+    let prepared = prepared.as_str();
+    let root = source::parse(prepared).map_err(|error| {
+        // The parser reports a typo in its line, or only in the next one.
         let ((line, _), _) = error;
         let is_explained = typos::causes(text).any(|((cause, _), _)| cause + 1 == line);
         invalid(with_causes(text, if is_explained { Vec::new() } else { vec![error] }))
@@ -64,7 +68,7 @@ pub fn parse<T>(
     let placed = |mut found: Vec<(NodeIndex, String)>| {
         found.sort();
         found.truncate(ERRORS_MAX);
-        found.into_iter().map(|(at, message)| (source::locate(text, at), message))
+        found.into_iter().map(|(at, message)| (source::locate(prepared, at), message))
     };
     match result.filter(|_| report.errors.is_empty()) {
         Some(result) => {

@@ -21,10 +21,6 @@ const NODES_MAX: usize = 100_000;
 /// text.
 const TEXT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Maximum nesting of brackets. The library refuses deep nesting only after a time that grows with
-/// the square of the depth.
-const BRACKETS_MAX: usize = 1_000;
-
 /// Identifies one node of a tree: its number in the order in which the parser reads the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeIndex(usize);
@@ -95,34 +91,12 @@ pub type LineColumn = (usize, usize);
 
 /// Returns the tree of `text`. If the text is not valid YAML, returns the position and the reason.
 pub fn parse(text: &str) -> Result<Node, (LineColumn, String)> {
-    if let Some(line) = too_deep(text) {
-        return Err(((line, 1), "not valid YAML: brackets are nested too deeply".to_owned()));
-    }
     let first = read(text, None, &BTreeMap::new());
     first.and_then(|tree| read(text, None, &tree.into_spelled())).map_err(|error| {
         let place = error.location().map_or((1, 1), |l| (l.line(), l.column()));
         let suffix = format!(" at line {} column {}", place.0, place.1);
         (place, format!("not valid YAML: {}", error.to_string().replacen(&suffix, "", 1)))
     })
-}
-
-/// Returns the first line at which too many brackets are open. Also counts brackets in texts and
-/// comments, because only a scanner could exclude them.
-fn too_deep(text: &str) -> Option<usize> {
-    let mut open = 0_usize;
-    for (number, line) in (1..).zip(text.split('\n')) {
-        for byte in line.bytes() {
-            match byte {
-                b'[' | b'{' => open += 1,
-                b']' | b'}' => open = open.saturating_sub(1),
-                _ => {}
-            }
-            if open > BRACKETS_MAX {
-                return Some(number);
-            }
-        }
-    }
-    None
 }
 
 /// Returns the line and column of `place` in `text`.

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess,
-    VariantAccess as _, Visitor,
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, IgnoredAny, MapAccess,
+    SeqAccess, VariantAccess as _, Visitor,
 };
 
+use super::prepare::prepare;
 use super::typos;
 
 /// Size in bytes that a node counts in addition to its text.
@@ -39,24 +40,36 @@ impl Tree {
     }
 }
 
-/// Returns the documents of `text` that are not empty. Aliases can turn a short text into a large
-/// tree, so the trees may take at most `bytes_max`.
+/// Returns the documents of `text` that are not empty, with aliases and merge keys resolved.
+/// Aliases can turn a short text into a large tree, so the trees may take at most `bytes_max`.
 pub fn trees(text: &str, bytes_max: u64) -> Result<Vec<Tree>, String> {
+    let mut text = prepare(text)
+        .map_err(|((line, column), why)| format!("{why} at line {line} column {column}"))?;
+
     // Without this, a block scalar at the end of the file would lose its last newline.
-    let text = if text.ends_with('\n') { text } else { &format!("{text}\n") };
+    if !text.ends_with('\n') {
+        text.push('\n');
+    }
+
     // The library hides standard tags, but reports local ones. Only the first pass sees this text.
     let tagged = text.replace("!!binary", "!_binary");
     let budget = Budget { used: Cell::new(0), bytes_max };
+    let shapes = ShapeSeed { text: &tagged, budget: &budget };
     let documents = serde_yaml::Deserializer::from_str;
     let mut trees = Vec::new();
-    for (first, second) in documents(&tagged).zip(documents(text)) {
-        let tree = match ShapeSeed(&budget).deserialize(first) {
+    for (first, second) in documents(&tagged).zip(documents(&text)) {
+        let tree = match shapes.deserialize(first) {
             Ok(Shape::Null) => continue,
             shape => shape.and_then(|shape| TreeSeed(&shape).deserialize(second)),
         };
-        trees.push(tree.map_err(|error| explain(text, &error))?);
+        trees.push(tree.map_err(|error| explain(&text, &error))?);
     }
     Ok(trees)
+}
+
+/// Returns the value of a [`Tree::Literal`], if `T` can hold it.
+pub fn literal<'a, T: Deserialize<'a>>(spelling: &'a str) -> Option<T> {
+    serde_yaml::from_str(spelling).ok()
 }
 
 /// Adds a typo in the line of the error, or in the line before it.
@@ -77,17 +90,29 @@ enum Shape {
     Binary,
     List(Vec<Shape>),
     Literal,
-    Map(Vec<Shape>),
+    Map(Vec<(Shape, Shape)>),
+    /// `<<` without quotes. As a value, it is ordinary text.
+    MergeKey,
     Null,
     Text,
 }
 
 #[derive(Clone, Copy)]
-struct ShapeSeed<'a>(&'a Budget);
+struct ShapeSeed<'a> {
+    text: &'a str,
+    budget: &'a Budget,
+}
 
 impl ShapeSeed<'_> {
+    /// The library does not say how a scalar was written, but `scalar` is a slice of the text.
+    fn is_merge_key(self, scalar: &str) -> bool {
+        let offset = scalar.as_ptr().addr().wrapping_sub(self.text.as_ptr().addr());
+        let is_string = |before: &str| before.ends_with(['"', '\'']) || before.ends_with("!!str ");
+        scalar == "<<" && !self.text.get(..offset).is_some_and(is_string)
+    }
+
     fn spend<E: Error>(self, bytes: u64) -> Result<(), E> {
-        let Budget { used, bytes_max } = self.0;
+        let Budget { used, bytes_max } = self.budget;
         used.set(used.get() + bytes);
         match used.get() > *bytes_max {
             true => Err(E::custom(format!("the content is larger than {bytes_max} bytes"))),
@@ -135,6 +160,10 @@ impl<'de> Visitor<'de> for ShapeSeed<'_> {
         self.spend(text.len() as u64).map(|()| Shape::Text)
     }
 
+    fn visit_borrowed_str<E: Error>(self, text: &'de str) -> Result<Shape, E> {
+        if self.is_merge_key(text) { Ok(Shape::MergeKey) } else { self.visit_str(text) }
+    }
+
     fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Shape, A::Error> {
         match tagged.variant::<String>()? {
             (tag, value) if tag == "_binary" => {
@@ -156,7 +185,7 @@ impl<'de> Visitor<'de> for ShapeSeed<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Shape, A::Error> {
         let mut shapes = Vec::new();
-        while let Some((_, shape)) = entries.next_entry_seed(self, self)? {
+        while let Some(shape) = entries.next_entry_seed(self, self)? {
             shapes.push(shape);
         }
         Ok(Shape::Map(shapes))
@@ -171,21 +200,21 @@ impl<'de> DeserializeSeed<'de> for TreeSeed<'_> {
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Tree, D::Error> {
         match self.0 {
             Shape::Binary => String::deserialize(from).map(Tree::Binary),
-            Shape::List(shapes) => from.deserialize_seq(Children(shapes)),
+            Shape::List(shapes) => from.deserialize_seq(Items(shapes)),
             Shape::Literal | Shape::Null => String::deserialize(from).map(Tree::Literal),
-            Shape::Map(shapes) => from.deserialize_map(Children(shapes)),
-            Shape::Text => String::deserialize(from).map(Tree::Text),
+            Shape::Map(shapes) => from.deserialize_map(Entries(shapes)),
+            Shape::MergeKey | Shape::Text => String::deserialize(from).map(Tree::Text),
         }
     }
 }
 
-struct Children<'a>(&'a [Shape]);
+struct Items<'a>(&'a [Shape]);
 
-impl<'de> Visitor<'de> for Children<'_> {
+impl<'de> Visitor<'de> for Items<'_> {
     type Value = Tree;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list or a map")
+        f.write_str("a list")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Tree, A::Error> {
@@ -195,15 +224,50 @@ impl<'de> Visitor<'de> for Children<'_> {
         }
         Ok(Tree::List(list))
     }
+}
+
+struct Entries<'a>(&'a [(Shape, Shape)]);
+
+impl<'de> Visitor<'de> for Entries<'_> {
+    type Value = Tree;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Tree, A::Error> {
         let mut map = BTreeMap::new();
-        for shape in self.0 {
-            let Some(name) = Tree::next_name(&mut entries, &map)? else { break };
-            if name == "<<" && matches!(shape, Shape::List(_) | Shape::Map(_)) {
-                return Err(Error::custom("merge keys (<<) are not supported"));
+        let mut merged = None;
+        for (key, value) in self.0 {
+            if !matches!(key, Shape::MergeKey) {
+                let Some(name) = Tree::next_name(&mut entries, &map)? else { break };
+                map.insert(name, entries.next_value_seed(TreeSeed(value))?);
+                continue;
             }
-            map.insert(name, entries.next_value_seed(TreeSeed(shape))?);
+
+            // Parsers disagree about which of two merge keys wins.
+            if merged.is_some() {
+                return Err(Error::custom(
+                    "duplicate merge key (write `<<: [*a, *b]`, where *a overrides *b)",
+                ));
+            }
+            entries.next_key::<IgnoredAny>()?;
+            merged = Some(match entries.next_value_seed(TreeSeed(value))? {
+                Tree::List(maps) => maps,
+                // A section in which all keys are commented out.
+                _ if matches!(value, Shape::Null) => Vec::new(),
+                single => vec![single],
+            });
+        }
+
+        // The map's own keys win, then those of the earlier maps. Nested maps are not combined.
+        for defaults in merged.unwrap_or_default() {
+            let Tree::Map(defaults) = defaults else {
+                return Err(Error::custom("a merge key needs maps, as in `<<: *defaults`"));
+            };
+            for (name, tree) in defaults {
+                map.entry(name).or_insert(tree);
+            }
         }
         Ok(Tree::Map(map))
     }

@@ -21,7 +21,7 @@ pub fn run(command: &mut Command) -> (Option<i32>, String, String) {
     (status.code(), text(stdout), text(stderr))
 }
 
-fn ctl(socket: &Path, arguments: &[&str]) -> (Option<i32>, String, String) {
+pub fn ctl(socket: &Path, arguments: &[&str]) -> (Option<i32>, String, String) {
     run(quorumctl(socket).args(arguments))
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::ctl::cli::{expect_failure, expect_success};
+use crate::ctl::cli::{ctl, expect_failure, expect_success};
 use crate::support::harness::{Cluster, Options};
 use crate::support::http::{ask, get, put};
 
@@ -31,6 +31,27 @@ fn revision(socket: &Path) -> Value {
 
 fn mode(path: &str) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+#[test]
+fn one_of_several_documents_can_be_chosen() {
+    let cluster = one_node("");
+    let socket = cluster.socket(0);
+    let profiles = file(&cluster, "app.yml", "port: 80\n---\nspring.profiles: dev\nhosts: [a]\n");
+
+    let (status, _, warning) = ctl(socket, &["import", "all", &profiles]);
+    assert_eq!(status, Some(0));
+    assert!(warning.contains("\n  2: spring.profiles is \"dev\""), "{warning}");
+
+    let (status, _, warning) = ctl(socket, &["import", "dev", &profiles, "--document", "2"]);
+    assert_eq!((status, warning.as_str()), (Some(0), ""));
+    let stored: Value = serde_json::from_str(&expect_success(socket, &["export", "dev"])).unwrap();
+    assert_eq!(stored, json!({"hosts": "[\"a\"]", "spring.profiles": "dev"}));
+
+    for (source, cause) in [(profiles, "no document 3"), (path(&cluster, ""), "needs a file")] {
+        let error = expect_failure(socket, &["import", "dev", &source, "--document", "3"], 2);
+        assert!(error.contains(cause), "{error}");
+    }
 }
 
 #[test]

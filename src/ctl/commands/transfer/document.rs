@@ -1,17 +1,19 @@
 //! Converts between keys and the JSON or YAML document that holds them.
 //!
-//! An export is one flat map, which can have `a` beside `a/b`. An import also accepts nested maps.
+//! An export is one flat map, which can have `a` beside `a/b`. An import also accepts nested maps,
+//! and stores a list as one JSON value.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::{Number, Value, json};
 
 use super::keys::{Prefix, Values, shown};
 use super::source::{SOURCE_BYTES_MAX, Source};
-use super::{dump, json};
+use super::{dump, json, selection};
 use crate::ctl::yaml::quoted;
 use crate::support::os::decode_text;
 use crate::support::terminal::visible_json;
@@ -38,10 +40,12 @@ impl Syntax {
     }
 }
 
-/// Reads the keys of a file. Without a `syntax`, text that begins with a bracket is JSON.
+/// Reads the keys of a file, or of one `document` in it. Without a `syntax`, text that begins with
+/// a bracket is JSON.
 pub(super) fn read(
     bytes: &[u8],
     syntax: Option<Syntax>,
+    document: Option<NonZeroUsize>,
     prefix: &Prefix,
 ) -> Result<Source, String> {
     let text = decode_text(bytes).map_err(|error| error.to_string())?;
@@ -52,30 +56,42 @@ pub(super) fn read(
             yaml::trees(text, SOURCE_BYTES_MAX).map_err(|error| format!("invalid YAML: {error}"))
         }
     };
+    let trees = match document {
+        Some(number) => vec![selection::select(trees?, number)?],
+        None => trees?,
+    };
+
     let mut source = Source::new(prefix);
-    for tree in trees? {
-        match tree {
-            Tree::List(records) => dump::read_records(&records, &mut source)?,
-            Tree::Map(map) if dump::is_etcd(&map) => dump::read_etcd(&map, &mut source)?,
-            Tree::Map(map) if dump::is_listed(&map) => dump::read_listed(&map, &mut source)?,
-            Tree::Map(map) => read_map(prefix.as_bytes(), map, &mut source)?,
-            _ => return Err("expected a map of names and values, such as `limit: 20`".to_owned()),
-        }
+    source.merge_warning = selection::warning(&trees);
+    for tree in trees {
+        // Documents that are alternatives usually fail here, with a duplicate key.
+        read_document(tree, prefix, &mut source).map_err(|error| match &source.merge_warning {
+            Some(warning) => format!("{error}; {warning}"),
+            None => error,
+        })?;
     }
     Ok(source)
+}
+
+fn read_document(tree: Tree, prefix: &Prefix, source: &mut Source) -> Result<(), String> {
+    match tree {
+        Tree::List(records) => dump::read_records(&records, source),
+        Tree::Map(map) if dump::is_etcd(&map) => dump::read_etcd(&map, source),
+        Tree::Map(map) if dump::is_listed(&map) => dump::read_listed(&map, source),
+        Tree::Map(map) => read_map(prefix.as_bytes(), map, source),
+        _ => Err("expected a map of names and values, such as `limit: 20`".to_owned()),
+    }
 }
 
 fn read_map(folder: &[u8], map: BTreeMap<String, Tree>, source: &mut Source) -> Result<(), String> {
     for (name, tree) in map {
         let mut key = [folder, name.as_bytes()].concat();
-        let decode = |text: &str| dump::decode(text).map_err(|it| format!("{}: {it}", shown(&key)));
+        let with_key = |error: &str| format!("{}: {error}", shown(&key));
+        let decode = |text: &str| dump::decode(text).map_err(with_key);
         let value = match tree {
             Tree::Binary(text) => decode(&text)?,
             Tree::Literal(text) | Tree::Text(text) => text.into(),
-            Tree::List(_) => {
-                let advice = "a list is not a value: quote it, or make it a map";
-                return Err(format!("{}: {advice}", shown(&key)));
-            }
+            Tree::List(_) => to_json(&tree).map_err(with_key)?.into(),
             Tree::Map(inner) => match inner.get(BASE64) {
                 Some(Tree::Literal(text) | Tree::Text(text)) if inner.len() == 1 => decode(text)?,
                 Some(_) => {
@@ -91,6 +107,40 @@ fn read_map(folder: &[u8], map: BTreeMap<String, Tree>, source: &mut Source) -> 
         source.add(key.into(), value)?;
     }
     Ok(())
+}
+
+/// Writes compact JSON with sorted names, so that reformatting a file changes no stored value.
+fn to_json(tree: &Tree) -> Result<String, &'static str> {
+    Ok(match tree {
+        Tree::Binary(text) => json!({BASE64: STANDARD.encode(dump::decode(text)?)}).to_string(),
+        Tree::Literal(text) => literal_to_json(text),
+        Tree::Text(text) => json!(text).to_string(),
+        Tree::List(items) => {
+            let items: Vec<String> = items.iter().map(to_json).collect::<Result<_, _>>()?;
+            format!("[{}]", items.join(","))
+        }
+        Tree::Map(map) => {
+            let mut entries = Vec::new();
+            for (name, value) in map {
+                entries.push(format!("{}:{}", json!(name), to_json(value)?));
+            }
+            format!("{{{}}}", entries.join(","))
+        }
+    })
+}
+
+fn literal_to_json(text: &str) -> String {
+    match text.to_ascii_lowercase().as_str() {
+        "" | "~" | "null" => "null".to_owned(),
+        boolean @ ("true" | "false") => boolean.to_owned(),
+        // A conversion would turn 1.10 into 1.1, and round a long number.
+        _ if text.parse::<Number>().is_ok() => text.to_owned(),
+        // JSON spells `0x1F` and `.5` differently, and has no number for `.inf`.
+        _ => match yaml::literal::<Number>(text) {
+            Some(number) => number.to_string(),
+            None => json!(text).to_string(),
+        },
+    }
 }
 
 /// Returns a document with one line for each key, so that version control shows what changed.

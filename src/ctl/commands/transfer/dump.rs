@@ -30,15 +30,22 @@ pub(super) fn is_listed(fields: &Fields) -> bool {
 pub(super) fn read_records(records: &[Tree], source: &mut Source) -> Result<(), String> {
     for (number, record) in (1..).zip(records) {
         match record {
-            Tree::Map(fields) if fields.contains_key("flags") => read_consul(fields, source),
+            Tree::Map(fields) if is_consul(fields) => read_consul(fields, source),
             Tree::Map(fields) if is_listed(fields) && has_own_lease_field(fields) => {
                 read_listed(fields, source)
             }
-            _ => Err("expected \"key\", \"flags\" and \"value\", as in `consul kv export`".into()),
+            _ => Err("expected \"key\" and \"value\", as in `consul kv export`".into()),
         }
         .map_err(|error| format!("item {number} of the list: {error}"))?;
     }
     Ok(())
+}
+
+/// A file that was written by hand for `consul kv import` often has no flags.
+fn is_consul(fields: &Fields) -> bool {
+    let is_known =
+        |name: &String| matches!(name.as_str(), "key" | "namespace" | "partition" | "value");
+    fields.contains_key("flags") || fields.keys().all(is_known)
 }
 
 /// The records of etcd look like ours, but are in base64. Their lease is absent or a number.
@@ -55,6 +62,16 @@ fn read_consul(fields: &Fields, source: &mut Source) -> Result<(), String> {
         return Err(format!("{} has no \"value\"", shown(&key)));
     }
     let value = encoded(fields, "value")?.unwrap_or_default();
+
+    // Other programs write such records with plain values, and "8080" is valid base64 too.
+    if !fields.contains_key("flags") && !is_text(&value) {
+        return Err(format!(
+            "the value of {} is not text in base64: encode it, or add \"flags\": 0 if it is \
+             binary data from Consul",
+            shown(&key)
+        ));
+    }
+
     if is_set(fields, "flags") {
         source.dropped_flags += 1;
     }
@@ -62,6 +79,11 @@ fn read_consul(fields: &Fields, source: &mut Source) -> Result<(), String> {
         true => source.skip(key, Skip::Folder),
         false => source.add(key, value),
     }
+}
+
+fn is_text(value: &[u8]) -> bool {
+    let is_binary = |letter: char| letter.is_control() && !letter.is_ascii_whitespace();
+    str::from_utf8(value).is_ok_and(|text| !text.contains(is_binary))
 }
 
 pub(super) fn read_etcd(fields: &Fields, source: &mut Source) -> Result<(), String> {

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
+use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -33,6 +34,10 @@ pub(crate) struct Import {
     prefix: OsString,
     /// JSON file, YAML file or directory; "-" reads standard input
     source: PathBuf,
+    /// Import only this document of a file that has several, such as Spring profiles; the first
+    /// is 1
+    #[arg(long, value_name = "N")]
+    document: Option<NonZeroUsize>,
     /// Show the differences, with their values, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -64,6 +69,9 @@ impl Import {
         let is_stdin = self.source.as_os_str() == "-";
         let name = if is_stdin { Path::new("standard input") } else { &self.source }.display();
         let source = if !is_stdin && self.source.is_dir() {
+            if self.document.is_some() {
+                return Err(format!("{name} is a directory, and --document needs a file"));
+            }
             directory::read(&self.source, &prefix)?
         } else {
             let bytes =
@@ -73,7 +81,7 @@ impl Import {
                 // This is what a pipe delivers if the command before it has failed.
                 return Err(format!("{name} is empty"));
             }
-            document::read(&bytes, Syntax::of_path(&self.source), &prefix)
+            document::read(&bytes, Syntax::of_path(&self.source), self.document, &prefix)
                 .map_err(|error| format!("{name}: {error}"))?
         };
         if source.values.is_empty() && self.prune {
@@ -84,6 +92,9 @@ impl Import {
         }
         if source.values.is_empty() {
             print_note(&format!("warning: {name} has no keys to import"));
+        }
+        if let Some(warning) = &source.merge_warning {
+            print_note(&format!("warning: {warning}"));
         }
         if source.dropped_flags > 0 {
             let count = source.dropped_flags;

@@ -10,7 +10,8 @@ use crate::support::yaml::Tree;
 /// Returns the documents of `text`. There are several in the output of `quorumctl list`.
 pub(super) fn trees(text: &str) -> Result<Vec<Tree>, String> {
     let mut numbers = numbers(text);
-    let mut parser = serde_json::Deserializer::from_str(text);
+    // With `from_str`, each error of `end` would count the lines from the start of the text.
+    let mut parser = serde_json::Deserializer::from_reader(text.as_bytes());
     let mut trees = Vec::new();
     while parser.end().is_err() {
         let tree = TreeSeed(&mut numbers).deserialize(&mut parser);

@@ -2,8 +2,8 @@
 //!
 //! `export.rs` and `import.rs` are the commands, `directory.rs` reads and writes a tree of files,
 //! and `apply.rs` sends the transactions. The other files do no I/O. An import goes from text
-//! through `document.rs` (with `json.rs` and `dump.rs`) to a `source.rs`, from there to a
-//! `plan.rs`, and to a `report.rs`. `keys.rs` and `paths.rs` have the rules for names.
+//! through `document.rs` (with `json.rs`, `selection.rs` and `dump.rs`) to a `source.rs`, from
+//! there to a `plan.rs`, and to a `report.rs`. `keys.rs` and `paths.rs` have the rules for names.
 
 mod apply;
 mod directory;
@@ -16,6 +16,7 @@ mod keys;
 mod paths;
 mod plan;
 mod report;
+mod selection;
 mod source;
 
 #[cfg(test)]

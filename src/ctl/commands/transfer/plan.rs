@@ -132,19 +132,23 @@ pub(super) fn check_quota(changes: &[Change], metrics: &str) -> Result<(), Strin
         metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<usize>().ok())
     };
     let (Some(used), Some(quota)) =
-        (metric("quorumd_store_history_bytes "), metric("quorumd_store_max_bytes "))
+        (metric("quorumd_store_live_bytes "), metric("quorumd_store_max_bytes "))
     else {
         return Ok(());
     };
-    let size = |Change { key, new, .. }: &Change| {
-        Some(key.len() + new.as_ref()?.len() + limits::VERSION_OVERHEAD_BYTES)
+
+    // A value that shrinks makes no room, because it may be written last.
+    let growth = |Change { key, old, new, .. }: &Change| match (old, new) {
+        (_, None) => 0,
+        (None, Some(new)) => key.len() + new.len() + limits::VERSION_OVERHEAD_BYTES,
+        (Some(old), Some(new)) => new.len().saturating_sub(old.len()),
     };
-    let needed: usize = changes.iter().filter_map(size).sum();
+    let needed: usize = changes.iter().map(growth).sum();
     let free = quota.saturating_sub(used);
     if free < needed {
         return Err(format!(
             "the import needs {needed} bytes, and the store has {free} left: raise \
-             quota.store_bytes, or delete keys and run `quorumctl compact`"
+             quota.store_bytes, or delete keys"
         ));
     }
     Ok(())

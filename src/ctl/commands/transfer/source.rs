@@ -18,13 +18,22 @@ pub(super) struct Source {
     pub(super) skipped: BTreeMap<Bytes, Skip>,
     /// Number of keys from Consul whose flags are not 0.
     pub(super) dropped_flags: usize,
+    /// The warning that several documents were merged.
+    pub(super) merge_warning: Option<String>,
     bytes: u64,
 }
 
 impl Source {
     pub(super) fn new(prefix: &Prefix) -> Self {
         let (values, skipped) = Default::default();
-        Self { prefix: prefix.clone(), values, skipped, dropped_flags: 0, bytes: 0 }
+        Self {
+            prefix: prefix.clone(),
+            values,
+            skipped,
+            dropped_flags: 0,
+            merge_warning: None,
+            bytes: 0,
+        }
     }
 
     pub(super) fn add(&mut self, key: Bytes, value: Bytes) -> Result<(), String> {

@@ -15,7 +15,7 @@ use crate::client::{HexId, Record};
 use crate::support::terminal::escaped;
 
 fn read(prefix: &str, text: &str) -> Result<Source, String> {
-    document::read(text.as_bytes(), None, &Prefix::new(prefix.as_bytes())?)
+    document::read(text.as_bytes(), None, None, &Prefix::new(prefix.as_bytes())?)
 }
 
 /// Returns what an import into `p/` stores, as `key=value` with spaces between.
@@ -35,7 +35,7 @@ fn assert_round_trip(values: &Values) {
     let prefix = Prefix::new(b"p/").unwrap();
     for syntax in [Syntax::Json, Syntax::Yaml] {
         let text = document::write(values, syntax).unwrap();
-        let read = document::read(text.as_bytes(), None, &prefix).unwrap().values;
+        let read = document::read(text.as_bytes(), None, None, &prefix).unwrap().values;
         let read: Values = read.into_iter().map(|(key, it)| (prefix.name(&key), it)).collect();
         assert_eq!(read, *values, "{text}");
     }
@@ -79,6 +79,53 @@ fn scalars_keep_their_text() {
 }
 
 #[test]
+fn a_list_is_one_json_value() {
+    for (list, json) in [
+        ("[]", "[]"),
+        ("\n- b: [x]\n  a: {}\n-\n- |\n  \"\n", r#"[{"a":{},"b":["x"]},null,"\"\n"]"#),
+        (
+            "[1.10, '1', 99999999999999999999, True, ~]",
+            r#"[1.10,"1",99999999999999999999,true,null]"#,
+        ),
+        ("[0x1F, +1, .5, .inf, 010, no, <<]", r#"[31,1,0.5,".inf","010","no","<<"]"#),
+        ("[&a {b: 1}, {<<: *a}, !!binary /w==]", r#"[{"b":1},{"b":1},{"$base64":"/w=="}]"#),
+    ] {
+        for text in [format!("a: {list}"), format!("{{\"a\": {json}}}")] {
+            assert_eq!(read("", &text).unwrap().values[&b"a"[..]], json, "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_merge_key_adds_the_names_that_a_map_lacks() {
+    for (text, expected) in [
+        ("a: 1\n<<: {a: 2, b: 2, c: 2}\nc: 3", "p/a=1 p/b=2 p/c=3"),
+        ("<<: [{a: 1}, {a: 2, b: 2}]", "p/a=1 p/b=2"),
+        ("<<: {a: {b: 1}}\na: {c: 2}", "p/a/c=2"),
+        ("a: &a {x: 1}\nb: &b {<<: *a}\nc: {<<: *b}", "p/a/x=1 p/b/x=1 p/c/x=1"),
+        ("a: &a\nb: {<<: *a, c: 1}", "p/a= p/b/c=1"),
+        ("'<<': {a: 1}\n<<: {b: <<}", "p/<</a=1 p/b=<<"),
+        ("!!str <<: {a: 1}", "p/<</a=1"),
+        (r#"{"<<": {"a": 1}}"#, "p/<</a=1"),
+    ] {
+        assert_eq!(keys(text), expected, "{text}");
+    }
+}
+
+#[test]
+fn several_documents_are_named() {
+    let text = "---\npassword: x\n---\n---\nspring:\n  config.activate: {on-profile: dev}\n---\n";
+    let expected = "\
+the input has 2 documents, which are merged unless you choose one with --document N:
+  1: has \"password\"
+  2: spring.config.activate.on-profile is \"dev\"";
+    assert_eq!(read("", text).unwrap().merge_warning.unwrap(), expected);
+    assert!(read("", "a: 1\n---\na: 2").unwrap_err().contains("--document"));
+    assert!(read("", r#"{"a": 1} {"b": 2}"#).unwrap().merge_warning.is_some());
+    assert_eq!(read("", "---\na: 1\n---\n").unwrap().merge_warning, None);
+}
+
+#[test]
 fn the_way_a_file_was_saved_makes_no_difference() {
     for text in ["a: 1\nb: |\n  x\n  y\n", "{\n\"a\": 1,\n\"b\": \"x\\ny\\n\"\n}\n"] {
         let crlf = text.replace('\n', "\r\n");
@@ -104,9 +151,11 @@ fn dumps_are_read_without_their_leased_keys_and_folders() {
     for text in [consul, etcd, listed, &slurped] {
         assert_eq!(keys(text), "p/a=\\xff p/b=");
         assert_eq!(read("", text).unwrap().skipped.len(), 1);
+        assert_eq!(read("", text).unwrap().merge_warning, None);
         assert!(read("q", text).unwrap_err().contains("outside of the prefix \"q/\""));
     }
     assert_eq!(read("", consul).unwrap().dropped_flags, 1);
+    assert_eq!(keys(r#"[{"key": "p/a", "value": "YQ=="}]"#), "p/a=a");
 }
 
 #[test]
@@ -118,8 +167,12 @@ fn invalid_input_is_refused_with_its_cause() {
         ("{\"a\": 1,\n\"a\": 1}", "duplicate key \"a\" at line 2"),
         ("a/b: 1\na: {b: 1}", "duplicate key \"a/b\""),
         ("a: 1\n---\na: 2", "duplicate key"),
-        ("a: [1]", "a list is not a value"),
-        ("a: &a {b: 1}\nc: {<<: *a}", "merge keys"),
+        ("a: [!!binary '!']", "invalid base64"),
+        ("a: {<<: defaults}", "a merge key needs maps"),
+        ("a: {<<: [[{b: 1}]]}", "a merge key needs maps"),
+        ("a: {<<: {b: 1}, <<: {b: 2}}", "duplicate merge key"),
+        ("a: {<<: {b: 1}, b: 2, b: 3}", "duplicate key \"b\""),
+        ("a: &a {<<: *a}", "recursion limit"),
         ("a: !vault x", "!vault"),
         ("a: {$base64: '!'}", "invalid base64"),
         ("a: 'b", "invalid YAML"),
@@ -131,7 +184,8 @@ fn invalid_input_is_refused_with_its_cause() {
         ("_locks/a: 1", "belong to quorumd"),
         (&long_key, "longer than 4096 bytes"),
         (&long_value, "longer than 1048576 bytes"),
-        (r#"[{"key": "a", "value": "YQ=="}]"#, "item 1"),
+        (r#"[{"key": "a", "value": "8080"}]"#, "not text in base64"),
+        (r#"[{"key": "a", "value": "db.example"}]"#, "invalid base64"),
         (r#"[{"key": "YQ==", "value": "YQ==", "mod_revision": 2}]"#, "item 1"),
         (r#"{"key": "a", "mod_revision": 2}"#, "--keys-only"),
         (r#"{"header": {"revision": 2}, "kvs": [{"key": "YQ=="}]}"#, "--keys-only"),
