@@ -20,7 +20,8 @@ use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::stream::Body;
 use super::shared::context::Context;
-use super::shared::page::read_page;
+use super::shared::memory::{Account, LARGE_BYTES, NoRoom, Room};
+use super::shared::page::{count_keys, read_page};
 use super::shared::split::end_split_block;
 use crate::base::{Epoch, Feature, Revision, Span, WallMillis, limits};
 use crate::client::messages::RestoreAnswer;
@@ -48,10 +49,12 @@ pub(super) async fn save(context: &Arc<Context>, request: ApiRequest) -> ApiResu
     let permit = context.permit(&request.subject, vec![RequiredRight::Admin])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let slot = context.stream_slot(request.caller.uid)?;
+    let account = request.account();
+    let room = reserve(context, &account).await?;
     let (header, pages, store_version) = collect(context).await?;
     let context = context.clone();
     let body = Body::stream(|sender| async move {
-        let _slot = slot;
+        let _reserved = (slot, room);
         let send_all = async {
             for block in blocks(header, pages) {
                 sender.send(block).await;
@@ -68,6 +71,12 @@ pub(super) async fn save(context: &Arc<Context>, request: ApiRequest) -> ApiResu
     response.headers_mut().insert(CONTENT_TYPE, media_type);
     stamp(response.headers_mut(), store_version);
     Ok(response)
+}
+
+/// Waits until a backup has room in memory.
+pub(super) async fn reserve(context: &Context, account: &Account) -> Result<Room, NoRoom> {
+    let keys = count_keys(context, Selection::Prefix(Bytes::new()), None).await;
+    account.backup(keys).await
 }
 
 /// Returns all records at one revision, and the header for those that belong in a backup.
@@ -145,11 +154,14 @@ fn next_block(
 pub(super) async fn restore(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let idempotency = request.idempotency()?;
+    let account = request.account();
+    account.reserve_body(limits::COMMAND_BYTES_MAX).await?;
     let upload = Upload {
         context: context.clone(),
         uid: request.caller.uid,
         body: request.body,
         reader: Default::default(),
+        received: 0,
     };
     // A task of its own gives up the restore in the log, even if the caller disconnects.
     let restored = tokio::spawn(upload.restore(idempotency, timeout)).await;
@@ -166,6 +178,8 @@ struct Upload {
     uid: u32,
     body: RequestBody,
     reader: BackupReader,
+    /// The number of bytes so far.
+    received: u64,
 }
 
 impl Upload {
@@ -286,7 +300,9 @@ impl Upload {
         loop {
             match self.reader.next_block().map_err(invalid)? {
                 Some(BackupBlock::End { checksum }) => {
-                    while self.receive().await? {}
+                    // Only a short trailer may follow, and the reader keeps all that it gets.
+                    let end = self.received + LARGE_BYTES as u64;
+                    while self.received < end && self.receive().await? {}
                     self.reader.finish().map_err(invalid)?;
                     return Ok(BackupBlock::End { checksum });
                 }
@@ -312,6 +328,7 @@ impl Upload {
             Ok(Some(Ok(frame))) => {
                 if let Some(bytes) = frame.data_ref() {
                     self.reader.add(bytes);
+                    self.received += bytes.len() as u64;
                 }
                 Ok(true)
             }

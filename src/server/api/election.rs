@@ -13,6 +13,7 @@ use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::{Context, StreamSlot};
+use super::shared::memory::Account;
 use super::shared::permit::{AccessPermit, Requester, read_queue, use_queue};
 use super::shared::queue::{names, release_place, token};
 use super::shared::views::{entry_view, past_holders};
@@ -67,6 +68,7 @@ pub(super) async fn proclaim(context: &Context, request: ApiRequest) -> ApiResul
     context.check_entry_owner(&requester, &queue, token).await?;
     let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;
     let operation = Operation::Proclaim { name: queue.name, token, value };
+    let _claims = context.claim_quotas(&requester, &operation).await?;
     let outcome = context.node.submit(operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Put { revision, .. } => {
@@ -87,7 +89,7 @@ pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     if watch {
         let slot = context.stream_slot(request.caller.uid)?;
-        return stream(context, slot, queue, framing, permit);
+        return stream(context, slot, queue, framing, permit, request.account());
     }
     Ok(context.render(|view, status| ElectionView {
         history: Some(past_holders(view, status, &queue)),
@@ -126,6 +128,7 @@ fn stream(
     queue: QueueName,
     framing: Framing,
     permit: AccessPermit,
+    account: Account,
 ) -> ApiResult {
     let watcher = watch_places(context, &queue)?;
     let store_version = StoreVersion::of(&context.node.view());
@@ -140,7 +143,7 @@ fn stream(
     };
     let body = Body::stream(|sender| async move {
         let _slot = slot;
-        leaders.run(&sender, &permit).await;
+        leaders.run(&sender, &permit, &account).await;
     });
     let mut response = framing.response(StatusCode::OK, body);
     stamp(response.headers_mut(), store_version);
@@ -174,7 +177,7 @@ struct LeaderStream {
 }
 
 impl LeaderStream {
-    async fn run(mut self, sender: &MessageSender, permit: &AccessPermit) {
+    async fn run(mut self, sender: &MessageSender, permit: &AccessPermit, account: &Account) {
         let silence = limits::PROGRESS_INTERVAL.as_duration();
         let context = self.context.clone();
         let stopped = context.must_end(permit);
@@ -194,7 +197,10 @@ impl LeaderStream {
             };
             match message {
                 Ok(None) => {}
-                Ok(Some(message)) => sender.send(self.framing.encode(None, &message)).await,
+                Ok(Some(message)) => {
+                    let encode = || self.framing.encode(None, &message);
+                    sender.send(account.fit_message(encode).await).await;
+                }
                 Err(failure) => {
                     let message = ElectionMessage::Error(failure.into_problem());
                     sender.send(self.framing.encode(None, &message)).await;

@@ -10,8 +10,10 @@ use super::http::body;
 use super::http::params::{self, IfNoneMatch, accepts};
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
+use super::http::room::fit;
 use super::http::stream::Body;
 use super::shared::context::Context;
+use super::shared::memory::MANY_RECORDS;
 use super::shared::page::{limit, read_page};
 use super::shared::permit::{
     AccessPermit, Requester, read_key, read_prefix, write_key, write_prefix,
@@ -175,6 +177,7 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;
     let value = if is_reservation { reservation::canonical(context, &value)? } else { value };
     let operation = Operation::Put { key: key.clone(), value, lease, condition };
+    let _claims = context.claim_quotas(&requester, &operation).await?;
     let outcome =
         context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
@@ -277,7 +280,17 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
         content,
     };
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let (page, mut store_version) = read_page(context, &query).await?;
+
+    // Most lists are short, and need no room for their records.
+    let account = request.account();
+    let short = RangeQuery { limit: query.limit.min(MANY_RECORDS), ..query.clone() };
+    let (mut page, mut store_version) = read_page(context, &short).await?;
+    if page.more && page.records.len() == MANY_RECORDS {
+        drop(page);
+        account.reserve_records(query.limit).await?;
+        (page, store_version) = read_page(context, &query).await?;
+    }
+
     store_version.revision = page.revision;
     let with_value = content == RangeContent::Records;
     let view = |record: &Record| match with_value {
@@ -290,7 +303,8 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
         keys: page.records.iter().map(view).collect(),
         more: page.more,
     };
-    Ok(json(StatusCode::OK, &response, store_version))
+    drop(page);
+    Ok(fit(&account, || json(StatusCode::OK, &response, store_version)).await?)
 }
 
 fn check_prefix(context: &Context, prefix: &[u8]) -> Result<(), ApiError> {

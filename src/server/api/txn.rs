@@ -5,19 +5,20 @@ use http::StatusCode;
 use super::http::answer::json;
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
+use super::http::room::fit;
 use super::http::{body, params};
 use super::shared::context::Context;
+use super::shared::page::count_keys;
 use super::shared::permit::{Requester, write_key};
 use super::shared::views::record_view;
-use crate::base::{LeaseId, Revision, Span, is_reserved_prefix};
+use crate::base::{LeaseId, Revision, is_reserved_prefix, limits};
 use crate::client::messages::{
     CompactAnswer, CompactRequest, Compare as CompareView, CompareOp as CompareOpView, Field,
     Operand, Target, TxnAnswer, TxnOperation as OperationView, TxnRequest, TxnResult as ResultView,
 };
 use crate::engine::replica::RequestError;
 use crate::engine::state::{
-    Compare, CompareField, CompareOp, IdempotencyKey, Operation, Outcome, Selection, Txn,
-    TxnOperation, TxnResult,
+    Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation, TxnResult,
 };
 use crate::server::host::RequiredRight;
 use crate::server::node::Consistency;
@@ -26,6 +27,7 @@ use crate::server::node::Consistency;
 pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let idempotency = request.idempotency()?;
+    let account = request.account();
     let payload: TxnRequest = body::json(request.body, context.options.request_bytes_max).await?;
     let txn = read(context, payload)?;
     let (wanted, leases) = required_access(&txn);
@@ -33,9 +35,11 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_lease_owners(&requester, leases).await?;
+    account.reserve_records(count_reads(context, &txn).await).await?;
+    let writes = txn.writes();
     // Only a request with an idempotency key can receive a stored response.
     let reads = idempotency.is_some().then(|| reads_of(&txn));
-    let outcome = run_txn(context, request.caller.uid, txn, idempotency, timeout).await?;
+    let outcome = run_txn(context, &requester, txn).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Txn { results, .. }
             if reads.as_ref().is_some_and(|it| !has_read_only(&results, it)) =>
@@ -49,10 +53,28 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
             let results =
                 results.ok_or_else(|| idempotency_conflict(&Outcome::Done { revision }))?;
             let response = TxnAnswer { succeeded, revision: revision.get(), results };
-            Ok(json(StatusCode::OK, &response, context.stamp(revision)))
+            let store_version = context.stamp(revision);
+            account.release_body();
+            match fit(&account, || json(StatusCode::OK, &response, store_version)).await {
+                // A 429 would say that nothing was written.
+                Err(_) if writes => Err(RequestError::OutcomeUnknown.into()),
+                response => Ok(response?),
+            }
         }
         other => Err(idempotency_conflict(&other)),
     }
+}
+
+/// Returns how many records a transaction may return.
+async fn count_reads(context: &Context, txn: &Txn) -> usize {
+    let mut records = 0;
+    for selection in reads_of(txn) {
+        records += count_keys(context, selection, None).await;
+        if records >= limits::TXN_READ_KEYS_MAX {
+            return limits::TXN_READ_KEYS_MAX;
+        }
+    }
+    records
 }
 
 fn reads_of(txn: &Txn) -> Vec<Selection> {
@@ -78,13 +100,14 @@ fn has_read_only(results: &[TxnResult], reads: &[Selection]) -> bool {
 /// key. If it is repeated, it reads again.
 async fn run_txn(
     context: &Context,
-    uid: u32,
+    requester: &Requester<'_>,
     txn: Txn,
-    idempotency: Option<IdempotencyKey>,
-    timeout: Span,
-) -> Result<Outcome, RequestError> {
+) -> Result<Outcome, ApiError> {
+    let Requester { subject, idempotency, timeout } = *requester;
     if txn.writes() {
-        return context.node.submit_as(Some(uid), Operation::Txn(txn), idempotency, timeout).await;
+        let (uid, operation) = (Some(subject.uid()), Operation::Txn(txn));
+        let _claims = context.claim_quotas(requester, &operation).await?;
+        return Ok(context.node.submit_as(uid, operation, idempotency.cloned(), timeout).await?);
     }
     context.node.barrier(Consistency::Linearizable, timeout).await?;
     Ok(context.node.view().machine.read_txn(&txn))

@@ -16,11 +16,13 @@ use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
+use super::shared::memory::{Account, Room};
+use super::shared::page::count_keys;
 use super::shared::permit::{AccessPermit, read_key, read_prefix};
 use super::shared::views::record_view;
 use crate::base::{Epoch, Revision, limits};
 use crate::client::messages::{Record as RecordView, WatchEvent, WatchEventKind, WatchMessage};
-use crate::engine::state::{EventKind, RevisionEvents};
+use crate::engine::state::{EventKind, RevisionEvents, Selection};
 use crate::engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
 use crate::server::node::{Clock, Consistency, Topic, Watcher};
 
@@ -42,9 +44,9 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let require_leader = params.flag("require_leader")?;
     let mut payload = read(context, &params)?;
     payload.resume_after = last_event_id(&request)?;
-    let wanted = match &payload.filter {
-        Filter::Key(key) => read_key(key),
-        Filter::Prefix(prefix) => read_prefix(prefix),
+    let (wanted, keys) = match &payload.filter {
+        Filter::Key(key) => (read_key(key), Selection::Key(key.clone())),
+        Filter::Prefix(prefix) => (read_prefix(prefix), Selection::Prefix(prefix.clone())),
     };
     let permit = context.permit(&request.subject, vec![wanted])?;
     let framing = Framing::of(&request.parts.headers);
@@ -59,10 +61,14 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         return Err(error.into());
     }
     let previous = payload.previous;
+    let begins_with_snapshot = payload.initial && payload.resume_after.is_none();
     let watcher = context.node.watch(payload)?;
     let store_version = StoreVersion::of(&context.node.view());
-    let stream = Stream {
+    let mut stream = Stream {
         context: context.clone(),
+        account: request.account(),
+        keys,
+        snapshot_room: None,
         watcher,
         framing,
         previous,
@@ -74,6 +80,9 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     };
     let body = Body::stream(|sender| async move {
         let _slot = slot;
+        if begins_with_snapshot {
+            stream.reserve_snapshot().await;
+        }
         stream.run(&sender, status, &permit).await;
     });
     let mut response = framing.response(StatusCode::OK, body);
@@ -121,6 +130,10 @@ fn last_event_id(request: &ApiRequest) -> Result<Option<Revision>, ApiError> {
 
 struct Stream {
     context: Arc<Context>,
+    account: Account,
+    keys: Selection,
+    /// The room for the records of one part, while a snapshot is sent.
+    snapshot_room: Option<Room>,
     watcher: Watcher,
     framing: Framing,
     previous: bool,
@@ -175,7 +188,7 @@ impl Stream {
                 tokio::task::yield_now().await;
             }
             let (message, must_end) = match stream_event {
-                StreamEvent::Delivery(delivery) => self.on_delivery(delivery),
+                StreamEvent::Delivery(delivery) => self.on_delivery(delivery).await,
                 StreamEvent::Status => self.leader_changed(),
                 StreamEvent::Silence => (self.progress(), false),
                 StreamEvent::Stop => (Some(self.error(self.context.ending(permit).0)), true),
@@ -194,10 +207,20 @@ impl Stream {
         }
     }
 
-    fn on_delivery(&mut self, delivery: Delivery) -> (Option<Bytes>, bool) {
+    async fn reserve_snapshot(&mut self) {
+        if self.snapshot_room.is_none() {
+            let keys = count_keys(&self.context, self.keys.clone(), None).await;
+            let room = self.account.stream_records(keys.min(limits::LIST_KEYS_MAX)).await;
+            self.snapshot_room = Some(room);
+        }
+    }
+
+    async fn on_delivery(&mut self, delivery: Delivery) -> (Option<Bytes>, bool) {
         let epoch = self.epoch.get();
         let message = match delivery {
-            Delivery::Changes { events, selection } => self.changes(&events, &selection),
+            Delivery::Changes { events, selection } => {
+                self.account.fit_message(|| self.changes(&events, &selection)).await
+            }
             Delivery::Ended(WatchEnd::Compacted { compact_revision, .. }) => {
                 return (Some(self.error(ApiError::watch_compacted(compact_revision))), true);
             }
@@ -206,6 +229,7 @@ impl Stream {
             }
             Delivery::Idle => return (None, false),
             Delivery::Resync { compact_revision, revision } => {
+                self.reserve_snapshot().await;
                 let message = WatchMessage::Resync {
                     compact_revision: compact_revision.get(),
                     revision: revision.get(),
@@ -216,9 +240,10 @@ impl Stream {
                 let keys = records.iter().map(record_view).collect();
                 let message =
                     WatchMessage::Snapshot { revision: revision.get(), epoch, keys, more };
-                self.framing.encode(None, &message)
+                self.account.fit_message(|| self.framing.encode(None, &message)).await
             }
             Delivery::Synced { revision } => {
+                self.snapshot_room = None;
                 let message = WatchMessage::Synced { revision: revision.get(), epoch };
                 self.framing.encode(Some(revision.get()), &message)
             }

@@ -3,20 +3,18 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use hyper::body::Incoming;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Duration, timeout};
 use tonic::Streaming;
 
 use super::fault::{Fault, NO_LEADER, accepted};
 use super::messages::ResponseHeader;
-use crate::base::{Feature, LeaseId, Revision, Span, limits};
+use crate::base::{Feature, LeaseId, Revision, Span};
 use crate::engine::replica::RequestError;
 use crate::engine::state::{Operation, Outcome};
-use crate::server::api::http::body::{self, RequestBody};
 use crate::server::api::http::connection::Activity;
 use crate::server::api::shared::context::Context;
+use crate::server::api::shared::memory::{Account, Allowance};
 use crate::server::api::shared::permit::{AccessPermit, Requester};
 use crate::server::host::{Caller, RequiredRight, Subject};
 use crate::server::node::{Consistency, Topic};
@@ -30,12 +28,6 @@ const ELECTION_TIME: Duration = Duration::from_secs(1);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum wait of a read, so that a client with a longer deadline can still try another node.
 const READ_TIMEOUT: Span = Span::from_secs(6);
-/// Number of requests that are received at the same time on one connection. Others wait, so that
-/// incomplete requests occupy little memory.
-const RECEIVED_MAX: usize = 16;
-/// Maximum size of a message from a client. A transaction may contain a largest request and its
-/// headers.
-pub(super) const MESSAGE_BYTES_MAX: usize = 2 * limits::REQUEST_BYTES_MAX;
 
 /// The other end of a connection.
 #[derive(Clone)]
@@ -45,8 +37,7 @@ pub(crate) struct Client {
     /// The address that it connected to.
     pub(crate) address: SocketAddr,
     pub(super) activity: Arc<Activity>,
-    /// Has a permit for each request that is received now.
-    receiving: Arc<Semaphore>,
+    pub(super) allowance: Allowance,
 }
 
 impl Client {
@@ -56,14 +47,7 @@ impl Client {
         address: SocketAddr,
         activity: Arc<Activity>,
     ) -> Self {
-        let receiving = Arc::new(Semaphore::new(RECEIVED_MAX));
-        Self { caller, subject, address, activity, receiving }
-    }
-
-    /// Receives the body of a request.
-    pub(super) async fn receive(&self, body: Incoming) -> Result<Bytes, Fault> {
-        let _permit = self.receiving.acquire().await;
-        Ok(body::read(RequestBody::new(body), MESSAGE_BYTES_MAX, "the request").await?)
+        Self { caller, subject, address, activity, allowance: Allowance::default() }
     }
 }
 
@@ -80,10 +64,9 @@ pub(super) struct Call {
     pub(super) context: Arc<Context>,
     pub(super) client: Client,
     pub(super) protocol: Protocol,
+    pub(super) account: Account,
     /// Maximum wait for the cluster.
     pub(super) timeout: Span,
-    /// How long the client waits for the response, if it has said so.
-    pub(super) client_timeout: Option<Span>,
     /// True if the request must fail when there is no leader.
     pub(super) requires_leader: bool,
 }
@@ -149,6 +132,7 @@ impl Call {
 
     /// Submits an operation, whose outcome may be a refusal.
     pub(super) async fn outcome_of(&self, operation: Operation) -> Result<Outcome, Fault> {
+        let _claims = self.context.claim_quotas(&self.requester(), &operation).await?;
         let uid = Some(self.client.caller.uid);
         Ok(self.context.node.submit_as(uid, operation, None, self.timeout).await?)
     }
@@ -206,10 +190,7 @@ impl<Q> Requests<Q> {
     /// Returns the next request, or `None` if the client sends no more.
     pub(super) async fn next(&mut self) -> Result<Option<Q>, Fault> {
         match self {
-            Self::Grpc(stream) => stream.message().await.map_err(|status| {
-                let text = status.message().to_owned();
-                Fault { code: status.code(), text: text.into() }
-            }),
+            Self::Grpc(stream) => Ok(stream.message().await?),
             Self::Json(request) => Ok(request.take()),
         }
     }

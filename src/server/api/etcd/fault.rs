@@ -15,6 +15,10 @@ use crate::client::messages::Code as ApiCode;
 use crate::engine::replica::RequestError;
 use crate::engine::state::{Outcome, QueryError, Refusal};
 use crate::server::api::http::problem::ApiError;
+use crate::server::api::shared::memory::NoRoom;
+
+/// Maximum length of an error that quotes a part of the request.
+const TEXT_CHARS_MAX: usize = 1_000;
 
 /// The error of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +35,8 @@ pub(super) const RESPONSE_TOO_LARGE: Fault =
     fault(Code::InvalidArgument, "etcdserver: the response would exceed 64 MiB: use a limit");
 pub(super) const AUTH_OFF: Fault =
     fault(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
+pub(super) const BEYOND_GRPC: Fault =
+    fault(Code::ResourceExhausted, "etcdserver: the response would exceed 4 GiB");
 pub(super) const COMPACTED: Fault =
     fault(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
 pub(super) const CORRUPT: Fault = fault(Code::DataLoss, "etcdserver: corrupt cluster");
@@ -77,7 +83,8 @@ pub(super) const WEB_PAGE: Fault = fault(Code::PermissionDenied, "web pages may 
 impl Fault {
     /// The request is malformed.
     pub(super) fn invalid(text: impl Into<Cow<'static, str>>) -> Self {
-        Self { code: Code::InvalidArgument, text: text.into() }
+        let text: Cow<'_, str> = text.into();
+        Self { code: Code::InvalidArgument, text: text.chars().take(TEXT_CHARS_MAX).collect() }
     }
 
     /// This daemon does not offer the request. `text` says what to use instead.
@@ -136,6 +143,18 @@ pub(super) fn http_status(code: Code) -> StatusCode {
 impl From<Fault> for Status {
     fn from(fault: Fault) -> Self {
         Self::new(fault.code, fault.text)
+    }
+}
+
+impl From<Status> for Fault {
+    fn from(status: Status) -> Self {
+        Self { code: status.code(), text: status.message().to_owned().into() }
+    }
+}
+
+impl From<NoRoom> for Fault {
+    fn from(_: NoRoom) -> Self {
+        TOO_MANY_REQUESTS
     }
 }
 

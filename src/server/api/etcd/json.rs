@@ -21,11 +21,8 @@ pub(crate) trait Json: Default {
 
     fn write(&self, text: &mut String);
 
-    fn to_text(&self) -> String {
-        let mut text = String::new();
-        self.write(&mut text);
-        text
-    }
+    /// Returns about how many bytes `write` adds: no fewer, except for escapes in strings.
+    fn text_bytes(&self) -> usize;
 
     fn read(value: &Value) -> Result<Self, String>;
 }
@@ -43,6 +40,11 @@ pub(super) fn put<T: Json>(text: &mut String, name: &str, field: &T) {
         begin_field(text, name);
         field.write(text);
     }
+}
+
+/// Returns about how many bytes [`put`] adds.
+pub(super) fn field_bytes<T: Json>(name: &str, field: &T) -> usize {
+    if field.is_absent() { 0 } else { r#","":"#.len() + name.len() + field.text_bytes() }
 }
 
 fn begin_field(text: &mut String, name: &str) {
@@ -112,6 +114,10 @@ fn plain(name: &str) -> &str {
 }
 
 impl<T: Json> Json for Option<T> {
+    fn text_bytes(&self) -> usize {
+        self.as_ref().map_or(0, T::text_bytes)
+    }
+
     fn is_absent(&self) -> bool {
         self.is_none()
     }
@@ -129,6 +135,10 @@ impl<T: Json> Json for Option<T> {
 }
 
 impl<T: Json> Json for Vec<T> {
+    fn text_bytes(&self) -> usize {
+        2 + self.iter().map(|item| item.text_bytes() + 1).sum::<usize>()
+    }
+
     fn is_absent(&self) -> bool {
         self.is_empty()
     }
@@ -150,6 +160,10 @@ impl<T: Json> Json for Vec<T> {
 }
 
 impl Json for Bytes {
+    fn text_bytes(&self) -> usize {
+        2 + self.len().div_ceil(3) * 4
+    }
+
     fn is_absent(&self) -> bool {
         self.is_empty()
     }
@@ -167,6 +181,10 @@ impl Json for Bytes {
 }
 
 impl Json for String {
+    fn text_bytes(&self) -> usize {
+        2 + self.len()
+    }
+
     fn is_absent(&self) -> bool {
         self.is_empty()
     }
@@ -181,6 +199,10 @@ impl Json for String {
 }
 
 impl Json for bool {
+    fn text_bytes(&self) -> usize {
+        "false".len()
+    }
+
     fn is_absent(&self) -> bool {
         !self
     }
@@ -197,6 +219,11 @@ impl Json for bool {
 macro_rules! integers {
     ($($type:ty: $quote:literal;)*) => {$(
         impl Json for $type {
+            fn text_bytes(&self) -> usize {
+                // The quotes, and the digits or the longest negative number.
+                2 + self.checked_ilog10().map_or(20, |exponent| exponent as usize + 1)
+            }
+
             fn is_absent(&self) -> bool {
                 *self == 0
             }

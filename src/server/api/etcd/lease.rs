@@ -182,6 +182,10 @@ pub(super) async fn time_to_live(
         Ok(id) => {
             let left = node.lease_time(id, call.timeout).await;
             let left = left.map_err(|error| Fault::from(error).of_read())?;
+            if request.keys {
+                let count = node.view().machine.lease(id).map_or(0, |lease| lease.keys.len());
+                call.account.reserve_records(count).await?;
+            }
             if let Some((left, lease)) = left.zip(node.view().machine.lease(id)) {
                 (response.TTL, response.grantedTTL) =
                     (seconds(left.min(lease.ttl)), seconds(lease.ttl));
@@ -205,6 +209,11 @@ pub(super) async fn leases(
     call.permit(vec![RequiredRight::Lease])?;
     let node = &call.context.node;
     call.barrier(Consistency::Linearizable).await?;
+
+    // The id of a lease takes a small part of the memory of a record.
+    let count = node.view().machine.lease_count();
+    call.account.reserve_records(count / 32).await?;
+
     let all = call.context.may_use_all_leases(&call.client.subject);
     let mut leases: Vec<_> = {
         let view = node.view();

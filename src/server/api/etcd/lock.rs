@@ -61,8 +61,12 @@ async fn acquire(
         info: None,
         wait: None,
     };
-    let caller =
-        (call.client.caller.clone(), call.client.subject.clone(), call.client.activity.clone());
+    let caller = (
+        call.client.caller.clone(),
+        call.client.subject.clone(),
+        call.client.activity.clone(),
+        call.account.clone(),
+    );
     let token = hold(&call.context, caller, call.timeout, request, permit).await?;
     Ok(Held { key: queue_key(&queue, lease, Mode::Exclusive), lease, token })
 }

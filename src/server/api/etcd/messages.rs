@@ -34,6 +34,10 @@ macro_rules! message {
                 text.push('}');
             }
 
+            fn text_bytes(&self) -> usize {
+                2 $(+ field_bytes!(self.$field, stringify!($field) $(, $names)?))*
+            }
+
             fn read(value: &Value) -> Result<Self, String> {
                 let mut _message = Self::default();
                 for (_name, _value) in value.as_object().ok_or("must be an object")? {
@@ -132,6 +136,15 @@ macro_rules! put_field {
     };
     ($text:ident, $field:expr, $name:expr, $names:expr) => {
         json::put_name($text, $name, &$field, $names)
+    };
+}
+
+macro_rules! field_bytes {
+    ($field:expr, $name:expr) => {
+        json::field_bytes($name, &$field)
+    };
+    ($field:expr, $name:expr, $names:expr) => {
+        r#","status":"SERVICE_UNKNOWN""#.len()
     };
 }
 

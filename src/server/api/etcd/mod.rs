@@ -5,7 +5,7 @@
 //! here decides about keys, leases or queues.
 //!
 //! - `server.rs` finds the method of a request, `transport.rs` runs it for both protocols,
-//!   `large_answer.rs` limits the cost of responses, and `authority.rs` repairs a header of old
+//!   `decode.rs` and `encode.rs` convert its messages, and `authority.rs` repairs a header of old
 //!   clients.
 //! - `range.rs`, `kv.rs`, `txn.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs`, `alarm.rs`,
 //!   `snapshot.rs` and `health.rs` contain the methods, which share `call.rs` and `keys.rs`.
@@ -18,13 +18,14 @@ mod authority;
 mod bolt;
 mod call;
 mod cluster;
+mod decode;
+mod encode;
 mod fault;
 mod health;
 mod hung;
 mod json;
 mod keys;
 mod kv;
-mod large_answer;
 mod lease;
 mod lock;
 mod messages;

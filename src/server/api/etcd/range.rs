@@ -11,7 +11,8 @@ use super::keys::{key_value, selection};
 use super::messages::{RangeRequest, RangeResponse, ResponseHeader};
 use crate::base::{Revision, limits};
 use crate::engine::state::{Event, RangeContent, RangeQuery, Record};
-use crate::server::api::shared::page::read_page;
+use crate::server::api::shared::memory::MANY_RECORDS;
+use crate::server::api::shared::page::{count_keys, read_page};
 use crate::server::host::RequiredRight;
 use crate::server::node::Consistency;
 
@@ -63,7 +64,7 @@ pub(super) async fn read<'a>(
     let mut query = RangeQuery {
         selection: selection(&request.key, &request.range_end)?,
         start_after: None,
-        limit: found.limit.saturating_add(1).min(limits::LIST_STEP_KEYS),
+        limit: found.limit.saturating_add(1).min(MANY_RECORDS),
         bytes_max: usize::MAX,
         at: Some(at),
         content: RangeContent::Records,
@@ -72,9 +73,11 @@ pub(super) async fn read<'a>(
     let stays =
         |record: &Record| undone.binary_search_by(|it| it.record.key.cmp(&record.key)).is_err();
     while !(may_stop && (request.count_only || found.is_full())) {
+        if query.start_after.is_some() {
+            query.limit = next_page_keys(call, &found, &query).await?;
+        }
         let (page, _) = read_page(&call.context, &query).await?;
         query.start_after = page.records.last().map(|last| last.key.clone());
-        query.limit = limits::LIST_STEP_KEYS;
         found.add(page.records.into_iter().filter(stays))?;
         if !page.more {
             return Ok(found);
@@ -84,6 +87,29 @@ pub(super) async fn read<'a>(
     query.content = RangeContent::Count;
     found.count = read_page(&call.context, &query).await?.0.count;
     Ok(found)
+}
+
+/// Returns the size of the next page. Pages stay small until the response turns out to need many
+/// records, and has room for them.
+async fn next_page_keys(
+    call: &Call,
+    found: &Found<'_>,
+    query: &RangeQuery,
+) -> Result<usize, Fault> {
+    if found.records.len() < MANY_RECORDS {
+        tokio::task::yield_now().await;
+        return Ok(MANY_RECORDS);
+    }
+
+    if !call.account.has_records() {
+        let count = match found.limit {
+            // `Found` collects twice its limit before it drops records.
+            ..=limits::LIST_KEYS_MAX => 2 * found.limit,
+            _ => count_keys(&call.context, query.selection.clone(), query.at).await,
+        };
+        call.account.reserve_records(count).await?;
+    }
+    Ok(found.limit.min(limits::LIST_STEP_KEYS))
 }
 
 /// The records of a range that may belong in the response.

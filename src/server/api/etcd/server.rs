@@ -20,17 +20,20 @@ use tonic::body::Body;
 use super::authority::AnyAuthority;
 use super::call::{Call, Client, Protocol};
 use super::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
-use super::transport::{stream, unary};
+use super::transport::{failure, stream, unary};
 use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
 use crate::base::{Span, limits};
 use crate::server::api::http::body::RequestBody;
 use crate::server::api::http::connection::Phase;
 use crate::server::api::http::loopback::{is_from_web_page, is_loopback_name};
 use crate::server::api::shared::context::Context;
+use crate::server::api::shared::memory::Account;
 use crate::server::host::Denied;
 
 /// Maximum number of requests and streams at the same time on one connection.
 const STREAMS_MAX: u32 = 1_000;
+/// Size of the unsent messages at which a stream makes no further ones.
+const UNSENT_BYTES_MAX: usize = 16 * 1024;
 
 type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
@@ -144,9 +147,10 @@ pub(crate) async fn serve_connection<S>(
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_headers(limits::HEADERS_MAX).max_buf_size(limits::HEAD_BYTES_MAX);
-    // A copy of a large response would no longer occupy its room (`large_answer.rs`).
+    // A copy of a large response would no longer occupy its room (`shared/memory/`).
     builder.http1().writev(true);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
+    builder.http2().max_send_buf_size(UNSENT_BYTES_MAX);
     let io = TokioIo::new(AnyAuthority::new(TokioIo::new(io)));
     let connection = builder.serve_connection(io, service);
     activity.serve(connection).await;
@@ -178,10 +182,10 @@ fn call_of(context: Arc<Context>, client: Client, request: &Request<Incoming>) -
     let has_leader = ["hasleader", "grpc-metadata-hasleader"];
     Call {
         context,
+        account: Account::of_etcd(client.activity.clone(), client.allowance.clone(), timeout),
         client,
         protocol: if is_grpc { Protocol::Grpc } else { Protocol::Json },
         timeout: timeout.unwrap_or(limits::TIMEOUT_DEFAULT),
-        client_timeout: timeout,
         requires_leader: has_leader.iter().any(|name| headers.contains_key(*name)),
     }
 }
@@ -189,10 +193,7 @@ fn call_of(context: Arc<Context>, client: Client, request: &Request<Incoming>) -
 fn refuse(call: &Call, request: Request<Incoming>, fault: Fault) -> Response<Body> {
     // This discards the body, because a client that is still sending would not read the response.
     drop(RequestBody::new(request.into_body()));
-    match call.protocol {
-        Protocol::Grpc => Status::from(fault).into_http(),
-        Protocol::Json => fault.into_json(),
-    }
+    failure(call, fault)
 }
 
 async fn answer(call: Call, request: Request<Incoming>) -> Response<Body> {

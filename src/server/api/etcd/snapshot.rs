@@ -11,7 +11,8 @@ use super::call::{Call, Requests, ResponseSender, signed};
 use super::fault::{Fault, STOPPED};
 use super::messages::{EmptyRequest, SnapshotResponse, StoredLease};
 use crate::engine::state::Record;
-use crate::server::api::backup::{blocks, collect};
+use crate::server::api::backup::{blocks, collect, reserve};
+use crate::server::api::http::connection::UnreadResponse;
 use crate::server::host::RequiredRight;
 use crate::server::node::Node;
 
@@ -25,6 +26,7 @@ pub(super) async fn snapshot(
 ) -> Result<(), Fault> {
     let permit = call.permit(vec![RequiredRight::Admin])?;
     let _slot = call.context.stream_slot(call.client.caller.uid)?;
+    let _room = reserve(&call.context, &call.account).await?;
     let (header, pages, store_version) = collect(&call.context).await?;
     let header_of_answer = call.header(store_version.revision);
     let node = call.context.node.clone();
@@ -35,6 +37,8 @@ pub(super) async fn snapshot(
         bolt::database(records, leases, header.revision).chain(blocks(header, pages))
     });
     let blocks = laid_out.await.map_err(|_| STOPPED)?;
+    // Nothing else would end a stalled download, which keeps its room.
+    let _unread = UnreadResponse::on(call.client.activity.clone());
     let send_all = async {
         let (mut digest, mut length) = (Digest::new(&SHA256), 0);
         let send = async |blob: Bytes| {

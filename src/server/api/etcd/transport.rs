@@ -1,47 +1,60 @@
-//! Carries the requests of a method and its responses: over gRPC with tonic, and as the JSON
-//! gateway.
+//! Carries the requests of a method and its responses, over gRPC and as the JSON gateway.
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::task::{Context as TaskContext, Poll};
+use std::task::{Context as TaskContext, Poll, ready};
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, StreamBody};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
+use http_body_util::{Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use prost::Message;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio_stream::{Stream, StreamExt};
+use tokio_stream::Stream;
+use tonic::Status;
 use tonic::body::Body;
-use tonic::codec::CompressionEncoding;
-use tonic::server::{Grpc, StreamingService, UnaryService};
-use tonic::{Status, Streaming};
-use tonic_prost::ProstCodec;
 
-use super::call::{Call, Client, MESSAGE_BYTES_MAX, Protocol, Requests, ResponseSender};
-use super::fault::Fault;
+use super::call::{Call, Protocol, Requests, ResponseSender};
+use super::decode::{from_grpc, from_json};
+use super::encode::{Encoding, Measured};
+use super::fault::{Fault, TIMED_OUT};
 use super::json::{Json, json_response};
-use super::large_answer::Large;
+use crate::base::limits;
+use crate::server::api::http::body::{self, RequestBody};
+use crate::server::api::shared::memory::Account;
 
-/// Reads the body of a request to the JSON gateway. Clients send it with any media type.
-async fn read_json<Q: Json>(client: &Client, body: Incoming) -> Result<Q, Fault> {
-    let text = client.receive(body).await?;
-    let text = if text.is_empty() { Bytes::from_static(b"{}") } else { text };
-    let value = serde_json::from_slice(&text).map_err(|error| Fault::invalid(error.to_string()))?;
-    Q::read(&value).map_err(Fault::invalid)
-}
+/// Maximum size of a message from a client. A transaction may contain a largest request and its
+/// headers.
+const MESSAGE_BYTES_MAX: usize = 2 * limits::REQUEST_BYTES_MAX;
+/// The same in a stream, where a message has at most two keys.
+const STREAM_MESSAGE_BYTES_MAX: usize = 4 * limits::KEY_BYTES_MAX;
+/// Size up to which the small messages of a gRPC stream are joined into one frame.
+const BATCH_BYTES: usize = 8 * 1024;
 
-fn grpc<A, Q>() -> Grpc<ProstCodec<A, Q>>
+/// Receives the only message of a request.
+async fn receive<Q>(call: &Call, request: Request<Incoming>, bytes_max: usize) -> Result<Q, Fault>
 where
-    A: Message + 'static,
-    Q: Message + Default + 'static,
+    Q: Message + Json + 'static,
 {
-    Grpc::new(ProstCodec::default())
-        .accept_compressed(CompressionEncoding::Gzip)
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(usize::MAX)
+    let (parts, body) = request.into_parts();
+    let mut body = RequestBody::new(body);
+    body.charge_to(call.account.clone());
+    if parts.version == Version::HTTP_2 {
+        body.forbid_waiting();
+    }
+    let bytes = body::read(body, bytes_max, "the request").await?;
+    if call.protocol == Protocol::Json {
+        return from_json(&bytes);
+    }
+
+    let mut messages = from_grpc::<Q>(&parts.headers, Body::new(Full::new(bytes)), bytes_max)?;
+    let message = messages.message().await?;
+    let message = message.ok_or_else(|| Status::internal("the request has no message"))?;
+
+    // The message may have been compressed.
+    call.account.grow_body(message.encoded_len())?;
+    Ok(message)
 }
 
 /// Runs a method with one request and one response.
@@ -55,70 +68,61 @@ where
     A: Message + Json + 'static,
     F: Future<Output = Result<A, Fault>> + Send + 'static,
 {
-    if call.protocol == Protocol::Grpc {
-        let (parts, body) = request.into_parts();
-        let body = match call.client.receive(body).await {
-            Ok(body) => Full::new(body),
-            Err(fault) => return Status::from(fault).into_http(),
-        };
-        let request = Request::from_parts(parts, body);
-        let mut response = grpc::<A, Q>().unary(Unary { call: &call, method }, request).await;
-        return match response.extensions_mut().remove::<Large>() {
-            Some(large) => {
-                encode_large(&call, large, response).await.unwrap_or_else(Status::into_http)
-            }
-            None => response,
-        };
-    }
-    let text = async {
-        let request = read_json(&call.client, request.into_body()).await?;
-        let answer = method(call.clone(), request).await?;
-        let Some(large) = Large::of(&answer) else { return Ok(answer.to_text().into()) };
-        let encode = move || {
-            let text = answer.to_text();
-            (text.len(), text)
-        };
-        large.encode(&call, encode).await.map(|(room, text)| room.occupy(text.into()))
+    let encoding = if call.protocol == Protocol::Grpc { Encoding::Grpc } else { Encoding::Json };
+    let account = &call.account;
+    let encoded = async {
+        let request = receive(&call, request, MESSAGE_BYTES_MAX).await?;
+        let response = Measured::new(method(call.clone(), request).await?, encoding);
+        if account.is_small(response.bytes) {
+            return Ok(Bytes::from(response.encode()));
+        }
+
+        // The fault leaves the outcome open, because the request may have written.
+        account.release_body();
+        let room = account.response(response.bytes, account.deadline()).await;
+        let (room, encoded) = response.encode_in(room.map_err(|_| TIMED_OUT)?).await?;
+        Ok::<_, Fault>(account.occupy(room, encoded))
     };
-    text.await.map_or_else(Fault::into_json, |text| json_response(StatusCode::OK, text))
-}
-
-/// Encodes a large response of gRPC, which tonic does when its body is read.
-async fn encode_large(
-    call: &Call,
-    large: Large,
-    response: Response<Body>,
-) -> Result<Response<Body>, Status> {
-    let (parts, body) = response.into_parts();
-    let encode = move || (large.0, Handle::current().block_on(body.collect()));
-    let (room, body) = large.encode(call, encode).await?;
-    let body = body?.map_frame(move |frame| frame.map_data(|bytes| room.occupy(bytes)));
-    Ok(Response::from_parts(parts, Body::new(body)))
-}
-
-struct Unary<'a, Q, F> {
-    call: &'a Call,
-    method: fn(Call, Q) -> F,
-}
-
-impl<Q, A, F> UnaryService<Q> for Unary<'_, Q, F>
-where
-    A: Message + 'static,
-    F: Future<Output = Result<A, Fault>> + Send + 'static,
-{
-    type Response = A;
-    type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<A>, Status>> + Send>>;
-
-    fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
-        let answer = (self.method)(self.call.clone(), request.into_inner());
-        Box::pin(async move {
-            let answer = answer.await?;
-            let large = Large::of(&answer);
-            let mut response = tonic::Response::new(answer);
-            large.map(|large| response.extensions_mut().insert(large));
-            Ok(response)
-        })
+    match encoded.await {
+        Ok(message) if encoding == Encoding::Grpc => {
+            let frames = [Frame::data(message), trailers(Status::ok(""))];
+            respond(encoding, tokio_stream::iter(frames.map(Ok)))
+        }
+        Ok(text) => json_response(StatusCode::OK, text),
+        Err(fault) => failure(&call, fault),
     }
+}
+
+/// Returns the response to a request that has failed.
+pub(super) fn failure(call: &Call, fault: Fault) -> Response<Body> {
+    match call.protocol {
+        Protocol::Grpc => {
+            let mut response = Status::from(fault).into_http();
+            let accepted = HeaderValue::from_static("gzip,identity");
+            response.headers_mut().insert("grpc-accept-encoding", accepted);
+            response
+        }
+        Protocol::Json => fault.into_json(),
+    }
+}
+
+fn respond(
+    encoding: Encoding,
+    frames: impl Stream<Item = Result<Frame<Bytes>, Infallible>> + Send + 'static,
+) -> Response<Body> {
+    let media_type = match encoding {
+        Encoding::Grpc => "application/grpc",
+        Encoding::Json | Encoding::JsonLine => "application/json",
+    };
+    let mut response = Response::new(Body::new(StreamBody::new(frames)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response
+}
+
+fn trailers(status: Status) -> Frame<Bytes> {
+    let mut headers = HeaderMap::new();
+    status.add_header(&mut headers).expect("a percent-encoded text is a legal header");
+    Frame::trailers(headers)
 }
 
 /// The work of a stream, which ends with an error or without one.
@@ -174,48 +178,109 @@ where
     A: Message + Json + 'static,
     F: Future<Output = Result<(), Fault>> + Send + 'static,
 {
-    if call.protocol == Protocol::Grpc {
-        return grpc::<A, Q>().streaming(Streamed { call, method }, request).await;
+    let (requests, encoding) = match call.protocol {
+        Protocol::Grpc => {
+            let (parts, body) = request.into_parts();
+            let messages = from_grpc(&parts.headers, Body::new(body), STREAM_MESSAGE_BYTES_MAX);
+            (messages.map(|messages| Requests::Grpc(Box::new(messages))), Encoding::Grpc)
+        }
+        Protocol::Json => {
+            let message = receive(&call, request, STREAM_MESSAGE_BYTES_MAX).await;
+            (message.map(|message| Requests::Json(Some(message))), Encoding::JsonLine)
+        }
+    };
+    let requests = match requests {
+        Ok(requests) => requests,
+        Err(fault) => return failure(&call, fault),
+    };
+
+    let account = call.account.clone();
+    account.release_body();
+    let responses = ResponseStream::new(|answers| method(call, requests, answers));
+    respond(encoding, Frames { responses, encoding, account, next: Next::Response })
+}
+
+/// The body of a stream.
+struct Frames<A> {
+    responses: ResponseStream<A>,
+    encoding: Encoding,
+    account: Account,
+    next: Next,
+}
+
+/// What a stream sends next.
+enum Next {
+    Response,
+    /// A message that waits for room, or is being encoded.
+    Large(Pin<Box<dyn Future<Output = Result<Bytes, Fault>> + Send>>),
+    /// The last frame, until it is sent.
+    End(Option<Frame<Bytes>>),
+}
+
+impl<A: Message + Json + 'static> Frames<A> {
+    /// Returns the small messages that are ready, and notes what follows them.
+    fn take_small(&mut self, context: &mut TaskContext<'_>) -> Vec<u8> {
+        // In JSON, each message is a chunk, because some clients read no further than to its end.
+        let batch_bytes = if self.encoding == Encoding::Grpc { BATCH_BYTES } else { 1 };
+        let mut batch = Vec::new();
+        while batch.len() < batch_bytes
+            && matches!(self.next, Next::Response)
+            && let Poll::Ready(response) = Pin::new(&mut self.responses).poll_next(context)
+        {
+            let response = match response {
+                Some(Ok(response)) => Measured::new(response, self.encoding),
+                end => {
+                    self.end(end.and_then(Result::err));
+                    break;
+                }
+            };
+            if self.account.is_small(response.bytes) {
+                batch.append(&mut response.encode());
+                continue;
+            }
+
+            let account = self.account.clone();
+            self.next = Next::Large(Box::pin(async move {
+                let room = account.message(response.bytes).await;
+                let (room, encoded) = response.encode_in(room).await?;
+                Ok::<_, Fault>(account.occupy_message(room, encoded))
+            }));
+        }
+        batch
     }
-    let request = match read_json(&call.client, request.into_body()).await {
-        Ok(request) => Requests::Json(Some(request)),
-        Err(fault) => return fault.into_json(),
-    };
-    // Each message is a chunk of its own, because some clients read no further than to its end.
-    let line = |answer: Result<A, Fault>| {
-        let message = match answer {
-            Ok(answer) => format!(r#"{{"result":{}}}"#, answer.to_text()),
-            Err(fault) => fault.to_message(),
-        };
-        Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{message}\n"))))
-    };
-    let answers = ResponseStream::new(|answers| method(call, request, answers)).map(line);
-    let mut response = Response::new(Body::new(StreamBody::new(answers)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+
+    fn end(&mut self, fault: Option<Fault>) {
+        self.next = Next::End(match self.encoding {
+            Encoding::Grpc => Some(trailers(fault.map_or(Status::ok(""), Status::from))),
+            _ => fault.map(|fault| Frame::data(format!("{}\n", fault.to_message()).into())),
+        });
+    }
 }
 
-struct Streamed<Q, A, F> {
-    call: Call,
-    method: fn(Call, Requests<Q>, ResponseSender<A>) -> F,
-}
+impl<A: Message + Json + 'static> Stream for Frames<A> {
+    type Item = Result<Frame<Bytes>, Infallible>;
 
-type StatusStream<A> = Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>;
+    fn poll_next(
+        mut self: Pin<&mut Self>,
+        context: &mut TaskContext<'_>,
+    ) -> Poll<Option<Self::Item>> {
+        let batch = self.take_small(context);
+        if !batch.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(batch.into()))));
+        }
 
-impl<Q, A, F> StreamingService<Q> for Streamed<Q, A, F>
-where
-    A: Send + 'static,
-    F: Future<Output = Result<(), Fault>> + Send + 'static,
-{
-    type Response = A;
-    type ResponseStream = StatusStream<A>;
-    type Future = std::future::Ready<Result<tonic::Response<StatusStream<A>>, Status>>;
-
-    fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
-        let requests = Requests::Grpc(Box::new(request.into_inner()));
-        let (call, method) = (self.call.clone(), self.method);
-        let answers = ResponseStream::new(|answers| method(call, requests, answers));
-        let answers: StatusStream<A> = Box::pin(answers.map(|answer| answer.map_err(Status::from)));
-        std::future::ready(Ok(tonic::Response::new(answers)))
+        if let Next::Large(encoding) = &mut self.next {
+            match ready!(encoding.as_mut().poll(context)) {
+                Ok(message) => {
+                    self.next = Next::Response;
+                    return Poll::Ready(Some(Ok(Frame::data(message))));
+                }
+                Err(fault) => self.end(Some(fault)),
+            }
+        }
+        match &mut self.next {
+            Next::End(last) => Poll::Ready(last.take().map(Ok)),
+            _ => Poll::Pending,
+        }
     }
 }

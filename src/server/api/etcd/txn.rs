@@ -18,12 +18,13 @@ use super::fault::{
 use super::keys::{read_delete, read_put, selection};
 use super::messages::{Compare as CompareRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use super::range::past_revision;
-use super::txn_answer::{Ran, Reads, answer};
+use super::txn_answer::{RECORDS_MAX, Ran, Reads, answer};
 use crate::base::{Revision, limits};
 use crate::engine::state::{
     Compare, CompareField, CompareOp, Limit, Operation, Outcome, Refusal, Selection, Txn,
     TxnOperation, TxnResult,
 };
+use crate::server::api::shared::page::count_keys;
 use crate::server::api::txn::required_access;
 use crate::server::host::RequiredRight;
 use crate::server::node::Consistency;
@@ -45,6 +46,7 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
         if keeps || any(&request, reads_past) || !any(&request, writes) {
             call.barrier(consistency(&request)).await?;
         }
+        reserve_records(&call, &request).await?;
         let mut translation = Translation { call: &call, reads, kept: BTreeMap::new() };
         let (txn, [then_fails, else_fails]) = translation.outermost(&request)?;
         call.context.check_lease_owners(&call.requester(), required_access(&txn).1).await?;
@@ -77,6 +79,32 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
         };
     }
     Err(TIMED_OUT)
+}
+
+/// Waits for room for the records that the transaction may return, before it writes anything.
+async fn reserve_records(call: &Call, request: &TxnRequest) -> Result<(), Fault> {
+    let mut records = 0;
+    let mut operations: Vec<_> = request.success.iter().chain(&request.failure).collect();
+    while records < RECORDS_MAX
+        && !call.account.has_records()
+        && let Some(operation) = operations.pop()
+    {
+        if let Some(range) = &operation.request_range {
+            // The entry reads its keys regardless of the limit.
+            let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
+            let most = limit.unwrap_or(usize::MAX).max(limits::TXN_READ_KEYS_MAX);
+            let keys = selection(&range.key, &range.range_end)?;
+            records += count_keys(&call.context, keys, past_revision(range)).await.min(most);
+        } else if let Some(delete) = &operation.request_delete_range
+            && delete.prev_kv
+        {
+            let keys = selection(&delete.key, &delete.range_end)?;
+            records += count_keys(&call.context, keys, None).await;
+        } else if let Some(txn) = &operation.request_txn {
+            operations.extend(txn.success.iter().chain(&txn.failure));
+        }
+    }
+    Ok(call.account.reserve_records(records).await?)
 }
 
 fn check_size(call: &Call, request: &TxnRequest) -> Result<(), Fault> {

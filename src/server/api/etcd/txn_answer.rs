@@ -18,6 +18,10 @@ use super::range::{self, ANSWER_BYTES_MAX, Found, past_revision};
 use crate::base::Revision;
 use crate::engine::state::{Event, RevisionEvents, Selection, TxnResult};
 
+/// Number of returned keys after which a transaction reads no further range. Their size is no
+/// bound, because a short key needs far more memory than it has bytes.
+pub(super) const RECORDS_MAX: usize = 500_000;
+
 /// Where a transaction reads the current keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reads {
@@ -49,7 +53,8 @@ pub(super) async fn answer(
     let has_written = results.iter().any(has_written);
     let events = has_written.then(|| events_of(call, revision));
     let seen = Revision(revision.get() - u64::from(has_written));
-    let mut replay = Replay { call, reads, revision, seen, events, written: Vec::new(), bytes: 0 };
+    let mut replay =
+        Replay { call, reads, revision, seen, events, written: Vec::new(), bytes: 0, records: 0 };
     let response = replay.list(request, succeeded, results).await;
     let response =
         response.map_err(|fault| if has_written { fault.after_write() } else { fault })?;
@@ -93,6 +98,8 @@ struct Replay<'a> {
     written: Vec<Selection>,
     /// The size of the ranges so far.
     bytes: usize,
+    /// The number of their keys.
+    records: usize,
 }
 
 impl Replay<'_> {
@@ -157,6 +164,9 @@ impl Replay<'_> {
         request: &RangeRequest,
         result: Option<TxnResult>,
     ) -> Result<RangeResponse, Fault> {
+        if self.records >= RECORDS_MAX {
+            return Err(RESPONSE_TOO_LARGE);
+        }
         let found = match (result, past_revision(request)) {
             (Some(TxnResult::Got(records)), _) => {
                 let mut found = Found::new(request);
@@ -170,6 +180,7 @@ impl Replay<'_> {
             }
         };
         let response = found.answer(inner_header(self.seen))?;
+        self.records += response.kvs.len();
         self.bytes += response.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
         if self.bytes > ANSWER_BYTES_MAX { Err(RESPONSE_TOO_LARGE) } else { Ok(response) }
     }

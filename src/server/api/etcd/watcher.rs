@@ -13,6 +13,7 @@ use crate::base::{KeyRange, Revision};
 use crate::engine::state::{Event as StoreEvent, EventKind, RevisionEvents, Selection};
 use crate::engine::watch::{Cursor, Delivery, Filter, Selected, WatchRequest};
 use crate::server::api::shared::context::StreamSlot;
+use crate::server::api::shared::memory::MANY_RECORDS;
 use crate::server::api::shared::permit::AccessPermit;
 use crate::server::host::RequiredRight;
 use crate::server::node::Watcher;
@@ -131,10 +132,10 @@ impl Watch {
                 }
             };
             let progress = self.watcher.cursor().progress();
-            let (sent, mut answer) = match delivery {
+            let (sent, changed) = match delivery {
                 Some(Delivery::Ended(_)) => return self.flush().await,
                 Some(Delivery::Changes { events, selection }) => {
-                    (events.revision.previous(), self.changes(&events, &selection))
+                    (events.revision.previous(), Some((events, selection)))
                 }
                 _ => {
                     self.flush().await;
@@ -147,6 +148,11 @@ impl Watch {
                 drop(reached);
                 let _ = lifted.await;
             }
+            // This follows the halt, which other watchers may need the same room to reach.
+            let mut answer = match changed {
+                Some((events, selection)) => self.changes(&events, &selection).await,
+                None => None,
+            };
             let is_due = self.request.progress_notify && Instant::now() >= progress_at;
             if is_due && answer.is_none() {
                 answer = progress.map(|revision| self.answer(Vec::new(), revision));
@@ -198,12 +204,32 @@ impl Watch {
         WatchResponse { header, watch_id, events, fragment, ..WatchResponse::default() }
     }
 
-    /// Returns the wanted events of one revision.
-    fn changes(&self, changed: &RevisionEvents, selected: &Selected) -> Option<WatchResponse> {
+    /// Returns the wanted events of one revision, once they have room.
+    async fn changes(
+        &mut self,
+        changed: &RevisionEvents,
+        selected: &Selected,
+    ) -> Option<WatchResponse> {
+        // A message reserves room each time that it has grown by many events.
+        let count = selected.events(changed).filter(|it| self.wants(it)).count();
+        let joined = self.unsent.as_ref().map_or(0, |(unsent, _)| unsent.events.len());
+        let uncounted = (joined % MANY_RECORDS + count) / MANY_RECORDS * MANY_RECORDS;
+        let room = match self.call.account.try_stream_records(uncounted) {
+            Some(room) => room,
+            None => {
+                self.flush().await;
+                self.call.account.stream_records(count / MANY_RECORDS * MANY_RECORDS).await
+            }
+        };
+
         let mut events: Vec<_> = selected.events(changed).filter(|it| self.wants(it)).collect();
         events.sort_by_key(|event| event.order);
-        let events: Vec<_> = events.into_iter().map(|event| self.event(event)).collect();
-        (!events.is_empty()).then(|| self.answer(events, changed.revision))
+        let mut events: Vec<_> = events.into_iter().map(|event| self.event(event)).collect();
+
+        // The last key carries the room through all queues, until the message is encoded.
+        let key = &mut events.last_mut()?.kv.as_mut()?.key;
+        *key = self.call.account.occupy_records(room, std::mem::take(key));
+        Some(self.answer(events, changed.revision))
     }
 
     fn wants(&self, event: &StoreEvent) -> bool {

@@ -1,4 +1,4 @@
-//! Reads request bodies, within limits on their size and on the time.
+//! Reads request bodies, within limits on their size, their memory and the time.
 
 use std::time::Duration;
 
@@ -6,9 +6,12 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
 use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout_at};
 
+use super::json_size::{self, CONTAINERS_MAX, ITEMS_MAX, JsonError};
 use super::problem::ApiError;
 use crate::base::limits;
+use crate::server::api::shared::memory::{Account, NoRoom};
 use crate::support::os::without_byte_order_mark;
 
 /// Longest time for reading the body of a refused request.
@@ -17,14 +20,47 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The body of a request. If it is dropped before its end, a task reads and discards the rest,
 /// because many clients read no response before they have sent everything, and would report a
 /// broken pipe instead of the reason for the refusal.
+#[derive(Default)]
 pub struct RequestBody {
     /// `None` after the end.
     rest: Option<Incoming>,
+    account: Option<Account>,
+    may_wait: bool,
 }
 
 impl RequestBody {
     pub fn new(body: Incoming) -> Self {
-        Self { rest: Some(body).filter(|body| !body.is_end_stream()) }
+        let rest = Some(body).filter(|body| !body.is_end_stream());
+        Self { rest, account: None, may_wait: true }
+    }
+
+    /// Sets the account in which [`read`] reserves the memory of this body.
+    pub fn charge_to(&mut self, account: Account) {
+        self.account = Some(account);
+    }
+
+    pub fn account(&self) -> Option<&Account> {
+        self.account.as_ref()
+    }
+
+    /// Refuses the body if it finds no room at once. In HTTP/2, an unread body would use up the
+    /// window of its connection, and block the keepalives and the bodies that have room.
+    pub fn forbid_waiting(&mut self) {
+        self.may_wait = false;
+    }
+
+    /// Reserves memory for a body that has at least `least` bytes and at most `most`. Returns how
+    /// long that has taken.
+    async fn reserve(&mut self, least: usize, most: usize) -> Result<Duration, NoRoom> {
+        let Some(account) = self.account.as_ref().filter(|account| !account.is_small(least)) else {
+            return Ok(Duration::ZERO);
+        };
+        let start = Instant::now();
+        match self.may_wait {
+            true => account.reserve_body(most).await?,
+            false => account.grow_body(least)?,
+        }
+        Ok(start.elapsed())
     }
 
     pub fn is_empty(&self) -> bool {
@@ -53,25 +89,22 @@ impl Drop for RequestBody {
 }
 
 /// Reads a body of at most `max` bytes. `what` is the name of the body in error messages.
-pub async fn read(body: RequestBody, max: usize, what: &str) -> Result<Bytes, ApiError> {
+pub async fn read(mut body: RequestBody, max: usize, what: &str) -> Result<Bytes, ApiError> {
     let Some(rest) = &body.rest else { return Ok(Bytes::new()) };
     if rest.size_hint().lower() > max as u64 {
         return Err(ApiError::too_large(what, max, "bytes"));
     }
-    let limit = limits::BODY_TIMEOUT.as_duration();
-    match tokio::time::timeout(limit, collect(body, max, what)).await {
-        Ok(result) => result,
-        Err(_) => {
-            let seconds = limit.as_secs();
-            Err(ApiError::invalid(format!("the body did not arrive within {seconds} s")))
-        }
-    }
-}
+    let length = rest.size_hint().exact().map(|length| length as usize);
+    body.reserve(length.unwrap_or(0), length.unwrap_or(max)).await?;
 
-async fn collect(mut body: RequestBody, max: usize, what: &str) -> Result<Bytes, ApiError> {
+    let limit = limits::BODY_TIMEOUT.as_duration();
+    let mut deadline = Instant::now() + limit;
+    let late =
+        |_| ApiError::invalid(format!("the body did not arrive within {} s", limit.as_secs()));
+
     let mut first = Bytes::new();
     let mut whole: Option<BytesMut> = None;
-    while let Some(frame) = body.frame().await {
+    while let Some(frame) = timeout_at(deadline, body.frame()).await.map_err(late)? {
         let frame =
             frame.map_err(|error| ApiError::invalid(format!("the body is incomplete: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
@@ -79,11 +112,14 @@ async fn collect(mut body: RequestBody, max: usize, what: &str) -> Result<Bytes,
         if so_far + data.len() > max {
             return Err(ApiError::too_large(what, max, "bytes"));
         }
+        if length.is_none() {
+            deadline += body.reserve(so_far + data.len(), max).await?;
+        }
         match &mut whole {
             Some(whole) => whole.extend_from_slice(&data),
             None if first.is_empty() => first = data,
             None => {
-                let mut joined = BytesMut::with_capacity(so_far + data.len());
+                let mut joined = BytesMut::with_capacity(length.unwrap_or(so_far + data.len()));
                 joined.extend_from_slice(&first);
                 joined.extend_from_slice(&data);
                 whole = Some(joined);
@@ -103,7 +139,15 @@ pub async fn json<T: DeserializeOwned>(body: RequestBody, max: usize) -> Result<
     if text.trim_ascii_start().starts_with(b"[") {
         return Err(ApiError::invalid("the JSON body: must be an object, not a list"));
     }
-    serde_json::from_slice(text).map_err(|error| match invalid_field::<T>(text) {
+    let error = match json_size::parse(text) {
+        Ok(request) => return Ok(request),
+        Err(JsonError::Invalid(error)) => error,
+        Err(JsonError::TooManyItems) => {
+            let unit = format!("objects and lists, or of {ITEMS_MAX} items");
+            return Err(ApiError::too_large("the request", CONTAINERS_MAX, &unit));
+        }
+    };
+    Err(match invalid_field::<T>(text) {
         // The error about an unknown field already has its name.
         Some(field) if !error.to_string().contains(&format!("field `{field}`")) => {
             ApiError::invalid(format!("the JSON body: field `{field}`: {error}"))

@@ -2,21 +2,27 @@
 //!
 //! - Before a handler: `server.rs` accepts connections (`starting.rs` until the node has started),
 //!   `connection.rs` closes silent ones, `loopback.rs` and `metrics_port.rs` guard the TCP ports,
-//!   and `route.rs` finds the handler.
+//!   and `route.rs` finds the handler. `admission.rs` limits the connections, and `priority.rs`
+//!   says who may exceed the limits.
 //! - What a handler reads: `request.rs`, `params.rs` and `body.rs`.
 //! - What it returns: `answer.rs`, `stream.rs` or `problem.rs`.
+//! - What both may cost: `json_size.rs` and `room.rs`.
 
+pub(super) mod admission;
 pub(super) mod answer;
 pub(super) mod body;
 pub(super) mod connection;
 mod foreign;
+pub(super) mod json_size;
 pub(super) mod loopback;
 mod metrics_port;
 pub(super) mod params;
 #[cfg(test)]
 mod params_test;
+mod priority;
 pub(super) mod problem;
 pub(super) mod request;
+pub(super) mod room;
 pub(super) mod route;
 pub(super) mod server;
 pub(super) mod starting;

@@ -9,8 +9,9 @@ use super::body::RequestBody;
 use super::connection::Activity;
 use super::params::{self, Params, lease_id, path_bytes};
 use super::problem::ApiError;
-use crate::base::{LeaseId, limits};
+use crate::base::{LeaseId, Priority, Span, limits};
 use crate::engine::state::{IdempotencyKey, QueueKind, QueueName};
+use crate::server::api::shared::memory::Account;
 use crate::server::host::{Caller, Subject};
 
 /// A request whose body has not been read yet.
@@ -20,6 +21,8 @@ pub struct ApiRequest {
     pub subject: Arc<Subject>,
     /// The connection on which the request arrived.
     pub connection: Arc<Activity>,
+    /// How much of the reserve the request may use. It is known once the route is found.
+    pub priority: Priority,
     pub parts: Parts,
     pub body: RequestBody,
     /// The part of the path that names a key, a queue, a lease or a token, still percent-encoded.
@@ -27,6 +30,30 @@ pub struct ApiRequest {
 }
 
 impl ApiRequest {
+    /// Returns the account in which this request reserves memory.
+    pub fn account(&self) -> Account {
+        self.body.account().cloned().unwrap_or_else(|| {
+            // The handler refuses an invalid timeout.
+            let mut parts = self.parts.uri.query().unwrap_or_default().split('&');
+            let timeout = parts.find_map(|part| Span::parse(part.strip_prefix("timeout=")?));
+            let timeout = timeout.map(|timeout| timeout.min(limits::TIMEOUT_MAX));
+            Account::of_http(self.priority, &self.caller, self.connection.clone(), timeout)
+        })
+    }
+
+    /// Returns a copy with which a read can be repeated.
+    pub fn without_body(&self) -> Self {
+        Self {
+            caller: self.caller.clone(),
+            subject: self.subject.clone(),
+            connection: self.connection.clone(),
+            parts: self.parts.clone(),
+            body: RequestBody::default(),
+            rest: self.rest.clone(),
+            priority: self.priority,
+        }
+    }
+
     /// Refuses all query parameters except a valid `timeout`, and conditional headers.
     pub fn refuse_params(&self) -> Result<(), ApiError> {
         self.params(&[])?.timeout().map(drop)

@@ -3,6 +3,7 @@
 //!
 //! - Every request: `services.rs` comes from the daemon, `context.rs` adds the limits and
 //!   `counters.rs` the metrics. `permit.rs` and `reservation.rs` say what the caller may do.
+//! - Large requests and responses: `memory/`.
 //! - Reading: `page.rs` and `views.rs`.
 //! - Acquiring: `waiter.rs` joins the queue of a lock, election or barrier, and `queue.rs` finds
 //!   and removes a queue entry. The entry's lease comes from `new_lease.rs`, and `bound.rs` ends it
@@ -13,14 +14,17 @@ pub(super) mod changes;
 pub(super) mod context;
 pub(super) mod counters;
 pub(super) mod handovers;
+pub(super) mod memory;
 pub(super) mod new_lease;
 pub(super) mod page;
 pub(super) mod permit;
 pub(super) mod queue;
+pub(super) mod quota;
 pub(super) mod reboots;
 pub(super) mod reservation;
 pub(super) mod services;
 pub(super) mod split;
+mod usage;
 pub(super) mod validity;
 pub(super) mod views;
 pub(super) mod waiter;

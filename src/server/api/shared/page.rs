@@ -1,8 +1,8 @@
 //! Reads long lists in pages.
 
 use super::context::Context;
-use crate::base::limits;
-use crate::engine::state::{Page, PageReader, QueryError, RangeQuery};
+use crate::base::{Revision, limits};
+use crate::engine::state::{Page, PageReader, QueryError, RangeContent, RangeQuery, Selection};
 use crate::server::api::http::answer::StoreVersion;
 use crate::server::api::http::params;
 use crate::server::api::http::problem::ApiError;
@@ -36,6 +36,17 @@ pub async fn read_page(
         }
         tokio::task::yield_now().await;
     }
+}
+
+/// Returns for how many records a read of these keys must reserve memory. The read itself reports a
+/// revision that cannot be read.
+pub async fn count_keys(context: &Context, selection: Selection, at: Option<Revision>) -> usize {
+    if let Selection::Key(_) = selection {
+        return 1;
+    }
+    let content = RangeContent::Count;
+    let query = RangeQuery { selection, start_after: None, limit: 0, bytes_max: 0, at, content };
+    read_page(context, &query).await.map_or(0, |(page, _)| page.count as usize)
 }
 
 /// Returns the largest number of items on a page.

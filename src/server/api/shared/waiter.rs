@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::bound::ReleaseGuard;
 use super::changes::Changes;
 use super::context::Context;
+use super::memory::Account;
 use super::new_lease::{bind, follow_process, new_lease, target};
 use super::permit::{AccessPermit, Requester};
 use super::validity::valid_for;
@@ -76,6 +77,7 @@ pub struct Head {
     /// lease gets a stream too.
     wants_stream: bool,
     connection: Arc<Activity>,
+    account: Account,
 }
 
 impl Head {
@@ -89,6 +91,7 @@ impl Head {
             framing: Framing::of(&request.parts.headers),
             wants_stream: Framing::is_stream_requested(&request.parts.headers),
             connection: request.connection.clone(),
+            account: request.account(),
         })
     }
 }
@@ -121,14 +124,22 @@ pub async fn acquire(
 /// token.
 pub async fn hold(
     context: &Arc<Context>,
-    (caller, subject, connection): (Caller, Arc<Subject>, Arc<Activity>),
+    (caller, subject, connection, account): (Caller, Arc<Subject>, Arc<Activity>, Account),
     timeout: Span,
     request: QueueRequest,
     permit: AccessPermit,
 ) -> Result<Token, ApiError> {
     let (idempotency, framing) = (None, Framing::Ndjson);
-    let head =
-        Head { caller, subject, timeout, idempotency, framing, wants_stream: false, connection };
+    let head = Head {
+        caller,
+        subject,
+        timeout,
+        idempotency,
+        framing,
+        wants_stream: false,
+        connection,
+        account,
+    };
     let _slot = context.stream_slot(head.caller.uid)?;
     let (waiting, guard, _) = enter(context, head, request, permit).await?;
     waiting.until_held(guard).await?;
@@ -174,6 +185,7 @@ async fn enter(
             _ => WaitPolicy::Wait,
         },
     });
+    let _claims = context.claim_quotas(&requester, &operation).await?;
     let (outcome, guard) = context.bound.submit(operation, head.idempotency, head.timeout).await?;
     if let (QueueKind::Barrier, Outcome::Refused(Refusal::LockHeld { holders })) =
         (request.queue.kind, &outcome)
@@ -191,7 +203,9 @@ async fn enter(
         deadline: wait.map(|wait| Clock.instant() + Span::from_duration(wait)),
         reporting: if is_stream { Reporting::Stream } else { Reporting::Once },
     };
+    head.account.release_body();
     let waiting = Waiting {
+        account: head.account,
         context: context.clone(),
         permit,
         waiter,
@@ -263,6 +277,7 @@ fn holder(head: &Head, request: &QueueRequest) -> Result<(Holder, Option<Arc<Pro
 
 /// A queue entry, and the request that waits for it.
 struct Waiting {
+    account: Account,
     context: Arc<Context>,
     permit: AccessPermit,
     waiter: Waiter,
@@ -357,11 +372,12 @@ impl Waiting {
     }
 
     /// Ends a wait on a node that receives no changes. The queue entry would be granted without its
-    /// caller knowing, and block all others until its lease expires. At a barrier it blocks nobody.
+    /// caller knowing, and block all others until its lease expires. A barrier would open with a
+    /// participant that never learns of it.
     fn check_not_behind(&self) -> Result<(), ApiError> {
         match self.context.node.status().replica.why_behind() {
-            Some(error) if self.waiter.queue.kind != QueueKind::Barrier => Err(error.into()),
-            _ => Ok(()),
+            Some(error) => Err(error.into()),
+            None => Ok(()),
         }
     }
 

@@ -96,7 +96,10 @@ impl Waiting {
                 let holders = self.holders();
                 let position = Some((ahead, Vec::from_iter(holders.iter().map(|it| it.token))));
                 if due == Due::Now || position != sent {
-                    sender.send(self.waiting(ahead, holders, framing)).await;
+                    // A waiter must not miss its turn because its message waits for memory.
+                    let full = self.account.try_fit_message(self.waiting(ahead, holders, framing));
+                    let message = full.unwrap_or_else(|| self.waiting(ahead, Vec::new(), framing));
+                    sender.send(message).await;
                     (sent_at, sent) = (Some(now), position);
                 }
             }

@@ -1,0 +1,101 @@
+//! Makes the body and the response of every request count against the memory (`shared/memory/`).
+
+use http::{Method, Response};
+
+use super::problem::ApiError;
+use super::request::ApiRequest;
+use super::stream::Body;
+use crate::server::api::shared::memory::{Account, LARGE_BYTES, NoRoom, Room};
+
+/// Marks a response that has its room.
+#[derive(Clone, Copy)]
+struct Counted;
+
+/// Handles a request with `handle`, and finds room for its response.
+pub async fn within_memory<F>(
+    mut request: ApiRequest,
+    handle: impl Fn(ApiRequest) -> F,
+) -> Response<Body>
+where
+    F: Future<Output = Response<Body>>,
+{
+    let account = request.account();
+    request.body.charge_to(account.clone());
+    let is_read = matches!(request.parts.method, Method::GET | Method::HEAD);
+    let read = is_read.then(|| request.without_body());
+
+    let response = handle(request).await;
+    let bytes = uncounted_bytes(&response);
+    if let Some(room) = account.try_response(bytes) {
+        return occupy(&account, room, response);
+    }
+
+    // A write that has succeeded must say so. Those with unbounded results use `fit`.
+    if !is_read && response.status().is_success() {
+        return response;
+    }
+    drop(response);
+    let Some(read) = read else { return ApiError::from(NoRoom).with_applied().into_response() };
+
+    let repeated = Box::pin(repeat(&account, bytes, read, handle)).await;
+    repeated.unwrap_or_else(|no_room| ApiError::from(no_room).into_response())
+}
+
+/// Waits for room and reads again, so that a waiting read keeps nothing in memory.
+async fn repeat<F>(
+    account: &Account,
+    mut bytes: usize,
+    read: ApiRequest,
+    handle: impl Fn(ApiRequest) -> F,
+) -> Result<Response<Body>, NoRoom>
+where
+    F: Future<Output = Response<Body>>,
+{
+    let deadline = account.deadline();
+    loop {
+        let room = account.response(bytes, deadline).await?;
+        let response = handle(read.without_body()).await;
+
+        // Without some tolerance, a response that keeps growing would never fit.
+        let fitting = bytes + bytes / 4;
+        bytes = uncounted_bytes(&response);
+        if bytes <= fitting {
+            return Ok(occupy(account, room, response));
+        }
+    }
+}
+
+/// Returns the response of a request that has reserved its records. If the response must wait for
+/// room, it is dropped meanwhile and encoded again.
+pub async fn fit(
+    account: &Account,
+    encode: impl Fn() -> Response<Body>,
+) -> Result<Response<Body>, NoRoom> {
+    let response = encode();
+    let bytes = uncounted_bytes(&response);
+    if let Some(room) = account.try_response(bytes) {
+        return Ok(occupy(account, room, response));
+    }
+
+    drop(response);
+    let room = account.response(bytes, account.deadline()).await?;
+    Ok(occupy(account, room, encode()))
+}
+
+/// Streams find room for each of their messages.
+fn uncounted_bytes(response: &Response<Body>) -> usize {
+    match response.body() {
+        Body::Full(bytes) if response.extensions().get::<Counted>().is_none() => bytes.len(),
+        _ => 0,
+    }
+}
+
+fn occupy(account: &Account, room: Room, mut response: Response<Body>) -> Response<Body> {
+    if let Body::Full(bytes) = response.body_mut()
+        && bytes.len() >= LARGE_BYTES
+    {
+        *bytes = account.occupy(room, std::mem::take(bytes));
+        response.extensions_mut().insert(Counted);
+    }
+    response
+}

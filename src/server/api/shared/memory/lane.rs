@@ -1,0 +1,220 @@
+//! Hands out a fixed amount of memory in the order of arrival, and at most a share to one program.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::time::{Duration, Instant, timeout};
+
+use super::LARGE_BYTES;
+use crate::server::api::http::connection::{Activity, CloseCommand};
+
+/// How long a stream may leave a message unread while another stream waits for its room.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval at which a waiting stream looks for such messages.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A message that its stream has not sent yet. The writes of its connection do not show a stall,
+/// because other streams may go on.
+pub(super) struct Unsent {
+    consumer: Consumer,
+    connection: Arc<Activity>,
+    since: Instant,
+}
+
+/// A program, as far as the daemon can tell programs apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Consumer {
+    /// On the loopback port, only the user is known.
+    Process { uid: u32, pid: Option<u32> },
+    /// The connection of an etcd client.
+    Connection(usize),
+}
+
+/// Memory that is reserved until this is dropped.
+pub enum Room {
+    /// An amount that is too small to count.
+    Uncounted,
+    /// A part of a connection's allowance.
+    OfConnection { _permit: OwnedSemaphorePermit },
+    /// A part of a lane, and of the program's share in it.
+    InLane { _of_lane: SemaphorePermit<'static>, _of_share: OwnedSemaphorePermit },
+}
+
+/// The memory for one purpose. A permit is one KiB.
+pub(super) struct Lane {
+    kib: u32,
+    share_kib: u32,
+    free: Semaphore,
+    /// The shares of the programs that hold room or wait for it.
+    shares: Mutex<BTreeMap<Consumer, Weak<Semaphore>>>,
+    unsent: Mutex<Vec<Weak<Unsent>>>,
+    /// True if the last wait has timed out.
+    is_jammed: AtomicBool,
+}
+
+impl Lane {
+    /// Returns a lane of which one program gets a quarter.
+    pub(super) const fn of_mib(mib: u32) -> Self {
+        Self::new(mib * 1024, mib * 1024 / 4)
+    }
+
+    /// Returns a lane of which one program gets half.
+    pub(super) const fn with_large_shares(mib: u32) -> Self {
+        Self::new(mib * 1024, mib * 1024 / 2)
+    }
+
+    const fn new(kib: u32, share_kib: u32) -> Self {
+        Self {
+            kib,
+            share_kib,
+            free: Semaphore::const_new(kib as usize),
+            shares: Mutex::new(BTreeMap::new()),
+            unsent: Mutex::new(Vec::new()),
+            is_jammed: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn share_bytes(&self) -> usize {
+        self.share_kib as usize * 1024
+    }
+
+    pub(super) fn try_take(&'static self, consumer: Consumer, bytes: usize) -> Option<Room> {
+        let kib = self.cost(bytes);
+        let share = self.share(consumer);
+        let _of_share = share.try_acquire_many_owned(kib.min(self.share_kib)).ok()?;
+        let _of_lane = self.free.try_acquire_many(kib).ok()?;
+        Some(Room::InLane { _of_lane, _of_share })
+    }
+
+    pub(super) async fn take(&'static self, consumer: Consumer, bytes: usize) -> Room {
+        // The share comes first, so that the backlog of one program does not queue ahead of others.
+        let kib = self.cost(bytes);
+        let of_share = self.share(consumer).acquire_many_owned(kib.min(self.share_kib));
+        let of_share = self.wait(of_share, Some(consumer)).await;
+        let of_lane = self.wait(self.free.acquire_many(kib), None).await;
+
+        self.is_jammed.store(false, Ordering::Relaxed);
+        Room::InLane {
+            _of_lane: of_lane.expect("a lane is never closed"),
+            _of_share: of_share.expect("a share is never closed"),
+        }
+    }
+
+    /// Records a message of a stream, until the result is dropped.
+    pub(super) fn track(&self, consumer: Consumer, connection: Arc<Activity>) -> Arc<Unsent> {
+        let message = Arc::new(Unsent { consumer, connection, since: Instant::now() });
+        let mut unsent = self.unsent.lock().unwrap_or_else(PoisonError::into_inner);
+        unsent.retain(|message| message.strong_count() > 0);
+        unsent.push(Arc::downgrade(&message));
+        message
+    }
+
+    /// Waits for permits, and closes the stalled streams that hold them: of one program, or of all.
+    async fn wait<T>(&self, permits: impl Future<Output = T>, among: Option<Consumer>) -> T {
+        let mut permits = pin!(permits);
+        loop {
+            if let Ok(permits) = timeout(STALL_CHECK_INTERVAL, permits.as_mut()).await {
+                return permits;
+            }
+            for message in self.stalled(among, Instant::now()) {
+                message.connection.command(CloseCommand::Kill);
+            }
+        }
+    }
+
+    fn stalled(&self, among: Option<Consumer>, now: Instant) -> Vec<Arc<Unsent>> {
+        let unsent = self.unsent.lock().unwrap_or_else(PoisonError::into_inner);
+        let messages = unsent.iter().filter_map(Weak::upgrade);
+        messages
+            .filter(|message| among.is_none_or(|consumer| consumer == message.consumer))
+            .filter(|message| now >= message.since + STALL_TIMEOUT)
+            .collect()
+    }
+
+    /// Logs the first of a series of timeouts.
+    pub(super) fn report_timeout(&self, consumer: Consumer) {
+        if self.is_jammed.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let (uid, pid) = match consumer {
+            Consumer::Process { uid, pid } => (Some(uid), pid),
+            Consumer::Connection(_) => (None, None),
+        };
+        tracing::warn!(
+            uid,
+            pid,
+            "large requests are timing out, because earlier requests are incomplete or their \
+             responses have not been read"
+        );
+    }
+
+    fn cost(&self, bytes: usize) -> u32 {
+        // Rounding keeps the few bytes around a value from costing the room of another value.
+        let bytes = if bytes < LARGE_BYTES { bytes } else { bytes - bytes % LARGE_BYTES };
+
+        // Nothing is too large for a lane, and nothing fills it alone.
+        u32::try_from(bytes / 1024).unwrap_or(u32::MAX).min(self.kib / 2)
+    }
+
+    fn share(&self, consumer: Consumer) -> Arc<Semaphore> {
+        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(share) = shares.get(&consumer).and_then(Weak::upgrade) {
+            return share;
+        }
+
+        shares.retain(|_, share| share.strong_count() > 0);
+        let share = Arc::new(Semaphore::new(self.share_kib as usize));
+        shares.insert(consumer, Arc::downgrade(&share));
+        share
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::Consumer::Connection;
+    use super::{Activity, Lane, STALL_TIMEOUT};
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn only_old_messages_that_are_in_the_way_count_as_stalled() {
+        let lane = Lane::of_mib(4);
+        let message = lane.track(Connection(0), Activity::new().into());
+        let later = message.since + STALL_TIMEOUT;
+        assert!(lane.stalled(None, message.since).is_empty());
+        assert!(lane.stalled(Some(Connection(1)), later).is_empty());
+        assert_eq!(lane.stalled(None, later).len(), 1);
+
+        drop(message);
+        assert!(lane.stalled(None, later).is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_program_waits_for_its_share_and_all_wait_for_the_lane() {
+        static LANE: Lane = Lane::of_mib(4);
+        let mut context = Context::from_waker(Waker::noop());
+        let first = LANE.try_take(Connection(0), MIB).unwrap();
+        let mut second = pin!(LANE.take(Connection(0), MIB));
+        assert!(second.as_mut().poll(&mut context).is_pending());
+
+        let _others = [1, 2, 3].map(|other| LANE.try_take(Connection(other), MIB).unwrap());
+        assert!(LANE.try_take(Connection(4), MIB).is_none());
+
+        drop(first);
+        assert!(second.poll(&mut context).is_ready());
+    }
+
+    #[test]
+    fn an_amount_larger_than_the_lane_fits_and_leaves_room_for_others() {
+        static LANE: Lane = Lane::of_mib(4);
+        let _huge = LANE.try_take(Connection(0), 100 * MIB).unwrap();
+        assert!(LANE.try_take(Connection(0), MIB).is_none());
+        assert!(LANE.try_take(Connection(1), MIB).is_some());
+    }
+}
