@@ -61,7 +61,8 @@ fn a_burst_stops_at_the_limit_of_its_priority() {
     assert_eq!(burst(&campaign(0), ForwardRefusal::Queue), [10_000, 1_000, 1_000]);
 
     let mebibyte = "v".repeat(1 << 20);
-    assert_eq!(burst(&put("quorumd-once/job", &mebibyte), ForwardRefusal::Quota), [65, 32, 32]);
+    assert_eq!(burst(&put("quorumd-reboot", &mebibyte), ForwardRefusal::Quota), [65, 32, 32]);
+    assert_eq!(burst(&put("quorumd-once/job", &mebibyte), ForwardRefusal::Quota), [65, 0, 0]);
     assert_eq!(burst(&put("data", &mebibyte), ForwardRefusal::Quota), [65, 0, 0]);
     assert_eq!(burst(&campaign(1 << 20), ForwardRefusal::Quota), [65, 0, 0]);
 
@@ -126,6 +127,15 @@ fn a_full_store_refuses_only_data_and_raises_its_format() {
 }
 
 #[test]
+fn a_full_store_accepts_a_smaller_value() {
+    let mut pair = Pair::new();
+    for (extra, is_accepted) in [(2, true), (1, true), (1, false), (2, false), (0, true)] {
+        let outcome = pair.run(Application, put("data", &"v".repeat(QUOTA + extra)));
+        assert_eq!(outcome.is_ok(), is_accepted, "{extra}: {outcome:?}");
+    }
+}
+
+#[test]
 fn history_yields_to_writes() {
     let mut pair = Pair::new();
     for _ in 0..40 {
@@ -145,6 +155,8 @@ fn a_full_queue_admits_its_holder_and_from_format_4_on_a_forwarded_supervisor() 
         pair.cluster.submit(pair.leader, campaign(0), TTL);
     }
     pair.cluster.advance(Span::from_millis(100));
+    let (length, largest) = pair.cluster.replicas[&pair.leader].view().machine.longest_queue();
+    assert_eq!((length, largest.map(|(_, entries)| entries)), (10_000, Some(10_000)));
 
     let found = pair.run(Application, campaign_as(Holder::Existing(lease), 0));
     assert!(matches!(found, Ok(Outcome::Acquired { ahead: 0, .. })), "{found:?}");

@@ -20,7 +20,7 @@ mod snapshot_test;
 
 use std::collections::BTreeSet;
 
-use crate::base::{Index, Instant, LeaseId, NodeId, RequestId};
+use crate::base::{Index, Instant, LeaseId, NodeId, RequestId, limits};
 use crate::engine::raft::LogStart;
 use crate::engine::replica::snapshots::receiver::OfferContext;
 use crate::engine::replica::snapshots::sender::Step;
@@ -293,11 +293,12 @@ impl Replica {
         self.revoke_run_out(&view, view.promises.lost());
         drop(view);
         self.keepalives.set_host(host, now);
-        if !orphans.is_empty() {
-            self.requests.submit_own(Operation::RevokeLeases { leases: orphans, by: None }, now);
+        for part in orphans.chunks(limits::BOUND_LEASES_BATCH_MAX) {
+            self.requests
+                .submit_own(Operation::RevokeLeases { leases: part.to_vec(), by: None }, now);
         }
-        if !adopted.is_empty() {
-            self.requests.submit_own(Operation::AdoptLeases { leases: adopted }, now);
+        for part in adopted.chunks(limits::BOUND_LEASES_BATCH_MAX) {
+            self.requests.submit_own(Operation::AdoptLeases { leases: part.to_vec() }, now);
         }
     }
 

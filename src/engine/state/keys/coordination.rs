@@ -5,13 +5,15 @@
 //! (`replica/requests/capacity.rs`). No entry's effect depends on this distinction.
 
 use super::Version;
-use crate::base::{is_activity_record, is_reserved, limits};
+use crate::base::{JOB_KEY_PREFIX, is_activity_record, is_reserved, limits};
 use crate::engine::state::{StateMachine, parse_queue_key};
 
 /// Returns true if this version of a key counts as coordination, and false if it counts as data.
 pub fn is_coordination(key: &[u8], value: &[u8]) -> bool {
-    // Otherwise a few large election values could use up the space for all locks.
-    if value.len() > limits::SMALL_VALUE_BYTES_MAX && parse_queue_key(key).is_some() {
+    // Applications can write these keys, and a few large values would leave no space for locks.
+    if value.len() > limits::SMALL_VALUE_BYTES_MAX
+        && (key.starts_with(JOB_KEY_PREFIX.as_bytes()) || parse_queue_key(key).is_some())
+    {
         return false;
     }
     is_reserved(key) || is_activity_record(key)
