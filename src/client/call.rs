@@ -19,6 +19,7 @@ use super::connection::{Connections, Lines, RawResponse, RequestBody};
 use super::error::Error;
 use super::messages::{Applied, DurationText, Problem};
 use super::retry::{REPEAT_WITHIN, Retries};
+use crate::base::{Priority, RESERVE_HEADER};
 use crate::support::os::random_bytes;
 
 /// The bytes of names and values that are percent-encoded in a path or a query.
@@ -35,6 +36,7 @@ const ANSWER_GRACE: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct Client {
     connections: Arc<Connections>,
+    priority: Priority,
 }
 
 impl fmt::Debug for Client {
@@ -256,12 +258,17 @@ impl Call {
         call
     }
 
-    fn request(&self) -> Result<Request<RequestBody>, Error> {
+    fn request(&self, client: &Client) -> Result<Request<RequestBody>, Error> {
         let mut request = Request::builder()
             .method(self.method.clone())
             .uri(&self.target)
             .header("host", "quorumd")
             .header("user-agent", concat!("quorumd-client/", env!("CARGO_PKG_VERSION")));
+        request = match client.priority {
+            Priority::Application => request,
+            Priority::Supervisor => request.header(RESERVE_HEADER, "half"),
+            Priority::System => request.header(RESERVE_HEADER, "true"),
+        };
         for (name, value) in &self.headers {
             request = request.header(*name, value);
         }
@@ -274,7 +281,14 @@ impl Call {
 impl Client {
     /// Returns a client of the daemon at `socket`. The first request opens the connection.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self { connections: Arc::new(Connections::new(socket.into())) }
+        let connections = Arc::new(Connections::new(socket.into()));
+        Self { connections, priority: Priority::Application }
+    }
+
+    /// Returns a client whose requests claim this much of the reserve above the daemon's limits.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn with_priority(self, priority: Priority) -> Self {
+        Self { priority, ..self }
     }
 
     /// Returns a client of the daemon at the path in `QUORUMD_SOCKET`, or else at the default path.
@@ -329,7 +343,8 @@ impl Client {
 
     async fn once(&self, call: &Call) -> Result<RawResponse, Error> {
         let waited = call.timeout + ANSWER_GRACE;
-        let response = tokio::time::timeout(waited, self.connections.send_request(call.request()?));
+        let response =
+            tokio::time::timeout(waited, self.connections.send_request(call.request(self)?));
         let response = response.await.map_err(|_| Error::TimedOut { waited })??;
         if response.head.status.is_success() {
             return Ok(response);
@@ -344,7 +359,7 @@ impl Client {
         call: &Call,
         chunks: mpsc::Receiver<Bytes>,
     ) -> Result<T, Error> {
-        let request = call.request()?.map(|_| RequestBody::Chunks(chunks));
+        let request = call.request(self)?.map(|_| RequestBody::Chunks(chunks));
         let response = self.connections.send_request(request).await?;
         let status = response.head.status;
         if !status.is_success() {
@@ -360,7 +375,7 @@ impl Client {
         let waited = call.timeout + ANSWER_GRACE;
         let opening = async {
             let call = call.clone().header("accept", "application/x-ndjson");
-            let (head, lines) = self.connections.open_stream(call.request()?).await?;
+            let (head, lines) = self.connections.open_stream(call.request(self)?).await?;
             if head.status.is_success() {
                 return Ok(lines);
             }

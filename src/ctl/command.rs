@@ -46,6 +46,7 @@ use super::generator::command::Generator;
 use super::output::Output;
 use super::session::{Session, duration};
 use super::{habits, yaml};
+use crate::base::Priority;
 use crate::client::Client;
 use crate::supervisor::OwnProgram;
 use crate::supervisor::command::guard::{exec, guard};
@@ -317,9 +318,39 @@ fn report_failure(output: Output, failure: &Failure) -> u8 {
     failure.status
 }
 
+impl Command {
+    /// Returns how much of the reserve the command claims. With some commands a script acts as an
+    /// application, and a faulty script can run them without end.
+    fn priority(&self) -> Priority {
+        match self {
+            Self::Barrier(_)
+            | Self::Delete(_)
+            | Self::Export(_)
+            | Self::Get(_)
+            | Self::Import(_)
+            | Self::Lease(
+                LeaseCommand::Events { .. }
+                | LeaseCommand::Grant { .. }
+                | LeaseCommand::Keepalive { .. },
+            )
+            | Self::List(_)
+            | Self::Log(_)
+            | Self::Put(_)
+            | Self::Txn(_)
+            | Self::Undo(_)
+            | Self::Watch(_) => Priority::Application,
+            Self::Elect(elect) if elect.observe => Priority::Application,
+            Self::Elect(elect) => elect.work.priority(),
+            Self::Lock(lock) => lock.work.priority(),
+            _ => Priority::System,
+        }
+    }
+}
+
 impl CommandLine {
     async fn run(self, own: OwnProgram, arguments: &[OsString]) -> Result<u8, Failure> {
-        let session = Session { client: Client::new(self.socket), output: self.output, own };
+        let client = Client::new(self.socket).with_priority(self.command.priority());
+        let session = Session { client, output: self.output, own };
         let session = &session;
         match self.command {
             Command::Access(access) => {

@@ -37,6 +37,8 @@ pub struct Cluster {
     pub recorder: Recorder,
     /// The programs that a host runs once it is a member.
     pub programs: BTreeSet<Program>,
+    /// Further lines for the configuration of each daemon.
+    pub more_settings: &'static str,
     /// The folder with the history and the logs.
     pub results: PathBuf,
     /// Shared by everything that can break a link, and exclusive while a clone runs: only peers
@@ -98,6 +100,7 @@ impl Cluster {
             network,
             recorder,
             programs: Program::ALL.into(),
+            more_settings: "",
             results: results.to_owned(),
             links: RwLock::default(),
             allows_clones: false.into(),

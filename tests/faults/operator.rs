@@ -55,7 +55,7 @@ pub struct Operator<'a> {
 }
 
 /// Runs a command on a host, and returns its output, or else its exit status.
-fn run(host: &Host, program: &str, arguments: &str) -> Result<String, Option<i32>> {
+pub fn run(host: &Host, program: &str, arguments: &str) -> Result<String, Option<i32>> {
     let program = host.state().version.path(program);
     let words =
         ["timeout", "--signal=KILL", "20", &program].into_iter().chain(arguments.split(' '));
@@ -80,7 +80,8 @@ fn install(cluster: &Cluster, host: &Host, command: &str, last_arguments: &str) 
     );
     run(host, "quorumd", &arguments).ok()?;
     let script = r#"printf %s "$0" >>disk/etc/quorumd.yaml && sync disk/etc/quorumd.yaml"#;
-    let mut append = host.command(&["sh", "-c", script, DAEMON_SETTINGS].map(str::to_owned));
+    let settings = [DAEMON_SETTINGS, cluster.more_settings].concat();
+    let mut append = host.command(&["sh", "-c", script, &settings].map(str::to_owned));
     append.status().unwrap().success().then(|| host.state().enabled = cluster.programs.clone())
 }
 

@@ -51,7 +51,7 @@ pub(crate) struct Elect {
     #[arg(long, requires = "name")]
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
     #[arg(conflicts_with_all = ["list", "resign"])]
-    observe: bool,
+    pub(crate) observe: bool,
     /// List the leader and the candidates of this election, or of all elections
     #[arg(long, conflicts_with = "resign")]
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
@@ -68,7 +68,7 @@ pub(crate) struct Elect {
     #[arg(long, requires = "resign")]
     yes: bool,
     #[command(flatten)]
-    work: WorkOptions,
+    pub(crate) work: WorkOptions,
 }
 
 impl Elect {

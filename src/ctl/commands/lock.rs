@@ -60,7 +60,7 @@ pub(crate) struct Lock {
     #[arg(long, requires = "release")]
     yes: bool,
     #[command(flatten)]
-    work: WorkOptions,
+    pub(crate) work: WorkOptions,
 }
 
 impl Lock {

@@ -8,6 +8,7 @@ use clap::{ArgGroup, Args};
 use rustix::process::Pid;
 
 use super::hold::hold_until_interrupted;
+use crate::base::Priority;
 use crate::ctl::session::{Session, duration};
 use crate::supervisor::address::interface_name;
 use crate::supervisor::candidate::Candidate;
@@ -31,7 +32,7 @@ impl Ttl {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct WorkOptions {
+pub(crate) struct WorkOptions {
     /// Wait and run CMD again when it fails, or when the lock or leadership is lost
     #[arg(long, requires = "command")]
     restart: bool,
@@ -45,6 +46,13 @@ pub(super) struct WorkOptions {
 }
 
 impl WorkOptions {
+    /// Returns the share of the reserve. Commands that run once can pile up behind a stuck lock,
+    /// and must leave room for services and administration.
+    pub(crate) fn priority(&self) -> Priority {
+        let runs_once = !self.command.is_empty() && !self.restart;
+        if runs_once { Priority::Supervisor } else { Priority::System }
+    }
+
     /// Waits for the lock or the election, and runs the work. Returns the exit status.
     pub(super) async fn run(
         self,

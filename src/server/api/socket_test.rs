@@ -440,7 +440,8 @@ async fn connections_over_the_limit_are_answered_with_429() {
     let server = Server::start(Options { connections_max: 1, ..Options::default() }).await;
     let watch = server.stream("GET", "/v1/watch?key=k", Value::Null).await;
     assert_eq!(watch.status, 200);
-    let reply = server.get("/healthz").await;
+    assert_eq!(server.get("/healthz").await.status, 200, "monitoring uses the reserve");
+    let reply = server.get("/v1/kv/k").await;
     refused(&reply, 429, "too_many_requests");
     assert_eq!(reply.header("retry-after"), "1");
 }
@@ -461,7 +462,7 @@ async fn connections_to_the_port_do_not_count_for_a_user() {
     }
     let told: Vec<&str> = strangers.iter().map(|(_, answer)| answer.as_str()).collect();
     assert_eq!(told, ["HTTP/1.1 403", "HTTP/1.1 429"], "the port has its own limit");
-    assert_eq!(server.get("/healthz").await.status, 200);
+    assert_eq!(server.get("/v1/kv?prefix=k").await.status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

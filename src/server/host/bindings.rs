@@ -15,8 +15,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::fd_store::FdStore;
 use super::process::watch_readable;
-use super::{Process, ProcessIdentity, is_reserved_file};
-use crate::base::{LeaseId, limits};
+use super::{Process, ProcessIdentity, priority_for_file};
+use crate::base::{LeaseId, Priority, limits};
 use crate::server::node::Node;
 
 /// The leases of this host that are bound to processes. Clones are cheap and share the same table.
@@ -88,6 +88,16 @@ impl Bindings {
     /// Ends the lease when the process exits, or at once if it has already exited. Fails if the
     /// kernel cannot watch more processes: the caller must end the lease then.
     pub fn bind(&self, lease: LeaseId, process: &Arc<Process>) -> io::Result<()> {
+        self.bind_with_priority(lease, process, Priority::System)
+    }
+
+    /// Like [`bind`](Self::bind), but uses only the caller's share of the reserved open files.
+    pub(crate) fn bind_with_priority(
+        &self,
+        lease: LeaseId,
+        process: &Arc<Process>,
+        priority: Priority,
+    ) -> io::Result<()> {
         let mut table = self.shared.table();
         if table.leases.contains_key(&lease) {
             // A repeated request: the lease stays bound to its first process.
@@ -96,7 +106,9 @@ impl Bindings {
         let known = table.by_identity.get(process.identity()).copied();
         let number = match known {
             Some(number) => number,
-            None if is_reserved_file(process) => return Err(rustix::io::Errno::MFILE.into()),
+            None if priority_for_file(process).is_none_or(|lowest| priority < lowest) => {
+                return Err(rustix::io::Errno::MFILE.into());
+            }
             None => {
                 let exits = self.shared.exits.as_ref().ok_or(io::ErrorKind::Unsupported)?;
                 let number = table.next;

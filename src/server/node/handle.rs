@@ -12,7 +12,7 @@ use super::mailbox::{Mail, Mailbox, RequestResult};
 use super::timings::{Timings, observe};
 use super::wakeups::Wakeups;
 use super::{Clock, NodeStatus, Subscription, Topic, Watcher};
-use crate::base::{Index, Instant, LeaseId, Revision, Span, Token, limits};
+use crate::base::{Index, Instant, LeaseId, Priority, Revision, Span, Token, limits};
 use crate::engine::replica::{
     Event, Polls, Promise, RequestError, Ticket, UnavailableReason, View,
 };
@@ -36,6 +36,8 @@ pub enum Consistency {
 #[derive(Clone, Debug)]
 pub struct Node {
     pub(super) shared: Arc<NodeInner>,
+    /// The priority of this handle's requests. The daemon's own handles have the highest.
+    pub(super) priority: Priority,
 }
 
 /// The data that the handles and the node's threads share.
@@ -71,6 +73,11 @@ impl Drop for Abandon<'_> {
 }
 
 impl Node {
+    /// Returns a handle whose requests have this priority.
+    pub(crate) fn with_priority(&self, priority: Priority) -> Self {
+        Self { shared: self.shared.clone(), priority }
+    }
+
     /// Applies `operation` once. Resolves when this node's own replica has applied it.
     ///
     /// If this future is dropped, the write may still be applied. [`RequestError`] says for each
@@ -94,7 +101,9 @@ impl Node {
     ) -> Result<Outcome, RequestError> {
         let deadline = self.deadline(timeout);
         let start = Clock.instant();
-        let event = |ticket| Event::Submit { ticket, operation, idempotency, uid, deadline };
+        let priority = self.priority;
+        let event =
+            |ticket| Event::Submit { ticket, operation, idempotency, uid, priority, deadline };
         let response = self.ask(event).await;
         if response.is_ok() {
             observe(&self.shared.timings.commit, Clock.instant().since(start));
@@ -232,7 +241,7 @@ impl Node {
         let (sender, receiver) = oneshot::channel();
         let event = Event::Members { ticket, order, deadline };
         let mailbox = &self.shared.mailbox;
-        mailbox.ask(Mail::OrderMembers(event, ticket, sender))?;
+        mailbox.ask(Mail::OrderMembers(event, ticket, sender), self.priority)?;
         let mut guard = Abandon { mailbox, ticket: Some(ticket) };
         let response = receiver.await;
         guard.ticket = None;
@@ -378,7 +387,7 @@ impl Node {
             Event::Submit { .. } => RequestError::OutcomeUnknown,
             _ => RequestError::Unavailable(UnavailableReason::ShuttingDown),
         };
-        mailbox.ask(Mail::Request(event, ticket, sender))?;
+        mailbox.ask(Mail::Request(event, ticket, sender), self.priority)?;
         let mut guard = Abandon { mailbox, ticket: Some(ticket) };
         let response = receiver.await;
         guard.ticket = None;

@@ -4,7 +4,7 @@
 //! closed when the node has stopped. It holds at most `limits::MAILBOX_EVENTS_MAX` events. When it
 //! is full:
 //!
-//! - A caller's request is rejected.
+//! - A caller's request is rejected, unless its priority gives it a part of the reserve.
 //! - Some events are still accepted, because their number is limited otherwise: reports of the
 //!   writer and saver threads, which have one write or save each under way; the watchdog's check;
 //!   and the ends of leases and queue entries whose connection closed.
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 
-use crate::base::limits;
+use crate::base::{Priority, limits};
 use crate::engine::replica::{Event, RequestError, Ticket, UnavailableReason};
 use crate::engine::state::Outcome;
 use crate::engine::wire::MembersReply;
@@ -71,8 +71,8 @@ impl Mailbox {
 
     /// Sends a caller's request without waiting. Fails if the mailbox is full or the node has
     /// stopped.
-    pub(super) fn ask(&self, mail: Mail) -> Result<(), RequestError> {
-        if self.is_full() {
+    pub(super) fn ask(&self, mail: Mail, priority: Priority) -> Result<(), RequestError> {
+        if self.is_full(priority) {
             return Err(RequestError::TooManyRequests);
         }
         let is_taken = self.send(mail);
@@ -82,7 +82,7 @@ impl Mailbox {
     /// Sends an event without waiting. Returns false if the event was dropped, because the mailbox
     /// is full or the node has stopped.
     pub(super) fn send_event(&self, event: Event) -> bool {
-        !self.is_full() && self.send(Mail::OneWay(event))
+        !self.is_full(Priority::Application) && self.send(Mail::OneWay(event))
     }
 
     /// Sends an event even if the mailbox is full. Use this only for events whose number is limited
@@ -101,7 +101,7 @@ impl Mailbox {
     /// `raft.log` shrinks only if that frees `log_bytes_min`.
     pub(super) fn shrink(&self, log_bytes_min: u64) {
         // The next request follows soon.
-        let _ = self.ask(Mail::Shrink { log_bytes_min });
+        let _ = self.ask(Mail::Shrink { log_bytes_min }, Priority::Application);
     }
 
     /// Asks the replica thread to defragment its memory, even if the mailbox is full.
@@ -118,8 +118,9 @@ impl Mailbox {
 
     /// Returns true if the mailbox is full. Senders that check at the same moment may each add one
     /// more event. That is harmless, because the limit only protects the memory.
-    fn is_full(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) >= limits::MAILBOX_EVENTS_MAX
+    fn is_full(&self, priority: Priority) -> bool {
+        let max = priority.limit(limits::MAILBOX_EVENTS_MAX, limits::PENDING_REQUESTS_RESERVE);
+        self.waiting.load(Ordering::Relaxed) >= max
     }
 
     /// Returns false if the node has stopped.
@@ -154,7 +155,7 @@ impl Inbox {
 #[cfg(test)]
 mod tests {
     use super::{Mail, Mailbox};
-    use crate::base::limits;
+    use crate::base::{Priority, limits};
     use crate::engine::replica::{Event, RequestError};
 
     #[test]
@@ -164,10 +165,11 @@ mod tests {
             assert!(mailbox.send_event(Event::Timeout));
         }
         assert!(!mailbox.send_event(Event::Timeout));
-        let refused = mailbox.ask(Mail::OneWay(Event::Timeout));
+        let refused = mailbox.ask(Mail::OneWay(Event::Timeout), Priority::Application);
         assert_eq!(refused, Err(RequestError::TooManyRequests));
+        assert_eq!(mailbox.ask(Mail::OneWay(Event::Timeout), Priority::Supervisor), Ok(()));
         assert!(mailbox.send_always(Event::Saved));
-        for _ in 0..2 {
+        for _ in 0..3 {
             assert!(inbox.try_receive().is_some());
         }
         assert!(mailbox.send_event(Event::Timeout), "each received event makes room for another");

@@ -22,6 +22,7 @@ use super::timings::{RoundTrips, Timings};
 use super::wakeups::Wakeups;
 use super::writer::Writer;
 use super::{Clock, Node, Options, courier, disk};
+use crate::base::Priority;
 use crate::engine::replica::{OpenSnapshots, Replica};
 use crate::engine::storage::{Identity, RaftStore, StateStore};
 use crate::engine::watch::MessageCache;
@@ -103,7 +104,7 @@ pub(super) fn spawn(
         round_trips: RoundTrips::default(),
     };
     finish_when_stopped(vec![consensus.run(runner), writer, saver], &shared);
-    Node { shared }
+    Node { shared, priority: Priority::System }
 }
 
 fn facts(options: &Options) -> Facts {

@@ -20,6 +20,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::channel::{GuardReceiver, StartMessage};
 use super::guarded::OwnProgram;
 use super::processes::{Descendants, group_of, is_stopped, reap};
+use crate::base::Priority;
 use crate::client::{BootInstant, Client};
 use crate::supervisor::exit::{CANNOT_RUN, Failure, HOLD_LOST};
 use crate::supervisor::machine::{Action, Cause, Event, Supervisor};
@@ -36,7 +37,7 @@ pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, 
     let mut channel = GuardReceiver::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
     let begin = channel.begin().await;
     let (lease, socket) = channel.lease.take().unzip();
-    let client = &socket.map_or_else(Client::from_env, Client::new);
+    let client = &socket.map_or_else(Client::from_env, Client::new).with_priority(Priority::System);
     let Some(begin) = begin else {
         if let Some(lease) = lease {
             revoke(client, lease).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorumd::base::Rng;
 
+use super::runaway;
 use super::scenario::{Fault, OBSERVER};
 use crate::cluster::{Cluster, HOSTS, repeat_until};
 use crate::history::{SECOND, now};
@@ -67,6 +68,7 @@ pub fn inject<'a>(
         Fault::FullDisk => fill_disk(cluster, host),
         Fault::HungDisk => hang_disks(std::slice::from_ref(host)),
         Fault::StorageStall => hang_disks(&cluster.hosts),
+        Fault::Runaway => runaway::start(host),
     }
 }
 

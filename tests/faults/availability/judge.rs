@@ -64,6 +64,8 @@ fn may_stop_on_victim(round: &Round<'_>, service: &Service) -> bool {
     match round.fault {
         // Renewals need no disk, and a planned restart extends the leases.
         Fault::StorageStall | Fault::Restart => false,
+        // Applications cannot use up what a supervisor needs.
+        Fault::Runaway => false,
         fault if fault.is_stall() => fault.length() > Some(service.survives),
         _ => true,
     }

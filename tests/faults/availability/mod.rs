@@ -9,6 +9,7 @@ mod judge_test;
 mod observers;
 mod report;
 mod round;
+mod runaway;
 mod scenario;
 
 use std::fs;
@@ -79,6 +80,7 @@ pub fn run(plan: &Plan) -> bool {
     let mut rng = Rng::new(plan.seed);
     let mut cluster = Cluster::new(&results, &plan.version, rng.fork());
     cluster.programs = [Program::Daemon].into();
+    cluster.more_settings = runaway::LOW_LIMITS;
     cluster.recorder.note(format!("it is {}; {:?}", jiff::Timestamp::now(), plan.version));
     cluster.recorder.record(Event::Upgraded);
 

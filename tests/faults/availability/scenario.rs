@@ -78,6 +78,8 @@ pub enum Fault {
     HungDisk,
     /// No fsync returns on any host for 30 s.
     StorageStall,
+    /// An application of root uses up the store, the leases and the connections.
+    Runaway,
 }
 
 use Fault::*;
@@ -90,6 +92,7 @@ impl Fault {
             LinkFlap => Some(200 * MILLISECOND),
             ShortPause => Some(300 * MILLISECOND),
             Pause => Some(3_500 * MILLISECOND),
+            Runaway => Some(15 * SECOND),
             StorageStall => Some(30 * SECOND),
             _ => None,
         }
@@ -141,6 +144,7 @@ const SCENARIOS: &[(Fault, &[Target])] = &[
     (FullDisk, &[Leader, Holder(&FOLLOWER)]),
     (HungDisk, &[Leader, Holder(&FOLLOWER)]),
     (StorageStall, &[Leader]),
+    (Runaway, &[Holder(&COMMAND)]),
 ];
 
 /// Returns all scenarios, or those in a list such as `Crash,Slow/leader`.

@@ -1,6 +1,6 @@
 //! Tracks the activity of one connection, and detects if the connection is overdue.
 //!
-//! `base/limits.rs` defines the limits. `server.rs` closes connections that are overdue.
+//! `base/limits.rs` defines the limits. `admission.rs` closes connections that are overdue.
 
 use std::fmt::Display;
 use std::io;
@@ -194,7 +194,7 @@ impl Activity {
     }
 
     /// Waits for the next command.
-    async fn next_command(&self) -> CloseCommand {
+    pub async fn next_command(&self) -> CloseCommand {
         loop {
             self.wake.notified().await;
             if self.killed.load(Ordering::Relaxed) {

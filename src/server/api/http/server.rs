@@ -1,5 +1,4 @@
-//! Accepts connections to the local API, limits their number, and closes them when the daemon
-//! stops.
+//! Accepts connections to the local API, and closes them when the daemon stops.
 //!
 //! | task | owns | ends |
 //! |---|---|---|
@@ -7,38 +6,39 @@
 //! | one for each connection | its socket and its current request | with the connection |
 //! | one for each abandoned request (`shared/bound.rs`) | that request | with its response |
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use http::Request;
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use prometheus_client::metrics::gauge::Gauge;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use rustix::net::{RecvFlags, recv};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{Notify, OnceCell, Semaphore, watch};
+use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::admission::{Arrival, ConnectionEntry, ConnectionGroup, Connections, Shortage};
 use super::body::RequestBody;
-use super::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
+use super::connection::{CloseCommand, MonitoredSocket, Phase};
 use super::loopback::LoopbackAuth;
 use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::stream::Body;
-use super::{metrics_port, route};
-use crate::base::limits;
+use super::{metrics_port, priority, route};
+use crate::base::{Priority, limits};
 use crate::server::api::services::behind;
 use crate::server::api::shared::context::{Context, Options};
 use crate::server::api::shared::counters::RequestMetrics;
 use crate::server::api::shared::services::Services;
 use crate::server::api::{etcd, lead};
-use crate::server::host::{Caller, Subject, is_reserved_file};
+use crate::server::host::{Caller, Subject, priority_for_file};
 use crate::support::accept::next_connection;
 
 /// The sockets on which the API accepts connections.
@@ -84,6 +84,7 @@ impl Entrance {
         &self,
         context: &Arc<Context>,
         request: ApiRequest,
+        entry: &ConnectionEntry,
         admitted: &OnceCell<()>,
     ) -> ApiResult {
         // Boxing keeps the rarer cases from enlarging every connection to the unix socket.
@@ -91,6 +92,9 @@ impl Entrance {
             Self::Etcd(_) => unreachable!("`etcd/` serves these connections"),
             Self::Loopback(auth) => Box::pin(auth.answer(context, request, admitted)).await,
             Self::Metrics => Box::pin(metrics_port::answer(context, request)).await,
+            Self::Unix if entry.shortage.is_some() || priority::claims_reserve(&request) => {
+                Ok(Box::pin(answer_with_reserve(context, request, entry)).await)
+            }
             Self::Unix => Ok(route::answer(context, request).await),
         }
     }
@@ -113,6 +117,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest number of such connections whose request is awaited. Further ones get their response and
 /// are closed immediately.
 const REFUSALS_MAX: usize = 64;
+static REFUSALS: Semaphore = Semaphore::const_new(REFUSALS_MAX);
 
 /// Returns the response to a connection that exceeds a limit. `detail` must need no escapes in
 /// JSON.
@@ -153,7 +158,8 @@ pub async fn serve(
     let connections = Arc::new(Connections::new(metrics.connections.clone()));
     let contexts = watch::Sender::new(Arc::new(Context::new(services, first, metrics, stopped)));
     {
-        let context = contexts.borrow().clone();
+        let context = contexts.borrow().with_priority(Priority::System);
+        context.report_usage(connections.clone(), options.clone());
         let accepting = accept(&contexts, &connections, &listeners, loopback, stop);
         tokio::select! {
             () = accepting => {}
@@ -203,10 +209,10 @@ async fn accept(
     tokio::pin!(stop);
     let make_room = |error: &io::Error| {
         tracing::warn!(%error, "cannot accept a connection to the local API");
-        connections.table().close_most_silent(None);
+        connections.close_most_silent();
     };
     let admit_tcp = |socket: TcpStream, entrance: Entrance| match entrance.caller(&socket) {
-        Ok(caller) => admit(contexts, connections, socket, caller, entrance),
+        Ok(caller) => serve_tcp(contexts, connections, socket, caller, entrance),
         Err(error) => tracing::debug!(%error, "cannot identify a caller"),
     };
     loop {
@@ -245,46 +251,89 @@ fn accept_unix(
         tracing::debug!("a caller disconnected before its user could be read");
         return;
     };
-    admit(contexts, connections, socket, caller, Entrance::Unix);
-}
-
-/// Starts the task of a connection. If the connection exceeds a limit, responds with 429 instead.
-fn admit<S>(
-    contexts: &watch::Sender<Arc<Context>>,
-    connections: &Arc<Connections>,
-    socket: S,
-    caller: Caller,
-    entrance: Entrance,
-) where
-    S: AsFd + AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    if is_reserved_file(&socket) || caller.process.as_ref().is_some_and(is_reserved_file) {
-        // This makes room for the caller's next attempt.
-        connections.table().close_most_silent(None);
-        let detail = "the daemon has reached its limit of open files: raise LimitNOFILE=";
-        return refuse(connections, socket, detail);
-    }
-    let group = entrance.group(&caller);
-    let Some(connection_entry) = connections.enter(group, &contexts.borrow().options) else {
-        let detail = "the connection limit of this node or user has been reached";
-        return refuse(connections, socket, detail);
+    let arrival = arrival(&socket, &caller, &Entrance::Unix);
+    let entered = connections.enter(arrival, &contexts.borrow().options);
+    let entry = match entered.or_else(|shortage| connections.enter_on_trial(arrival, shortage)) {
+        Ok(entry) => entry,
+        // Waiting for the request would keep a descriptor that the daemon needs.
+        Err(shortage) => return refuse_at_once(&socket, shortage),
     };
+
     let contexts = contexts.subscribe();
     tokio::spawn(async move {
-        run(contexts, socket, caller, entrance, connection_entry.activity.clone()).await;
-        drop(connection_entry);
+        // If a trial ends before its request arrives, the caller must still learn the reason.
+        if let Some(shortage) = entry.shortage {
+            tokio::select! {
+                biased;
+                _ = first_byte(&socket) => {}
+                _ = entry.activity.next_command() => return refuse_at_once(&socket, shortage),
+            }
+        }
+        run(contexts, socket, caller, Entrance::Unix, entry).await;
     });
 }
 
+/// Waits until the caller sends or leaves. `readable` does not wait on a newly accepted socket.
+async fn first_byte(socket: &UnixStream) -> io::Result<()> {
+    let peek = || -> io::Result<()> {
+        recv(socket, &mut [0_u8; 1][..], RecvFlags::PEEK)?;
+        Ok(())
+    };
+    socket.async_io(Interest::READABLE, peek).await
+}
+
+/// Starts the task of a connection. If the connection exceeds a limit, responds with 429 instead.
+fn serve_tcp(
+    contexts: &watch::Sender<Arc<Context>>,
+    connections: &Arc<Connections>,
+    socket: TcpStream,
+    caller: Caller,
+    entrance: Entrance,
+) {
+    let arrival = arrival(&socket, &caller, &entrance);
+    let entered = connections.enter(arrival, &contexts.borrow().options);
+    match entered {
+        Ok(entry) => drop(tokio::spawn(run(contexts.subscribe(), socket, caller, entrance, entry))),
+        Err(shortage) => refuse(socket, shortage),
+    }
+}
+
+fn arrival(socket: &impl AsFd, caller: &Caller, entrance: &Entrance) -> Arrival {
+    let for_process =
+        caller.process.as_ref().map_or(Some(Priority::Application), priority_for_file);
+    let files_for = priority_for_file(socket).zip(for_process).map(|(one, other)| one.max(other));
+    Arrival { group: entrance.group(caller), pid: caller.pid, files_for }
+}
+
+/// Handles a request that claims the reserve, or whose connection needs the reserve.
+async fn answer_with_reserve(
+    context: &Arc<Context>,
+    request: ApiRequest,
+    entry: &ConnectionEntry,
+) -> Response<Body> {
+    let mut response = match entry.admit(route::priority_of(context, &request)) {
+        Ok(()) if priority::claims_reserve(&request) => {
+            return route::answer(context, request).await;
+        }
+        Ok(()) => route::answer(context, request).await,
+        Err(shortage) => ApiError::too_many(shortage.detail()).with_applied().into_response(),
+    };
+
+    // An application that leaks a connection with each health check must not fill the reserve.
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    response
+}
+
+fn refuse_at_once(socket: &impl AsFd, shortage: Shortage) {
+    // The response fits in the empty buffer of the socket. A caller that has left needs none.
+    let _ = rustix::io::write(socket, refusal(shortage.detail()).as_bytes());
+}
+
 /// Responds to a connection with 429, and closes it.
-fn refuse<S>(connections: &Connections, mut socket: S, detail: &'static str)
-where
-    S: AsFd + AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let Ok(permit) = connections.refusals.clone().try_acquire_owned() else {
-        // The response fits in the empty buffer of the socket. A caller that has left needs none.
-        let _ = rustix::io::write(&socket, refusal(detail).as_bytes());
-        return;
+fn refuse(mut socket: TcpStream, shortage: Shortage) {
+    // The wait for the request must not occupy the reserve of open files.
+    let (Shortage::Connections, Ok(permit)) = (shortage, REFUSALS.try_acquire()) else {
+        return refuse_at_once(&socket, shortage);
     };
     tokio::spawn(async move {
         // Wait for the request first: some clients treat a response before it as an error.
@@ -293,7 +342,7 @@ where
             if socket.read(&mut head).await? == 0 {
                 return Ok(());
             }
-            socket.write_all(refusal(detail).as_bytes()).await?;
+            socket.write_all(refusal(shortage.detail()).as_bytes()).await?;
             socket.shutdown().await?;
             // A client that is still sending reads the response only afterwards.
             tokio::io::copy(&mut socket, &mut tokio::io::sink()).await.map(drop)
@@ -308,10 +357,11 @@ async fn run<S>(
     socket: S,
     caller: Caller,
     entrance: Entrance,
-    activity: Arc<Activity>,
+    entry: ConnectionEntry,
 ) where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
+    let activity = entry.activity.clone();
     let io = MonitoredSocket::new(socket, activity.clone());
     let subject = Arc::new(Subject::of(caller.clone()));
     if let Entrance::Etcd(address) = entrance {
@@ -320,15 +370,16 @@ async fn run<S>(
     }
     let admitted = OnceCell::new();
     let service = service_fn(|request: Request<Incoming>| {
-        let (entrance, activity, admitted) = (&entrance, &activity, &admitted);
+        let (entrance, activity, entry, admitted) = (&entrance, &activity, &entry, &admitted);
         let context = contexts.borrow().clone();
         let (caller, subject) = (caller.clone(), subject.clone());
         async move {
             activity.enter(Phase::Request);
             let (parts, body) = request.map(RequestBody::new).into_parts();
             let (connection, rest) = (activity.clone(), String::new());
-            let request = ApiRequest { caller, subject, connection, parts, body, rest };
-            let result = entrance.answer(&context, request, admitted).await;
+            let priority = Priority::Application;
+            let request = ApiRequest { caller, subject, connection, priority, parts, body, rest };
+            let result = entrance.answer(&context, request, entry, admitted).await;
             let mut response = result.unwrap_or_else(ApiError::into_response);
             match response.body_mut() {
                 Body::Full(_) => activity.enter(Phase::Idle),
@@ -346,136 +397,6 @@ async fn run<S>(
         .max_buf_size(limits::HEAD_BYTES_MAX)
         .serve_connection(io, service);
     activity.serve(connection).await;
-}
-
-/// All open connections.
-struct Connections {
-    table: Mutex<Table>,
-    /// Notified when the last connection closes.
-    all_closed: Notify,
-    refusals: Arc<Semaphore>,
-    /// The number of connections, for the metrics.
-    count: Gauge,
-}
-
-/// A group of connections with a common limit, so that no group can use up all connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum ConnectionGroup {
-    /// All connections to a loopback port with a token. Any user can connect to it, and the caller
-    /// is unknown until a request has the token.
-    Loopback,
-    /// All connections to the port for metrics.
-    Metrics,
-    /// The connections of one user, to the local socket and to the ports that identify users.
-    User(u32),
-}
-
-#[derive(Default)]
-struct Table {
-    next: u64,
-    activities: BTreeMap<u64, (ConnectionGroup, Arc<Activity>)>,
-    open_by_group: BTreeMap<ConnectionGroup, usize>,
-}
-
-impl Table {
-    /// Closes the connection that has waited longest for a request, in one group or in all. Returns
-    /// false if all are in use. A stream is always in use, so nobody loses a lock.
-    fn close_most_silent(&self, among: Option<ConnectionGroup>) -> bool {
-        let fitting =
-            self.activities.values().filter(|(group, _)| among.is_none_or(|it| it == *group));
-        let silent = fitting.filter_map(|(_, activity)| Some((activity.silence()?, activity)));
-        let Some((_, activity)) = silent.max_by_key(|(silence, _)| *silence) else { return false };
-        activity.command(CloseCommand::Kill);
-        true
-    }
-}
-
-/// The entry of one connection in the table. Dropping it removes the entry.
-struct ConnectionEntry {
-    connections: Arc<Connections>,
-    number: u64,
-    group: ConnectionGroup,
-    activity: Arc<Activity>,
-}
-
-impl Connections {
-    fn new(count: Gauge) -> Self {
-        let refusals = Arc::new(Semaphore::new(REFUSALS_MAX));
-        Self { table: Mutex::default(), all_closed: Notify::new(), refusals, count }
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        // Each change is a single step, so the table stays consistent if another thread panics.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn enter(
-        self: &Arc<Self>,
-        group: ConnectionGroup,
-        options: &Options,
-    ) -> Option<ConnectionEntry> {
-        let mut table = self.table();
-        let open_in_group = table.open_by_group.get(&group).copied().unwrap_or_default();
-        let group_max = match group {
-            ConnectionGroup::Metrics => metrics_port::connections_max(options),
-            ConnectionGroup::Loopback | ConnectionGroup::User(_) => options.connections_per_uid_max,
-        };
-        let full_group = (open_in_group >= group_max).then_some(group);
-        let is_full = full_group.is_some() || table.activities.len() >= options.connections_max;
-        if is_full && !table.close_most_silent(full_group) {
-            return None;
-        }
-        let number = table.next;
-        table.next += 1;
-        let activity = Arc::new(Activity::new());
-        table.activities.insert(number, (group, activity.clone()));
-        table.open_by_group.insert(group, open_in_group + 1);
-        self.count.inc();
-        Some(ConnectionEntry { connections: self.clone(), number, group, activity })
-    }
-
-    fn sweep(&self) {
-        for (_, activity) in self.table().activities.values() {
-            if activity.is_overdue() {
-                activity.command(CloseCommand::Kill);
-            }
-        }
-    }
-
-    fn command(&self, command: CloseCommand) {
-        for (_, activity) in self.table().activities.values() {
-            activity.command(command);
-        }
-    }
-
-    async fn wait_until_empty(&self) {
-        loop {
-            let all_closed = self.all_closed.notified();
-            if self.table().activities.is_empty() {
-                return;
-            }
-            all_closed.await;
-        }
-    }
-}
-
-impl Drop for ConnectionEntry {
-    fn drop(&mut self) {
-        let mut table = self.connections.table();
-        table.activities.remove(&self.number);
-        self.connections.count.dec();
-        if let Some(count) = table.open_by_group.get_mut(&self.group) {
-            *count -= 1;
-            if *count == 0 {
-                table.open_by_group.remove(&self.group);
-            }
-        }
-        let last = table.activities.is_empty();
-        drop(table);
-        if last {
-            self.connections.all_closed.notify_one();
-        }
-    }
 }
 
 #[cfg(test)]

@@ -18,15 +18,17 @@ use std::task::{Context, Poll, ready};
 
 use tokio::runtime::Handle;
 
-use crate::base::Span;
+use crate::base::{Priority, Span};
 use crate::engine::replica::{Creates, Guarded, Guards, RequestEnd, RequestError};
 use crate::engine::state::{IdempotencyKey, Operation, Outcome};
 use crate::server::api::http::connection::Activity;
 use crate::server::host::Host;
 
 /// Creates the guards for leases and queue entries that are bound to connections.
+#[derive(Clone)]
 pub struct ReleaseGuards {
     shared: Arc<BoundInner>,
+    priority: Priority,
 }
 
 struct BoundInner {
@@ -44,7 +46,13 @@ pub struct ReleaseGuard {
 
 impl ReleaseGuards {
     pub fn new(host: Host) -> Self {
-        Self { shared: Arc::new(BoundInner { host, guards: Mutex::default() }) }
+        let shared = Arc::new(BoundInner { host, guards: Mutex::default() });
+        Self { shared, priority: Priority::Application }
+    }
+
+    /// Returns a handle of the same guards that submits with this priority.
+    pub fn with_priority(&self, priority: Priority) -> Self {
+        Self { shared: self.shared.clone(), priority }
     }
 
     /// Submits an operation that creates a lease or a queue entry. Returns the outcome and the
@@ -56,8 +64,9 @@ impl ReleaseGuards {
         timeout: Span,
     ) -> impl Future<Output = Submitted> + Send {
         let shared = self.shared.clone();
+        let node = shared.host.node().with_priority(self.priority);
         Submission(Some(Box::pin(async move {
-            let (node, creates) = (shared.host.node(), Creates::of(&operation));
+            let creates = Creates::of(&operation);
             let outcome = node.submit(operation, idempotency, timeout).await?;
             let guarded = creates.guarded(&outcome, &node.view());
             if let Some(guarded) = &guarded {

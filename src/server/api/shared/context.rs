@@ -15,10 +15,12 @@ use super::bound::ReleaseGuards;
 use super::counters::RequestMetrics;
 use super::handovers::Handovers;
 use super::services::Services;
+use super::usage;
 use super::views::entry_view;
-use crate::base::{Feature, Span, is_reserved, limits};
+use crate::base::{Feature, Priority, Span, is_reserved, limits};
 use crate::engine::replica::{RequestError, Steps, View};
 use crate::engine::state::{Outcome, QueueKind};
+use crate::server::api::http::admission::Connections;
 use crate::server::api::http::answer::{StoreVersion, json};
 use crate::server::api::http::params::Freshness;
 use crate::server::api::http::problem::ApiError;
@@ -77,11 +79,13 @@ impl Default for Options {
 #[derive(Clone)]
 pub struct Context {
     pub services: Services,
+    /// How much of the reserve the request may use. `node` and `bound` submit with this priority.
+    pub priority: Priority,
     pub node: Node,
     pub options: Options,
     pub metrics: Arc<RequestMetrics>,
     /// Ends leases and queue entries when their connection closes.
-    pub bound: Arc<ReleaseGuards>,
+    pub bound: ReleaseGuards,
     /// True when the daemon stops.
     pub stop: watch::Receiver<bool>,
     /// Wakes the task that hands over for the candidates of `/v1/lead`.
@@ -118,12 +122,14 @@ impl Context {
         metrics: Arc<RequestMetrics>,
         stop: watch::Receiver<bool>,
     ) -> Self {
-        let node = services.host.node().clone();
-        let bound = Arc::new(ReleaseGuards::new(services.host.clone()));
+        let priority = Priority::Application;
+        let node = services.host.node().with_priority(priority);
+        let bound = ReleaseGuards::new(services.host.clone());
         let status = node.status();
         let steps = Arc::new(Mutex::new(Steps::new(status.replica.node, status.replica.boot)));
         Self {
             services,
+            priority,
             node,
             options,
             metrics,
@@ -148,6 +154,28 @@ impl Context {
         Self { options, ..self.clone() }
     }
 
+    /// Returns the same context for a request of this priority.
+    pub fn with_priority(self: &Arc<Self>, priority: Priority) -> Arc<Self> {
+        if priority == self.priority {
+            return self.clone();
+        }
+        let node = self.node.with_priority(priority);
+        let bound = self.bound.with_priority(priority);
+        Arc::new(Self { priority, node, bound, ..Self::clone(self) })
+    }
+
+    /// Lets the status and the metrics show who uses the connections and streams.
+    pub fn report_usage(&self, connections: Arc<Connections>, options: watch::Receiver<Options>) {
+        // The host keeps the function, which therefore must not own the context.
+        let streams = self.streams.clone();
+        self.services.host.report_usage_with(Box::new(move || {
+            let options = options.borrow().clone();
+            let of_connections = usage::of_connections(&connections.ordinary(), &options);
+            let streams = streams.lock().unwrap_or_else(PoisonError::into_inner);
+            vec![of_connections, usage::of_streams(&streams, &options)]
+        }));
+    }
+
     fn streams(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
         // Each change is a single step, so the counts stay consistent if another thread panics.
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
@@ -163,7 +191,8 @@ impl Context {
     pub fn stream_slot(self: &Arc<Self>, uid: u32) -> Result<StreamSlot, ApiError> {
         let mut streams = self.streams();
         let (own, all) = (streams.get(&uid).copied().unwrap_or(0), streams.values().sum::<usize>());
-        let (own_max, all_max) = (self.options.connections_per_uid_max, self.options.streams_max());
+        let [own_max, all_max] = [self.options.connections_per_uid_max, self.options.streams_max()]
+            .map(|max| self.priority.limit(max, limits::CONNECTIONS_RESERVE));
         if all >= all_max || own >= own_max {
             let detail = format!(
                 "this node already serves {all} streams, {own} of them for this user; its limits \

@@ -44,7 +44,8 @@ pub fn follow_process(
     // A repeated request may return a lease of another process or node. That lease is bound
     // already.
     if record {
-        context.services.host.bindings().bind(lease, process).map_err(|error| {
+        let bindings = context.services.host.bindings();
+        bindings.bind_with_priority(lease, process, context.priority).map_err(|error| {
             ApiError::too_many(format!("this node cannot watch any more processes: {error}"))
         })?;
     }
