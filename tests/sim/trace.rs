@@ -82,6 +82,7 @@ pub fn brief(message: &PeerMessage) -> String {
         PeerMessage::LeaseTime { .. } | PeerMessage::LeaseTimeAnswer { .. } => {
             format!("{message:?}")
         }
+        PeerMessage::Addresses { own, .. } => format!("is at {own}"),
         PeerMessage::Ping { .. } | PeerMessage::Pong { .. } => format!("{message:?}"),
         PeerMessage::Digest(report) => format!("digest {report:?}"),
         PeerMessage::Unfit { reason } => format!("unfit to lead: {reason:?}"),

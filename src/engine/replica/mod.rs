@@ -83,6 +83,7 @@ pub use leases::promises::{Promise, PromiseState, Promises};
 pub use leases::restart::{PlannedRestart, Polls, RestartNotice, RestartStep, StopReason};
 pub use leases::steps::{Handover, StepAction, StepRequest, Steps, ttl_for_step};
 pub use leases::waiter::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
+pub use members::addresses::AddressChange;
 pub use members::bootstrap::{Bootstrap, BootstrapStep, Seed};
 pub use members::known_peers::KnownPeers;
 pub use members::last_member::{LastMember, MemberRole, StateSummary};

@@ -257,6 +257,8 @@ fn format_4(line: &mut impl FnMut(&str, &[u8])) {
     let latency = super::QuorumLatency { mean: Span::from_micros(9), jitter: Span::from_micros(2) };
     line("frame", &encode_frame(&PeerMessage::Ping { context: 1 }));
     line("frame", &encode_frame(&PeerMessage::Pong { context: 1, latency: Some(latency) }));
+    let voters = vec![crate::engine::raft::Member { name: "b".into(), address: "b:1".into() }];
+    line("frame", &encode_frame(&PeerMessage::Addresses { own: "a:1".into(), voters }));
 
     let candidacy = Candidacy {
         name: "e".into(),

@@ -152,7 +152,10 @@ impl NodeFiles {
             true => String::new(),
             false => format!("  {}: {{address: {}, role: learner}}\n", own.0, own.1),
         };
-        for voter in voters {
+        // A voter may have moved to the address of one that is down, but the file must not list an
+        // address twice. The node learns the whole list from any voter.
+        let mut addresses = std::collections::BTreeSet::new();
+        for voter in voters.iter().filter(|it| addresses.insert(it.address.clone())) {
             members += &format!("  {}: {}\n", quoted(&voter.name), quoted(&voter.address));
         }
         let text = format!(
@@ -160,7 +163,7 @@ impl NodeFiles {
              cluster: {}\n\
              name: {}\n\
              listen: {}\n\
-             # The members at the first start. `quorumctl members` lists the current members.\n\
+             # Addresses to dial; correct them if hosts move. `quorumctl members` lists all.\n\
              members:\n\
              {members}\
              tls: {{cert: tls/node.pem, key: tls/node.pem, ca: tls/ca.pem, renew: auto}}\n\

@@ -396,7 +396,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<&'static str> {
 /// Returns `old` with all settings of `new` that may change while the daemon runs.
 fn with_reloadable_settings(old: &Config, new: &Config) -> Config {
     let mut config = old.clone();
-    // `members` is used only at the first boot, so a changed list is not an error.
+    // After the first boot, `members` only has hints for dialing, so any list is acceptable.
     config.members.clone_from(&new.members);
     config.tls.clone_from(&new.tls);
     config.authority.clone_from(&new.authority);
@@ -418,6 +418,7 @@ fn changed_settings(old: &Config, new: &Config) -> Vec<String> {
         ("http.token_file", old.token_file() != new.token_file()),
         ("limits", old.limits != new.limits),
         ("log.level", old.log.level != new.log.level),
+        ("members", old.members != new.members),
         ("metrics.elections", old.metrics_elections != new.metrics_elections),
         ("shutdown_grace", old.shutdown_grace != new.shutdown_grace),
     ]
@@ -485,7 +486,8 @@ mod tests {
         let old = config("");
         let mut new = old.clone();
         new.members.clear();
-        assert!(needs_restart(&old, &new).is_empty(), "members count at the first boot only");
+        assert!(needs_restart(&old, &new).is_empty(), "members are only hints");
+        assert_eq!(changed_settings(&old, &new), ["members"]);
         assert_ne!(
             super::with_reloadable_settings(&old, &config("data_dir: /x")),
             config("data_dir: /x")

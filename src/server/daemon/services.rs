@@ -25,6 +25,14 @@ pub(super) fn start(
              users that are not mapped there, and no access rule matches them"
         );
     }
+
+    let (dialer, mut options) = (node.clone(), reloader.enroll_options());
+    tokio::spawn(async move {
+        while options.changed().await.is_ok() {
+            dialer.set_configured_addresses(&options.borrow_and_update().listed);
+        }
+    });
+
     let (reloads, reload_requests) = mpsc::channel(RELOADS_MAX);
     let services = Services {
         enrolment: Enrolment::start(&node, reloader.enroll_options()),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::engine::replica::{ReplicaStatus, Seed};
 
 /// Describes how the members of the cluster differ from those in the configuration file. The
-/// differences are only reported: the file counts only at the first boot.
+/// differences are only reported: after the first boot, the file only has addresses to dial.
 pub(super) fn members_differ(
     seeds: &BTreeMap<String, Seed>,
     replica: &ReplicaStatus,
@@ -38,8 +38,8 @@ pub(super) fn members_differ(
     differences.extend(missing.map(|name| format!("{name} is in the file but is not a member")));
     (!differences.is_empty()).then(|| {
         format!(
-            "the members of the cluster differ from those in the configuration file, which is used \
-             only at the first boot: {}",
+            "the members of the cluster differ from those in the configuration file, which only \
+             supplies addresses after the first boot: {}",
             differences.join("; ")
         )
     })

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 use crate::server::node::{NO_MAJORITY, Node};
+use crate::server::peer::PeerError;
 
 /// Returns the status of the member `name` at `address`, or the reason why there is none.
 pub(super) async fn ask(node: &Node, name: &str, address: &str) -> Result<Bytes, String> {
@@ -29,6 +30,14 @@ pub(super) async fn ask(node: &Node, name: &str, address: &str) -> Result<Bytes,
         Ok(JoinAnswer::Ask { .. } | JoinAnswer::Issued(_)) => {
             Err("the node there sent a response to a different request".to_owned())
         }
-        Err(error) => Err(error.to_string()),
+        Err(error @ PeerError::Unreachable(_)) if is_connected(node, name) => Err(format!(
+            "{error}; {name} is connected, but not reachable at {address}: if it has moved, \
+             correct its own entry under `members` in its quorumd.yaml"
+        )),
+        Err(error) => Err(format!("{error} (dialed {address})")),
     }
+}
+
+fn is_connected(node: &Node, name: &str) -> bool {
+    node.status().links.iter().any(|link| link.name == name && link.connected.is_some())
 }

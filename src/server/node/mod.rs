@@ -9,6 +9,7 @@
 //! | tasks of `peer/`, on the same thread | connections | sockets | with the thread |
 //! | `writer` thread (`writer.rs`) | `raft.log` | writes, in order | after the replica thread |
 //! | `saver` thread (`saver.rs`) | `state.redb` | one save at a time | after the replica thread |
+//! | address task (`addresses.rs`) | nothing | announcements | with the callers' runtime |
 //! | disk task (`disk.rs`) | nothing | a timer | when the node stops |
 //! | courier task (`courier.rs`) | nothing | responses | after the replica thread |
 //! | callers' tasks (`handle.rs`) | nothing | their own requests | at any time |
@@ -22,6 +23,7 @@
 //! through [`Ended`]: after a failed sync, the page cache may show data that is not on the disk
 //! (Rebello et al., USENIX ATC 2020).
 
+mod addresses;
 mod bootstrap;
 mod clock;
 mod consensus_thread;

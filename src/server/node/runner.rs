@@ -24,6 +24,7 @@ use super::{Clock, NodeStatus, PeerStatus, StorageStatus, diverged_file, heap};
 use crate::base::{Instant, NodeId, Span};
 use crate::engine::raft::{Member, PersistToken};
 use crate::engine::replica::{Action, Event, Replica, ReplicaStatus, SnapshotJob, Ticket, View};
+use crate::engine::wire::PeerMessage;
 use crate::server::peer::{Inbound, Links, Target};
 
 /// Maximum number of events between two polls of the replica. Large enough that many requests share
@@ -166,12 +167,16 @@ impl Runner {
         let now = Clock.now();
         let event = match inbound {
             Inbound::Down { peer, .. } => Event::PeerDown { peer },
+            Inbound::Message { from, message: PeerMessage::Addresses { own, voters } } => {
+                return self.receive_addresses(from, &own, &voters);
+            }
             Inbound::Message { from, message } => {
                 self.round_trips.received(from, &message, now.instant);
                 Event::PeerMessage { from, message }
             }
             Inbound::Up { peer, .. } => {
                 self.round_trips.reconnected(peer);
+                self.announce_addresses([peer]);
                 Event::PeerUp { peer }
             }
         };
@@ -303,6 +308,7 @@ impl Runner {
     }
 
     fn refresh_status(&mut self) {
+        self.update_own_address();
         let replica = self.replica.status();
         let age = STATUS_AGE_PER_MEMBER.times(replica.members.len() as u64).max(STATUS_AGE_MAX);
         let status = Arc::new(self.status(replica));

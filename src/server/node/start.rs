@@ -5,6 +5,9 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tokio::sync::Notify;
+use tokio::sync::mpsc::UnboundedReceiver;
+
 use super::bootstrap::{self, BlankNode};
 use super::consensus_thread::ConsensusThread;
 use super::diverged_file::refuse_diverged;
@@ -13,7 +16,7 @@ use super::handle::NodeInner;
 use super::introduce::Introducer;
 use super::peer_auth::{NodePeerAuth, PeerReport};
 use super::threads::{Stores, spawn};
-use super::{Clock, Node, Past, StartPhase, Starting};
+use super::{Clock, Node, Past, StartPhase, Starting, addresses};
 use crate::base::{Index, NodeId, Rng};
 use crate::engine::replica::{Bootstrap, Event, KnownPeers, Recovery, Replica, Seed};
 use crate::engine::state::{Row, StateMachine};
@@ -21,7 +24,7 @@ use crate::engine::storage::{
     Identity, RaftStore, RecoveredLog, StateStore, check, finish_install,
 };
 use crate::engine::wire::{Claim, ClaimedState};
-use crate::server::peer::{JoinSender, Links};
+use crate::server::peer::{self, JoinSender, Links};
 use crate::server::pki::LiveTls;
 use crate::support::os::{create_directories, random_u64};
 
@@ -32,7 +35,7 @@ pub struct Options {
     pub cluster_name: String,
     /// This node's name.
     pub name: String,
-    /// The members from the configuration file. They count only at the first boot.
+    /// The members from the configuration file. After the first boot, they are only hints.
     pub seeds: BTreeMap<String, Seed>,
     /// The directory of `raft.log` and `state.redb`. Created with mode 0700 if it does not exist.
     pub data_dir: PathBuf,
@@ -71,11 +74,11 @@ impl Node {
         check_identity(&options, &log)?;
         starting.is(log.identity.node);
         let known_peers = first_known_peers(&options, &starting.past, &log);
-        let (peer_auth, mut reports) = NodePeerAuth::new(known_peers, voters(&log), &starting.past);
+        let (peer_auth, reports) = NodePeerAuth::new(known_peers, voters(&log), &starting.past);
         let (sender, inbound) = tokio::sync::mpsc::channel(INBOUND_MAX);
         let consensus = ConsensusThread::start().map_err(peer_port)?;
-        let link_options =
-            crate::server::peer::Options::new(&options.cluster_name, &options.name, random_u64());
+        let link_options = link_options(&options);
+        let hints = Arc::clone(&link_options.hints);
         let start_links =
             || Links::start(listener, link_options, tls.clone(), peer_auth.clone(), sender, joins);
         let links = consensus.enter(start_links).map_err(peer_port)?;
@@ -112,18 +115,32 @@ impl Node {
             cluster_name: options.cluster_name.clone(),
             name: options.name.clone(),
             peer_auth,
+            hints,
+            address_announced: Notify::new(),
             member_timeout: options.replica.raft.member_timeout(),
         };
         let node = spawn(options, replica, stores, links, introducer, (consensus, inbound));
-        let shared = Arc::clone(&node.shared);
-        tokio::spawn(async move {
-            while let Some(reports) = reports.recv().await {
-                forward_report(&shared, reports);
-            }
-        });
-        tokio::spawn(node.clone().end_if_copy());
+        spawn_tasks(&node, reports);
         Ok(node)
     }
+}
+
+fn link_options(options: &Options) -> peer::Options {
+    let links = peer::Options::new(&options.cluster_name, &options.name, random_u64());
+    links.hints.set_configured(addresses::configured(&options.seeds));
+    links
+}
+
+/// Starts the tasks that act on what peers say.
+fn spawn_tasks(node: &Node, mut reports: UnboundedReceiver<PeerReport>) {
+    let shared = Arc::clone(&node.shared);
+    tokio::spawn(async move {
+        while let Some(report) = reports.recv().await {
+            forward_report(&shared, report);
+        }
+    });
+    tokio::spawn(node.clone().end_if_copy());
+    tokio::spawn(node.clone().record_addresses());
 }
 
 fn peer_port(source: std::io::Error) -> StartError {

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::hello::{self, Accepted};
 use super::links::{LinkContext, Peer};
 use super::outbox::Outbox;
-use super::{PeerError, link};
+use super::{PeerError, Search, link};
 use crate::engine::wire::{LinkClass, PeerMessage, SnapshotMessage};
 
 /// Wait after the connection failed.
@@ -37,7 +37,7 @@ pub(super) async fn send(shared: &LinkContext, peer: &Peer) -> Infallible {
 }
 
 async fn dial_and_send(shared: &LinkContext, peer: &Peer) -> Result<(), PeerError> {
-    let opened = hello::open_connection(shared, peer).await?;
+    let opened = hello::open_connection(shared, peer, Search::Announced).await?;
     let mut dialed = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk).await?;
     tracing::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
     dialed.connection.carry(&peer.bulk, shared).await

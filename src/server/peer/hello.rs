@@ -21,13 +21,15 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 use super::connection::Connection;
 use super::incumbent::{Conflict, Remote};
 use super::links::{LinkContext, Peer, lock};
-use super::{Options, PeerAuth, PeerError, PeerFault, join, socket};
+use super::{Options, PeerAuth, PeerError, PeerFault, Search, join, socket};
 use crate::base::{NodeId, limits};
 use crate::engine::wire::{
     Hello, HelloAnswer, HelloRefusal, LinkClass, WireError, encode_hello, encode_hello_answer,
     read_hello, read_hello_answer,
 };
-use crate::server::pki::{ALPN, ALPN_JOIN, Identity, TlsConfigs, TlsFollower, peer_identity};
+use crate::server::pki::{
+    ALPN, ALPN_JOIN, Identity, Pin, TlsConfigs, TlsFollower, first_key, peer_identity,
+};
 
 /// Timeout of the handshake with hello and response, on both sides.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = limits::HANDSHAKE_TIMEOUT.as_duration();
@@ -90,6 +92,15 @@ pub async fn introduce(
     address: &str,
     hello: &Hello,
 ) -> Result<HelloAnswer, PeerError> {
+    Ok(identify(tls, address, hello).await?.0)
+}
+
+/// Like [`introduce`], but also returns the first key of the node's certificate.
+pub(crate) async fn identify(
+    tls: &TlsConfigs,
+    address: &str,
+    hello: &Hello,
+) -> Result<(HelloAnswer, Option<Pin>), PeerError> {
     let socket = socket::connect(address).await?;
     let asking = async {
         let mut stream = tls_handshake(tls, socket, &hello.cluster_name, &hello.to_name).await?;
@@ -100,7 +111,7 @@ pub async fn introduce(
         timeout(HANDSHAKE_TIMEOUT, asking).await.map_err(|_| PeerError::TimedOut)??;
     // The response has been received, so an error while closing does not matter.
     let _ = timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
-    Ok(answer)
+    Ok((answer, chain(&stream).first().and_then(first_key)))
 }
 
 /// The first half of dialing: opens a TLS connection to a node that proves the peer's name. Sends
@@ -108,12 +119,25 @@ pub async fn introduce(
 pub(super) async fn open_connection(
     shared: &LinkContext,
     peer: &Peer,
+    search: Search,
 ) -> Result<OpenedConnection, PeerError> {
-    let address = peer.address().ok_or(PeerError::Unreachable(io::ErrorKind::AddrNotAvailable))?;
+    let Options { cluster_name, hints, .. } = &shared.options;
+    let recorded = peer.address().ok_or(PeerError::Unreachable(io::ErrorKind::AddrNotAvailable))?;
+    let addresses = hints.candidates(peer.node, &peer.name, recorded, search);
+    let open =
+        |address| open_at(address, shared.tls.follow(), cluster_name.clone(), peer.name.clone());
+    socket::dial_member(addresses, open).await
+}
+
+async fn open_at(
+    address: String,
+    mut tls: TlsFollower,
+    cluster_name: String,
+    name: String,
+) -> Result<OpenedConnection, PeerError> {
     let socket = socket::connect(&address).await?;
-    let mut tls = shared.tls.follow();
     let current = tls.current();
-    let securing = tls_handshake(&current, socket, &shared.options.cluster_name, &peer.name);
+    let securing = tls_handshake(&current, socket, &cluster_name, &name);
     let stream = timeout(HANDSHAKE_TIMEOUT, securing).await.map_err(|_| PeerError::TimedOut)??;
     Ok(OpenedConnection { verified: VerifiedChain { chain: chain(&stream), tls }, stream })
 }

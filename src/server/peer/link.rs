@@ -14,7 +14,7 @@ use super::hello::{self, Accepted, OpenedConnection};
 use super::jitter::upper_half;
 use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
 use super::renewal::Renewal;
-use super::{Inbound, PeerError, bulk};
+use super::{Inbound, PeerError, Search, bulk};
 use crate::base::Rng;
 use crate::engine::wire::{HelloRefusal, LinkClass};
 use crate::support::os::Backoff;
@@ -49,11 +49,13 @@ pub(super) async fn run(
         let pause = pauses.as_mut().map_or(Duration::ZERO, Backoff::pause);
         let pause = std::mem::take(&mut delay) + upper_half(&mut rng, pause);
         pauses.get_or_insert(PAUSES);
+        // An election may wait for the report that the peer is down. A silent hint would delay it.
+        let search = if lost { Search::Recorded } else { Search::Everywhere };
         let connected = tokio::select! {
             biased;
             () = peer.outbox.closed() => return,
             Some(newest) = accepted.recv() => Ok(newest),
-            opened = open_after(pause, &shared, &peer) => match opened {
+            opened = open_after(pause, &shared, &peer, search) => match opened {
                 Ok(opened) => exchange_hello(&shared, &peer, opened, &mut accepted).await,
                 Err(error) => Err(error),
             },
@@ -92,9 +94,10 @@ async fn open_after(
     delay: Duration,
     shared: &LinkContext,
     peer: &Peer,
+    search: Search,
 ) -> Result<OpenedConnection, PeerError> {
     sleep(delay).await;
-    hello::open_connection(shared, peer).await
+    hello::open_connection(shared, peer, search).await
 }
 
 /// Exchanges the hello on a connection that this node has dialed.

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
+use super::addresses::AddressHints;
 use super::hello::Accepted;
 use super::incumbent::{Conflict, Incumbent, Remote};
 use super::outbox::Outbox;
@@ -30,7 +31,7 @@ const DIAL_GAP: Duration = Duration::from_millis(5);
 const ACCEPTED_MAX: usize = 4;
 /// Maximum number of peers: as many nodes as can be members, and as many that this node does not
 /// know yet.
-const PEERS_MAX: usize = 2 * limits::MEMBERS_MAX;
+pub(super) const PEERS_MAX: usize = 2 * limits::MEMBERS_MAX;
 
 /// The settings of all links of a node.
 #[derive(Clone, Debug)]
@@ -47,6 +48,8 @@ pub struct Options {
     pub distrusted_age_max: Duration,
     /// Seed of the random waits. Must differ from node to node.
     pub seed: u64,
+    /// Further addresses at which targets are dialed.
+    pub hints: Arc<AddressHints>,
 }
 
 impl Options {
@@ -58,6 +61,7 @@ impl Options {
             connection_age_max: limits::PEER_CONNECTION_AGE_MAX.as_duration(),
             distrusted_age_max: limits::PEER_DISTRUSTED_AGE_MAX.as_duration(),
             seed,
+            hints: Arc::default(),
         }
     }
 }

@@ -9,6 +9,7 @@
 //!   So 100 hosts with 3 voters have about 300 connections.
 //! - A node dials each of these peers while it has no link with the peer. So a node that starts is
 //!   connected at once, and it is enough if one of the two nodes can reach the other.
+//! - If the peer is not at its recorded address, the node also dials hints (`addresses.rs`).
 //! - If both nodes dial at the same time, the connection of the node with the smaller id is used.
 //! - A node also accepts links with members that it does not know yet: they may have been added
 //!   while it was away.
@@ -108,6 +109,7 @@
 //! No lock is held over an await. A thread that needs several locks takes the one of the map of
 //! peers first.
 
+mod addresses;
 mod bulk;
 mod connection;
 mod error;
@@ -136,11 +138,15 @@ mod links_test;
 #[cfg(test)]
 mod refused_test;
 
+pub use addresses::AddressHints;
+pub(crate) use addresses::{Search, is_member_address};
 pub use error::{PeerError, PeerFault};
+pub(crate) use hello::identify;
 pub use hello::introduce;
 pub use join::JoinCall;
 pub use join_queue::{JoinRequester, JoinRequests, JoinSender, join_queue};
 pub use links::{Inbound, Links, LinksStatus, Options, PeerStatus, Target};
 pub use peer_auth::PeerAuth;
 pub use refusals::Refusal;
+pub(crate) use socket::dial_member;
 pub use socket::listen;

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tokio::time::sleep_until;
 
-use super::PeerError;
 use super::hello::{self, OpenedConnection, VerifiedChain};
 use super::jitter::{between, upper_half};
 use super::links::{LinkContext, Peer};
+use super::{PeerError, Search};
 use crate::base::Rng;
 use crate::engine::wire::HelloRefusal;
 use crate::support::os::Backoff;
@@ -72,7 +72,7 @@ impl<'a> Renewal<'a> {
             if now < self.due {
                 continue;
             }
-            match hello::open_connection(self.shared, self.peer).await {
+            match hello::open_connection(self.shared, self.peer, Search::Announced).await {
                 Ok(opened) => return Ok(opened),
                 Err(error) => self.failed(error),
             }

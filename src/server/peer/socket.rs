@@ -1,5 +1,6 @@
 //! Listens for peers, dials them, and sets the options of their TCP sockets.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -30,6 +31,8 @@ const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 const BACKLOG: u32 = 1_024;
 /// Timeout for opening a connection to one address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The error if there is nothing to dial.
+const NO_ADDRESS: PeerError = PeerError::Unreachable(io::ErrorKind::NotFound);
 
 /// Sets the options with which small frames are sent at once, and a peer that vanished without
 /// closing is detected.
@@ -75,19 +78,51 @@ pub(super) async fn connect(address: &str) -> Result<TcpStream, PeerError> {
     Ok(socket)
 }
 
-/// Tries the addresses in order, without waiting for the end of a silent attempt.
+/// Connects to one of the IP addresses of a name. Fails with the error of the last address.
 async fn connect_to_any(addresses: Vec<SocketAddr>) -> Result<TcpStream, PeerError> {
-    let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
-    let mut failure = PeerError::Unreachable(io::ErrorKind::NotFound);
+    let connect = |address| reach(CONNECT_TIMEOUT, TcpStream::connect(address));
+    let connected = first_success(addresses, connect).await;
+    connected.map_err(|errors| errors.into_values().next_back().unwrap_or(NO_ADDRESS))
+}
+
+/// Dials a member at each of its possible addresses. `dial` must check the certificate, because an
+/// address may now belong to another member. Fails with the error of the first address.
+pub(crate) async fn dial_member<T, F>(
+    addresses: Vec<String>,
+    dial: impl Fn(String) -> F,
+) -> Result<T, PeerError>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, PeerError>> + Send + 'static,
+{
+    let dialed = first_success(addresses, dial).await;
+    dialed.map_err(|errors| errors.into_values().next().unwrap_or(NO_ADDRESS))
+}
+
+/// Tries the addresses in order, without waiting for the end of a silent attempt. Fails with all
+/// errors, by the position of their address.
+async fn first_success<A, T, F>(
+    addresses: Vec<A>,
+    dial: impl Fn(A) -> F,
+) -> Result<T, BTreeMap<usize, PeerError>>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, PeerError>> + Send + 'static,
+{
+    let (mut untried, mut attempts) = (addresses.into_iter().enumerate(), JoinSet::new());
+    let mut errors = BTreeMap::new();
     loop {
-        if let Some(address) = untried.next() {
-            attempts.spawn(reach(CONNECT_TIMEOUT, TcpStream::connect(address)));
+        if let Some((position, address)) = untried.next() {
+            let attempt = dial(address);
+            attempts.spawn(async move { (position, attempt.await) });
         }
         tokio::select! {
             ended = attempts.join_next() => match ended {
-                Some(Ok(Ok(socket))) => return Ok(socket),
-                Some(Ok(Err(error))) => failure = error,
-                Some(Err(_)) | None => return Err(failure),
+                Some(Ok((_, Ok(connection)))) => return Ok(connection),
+                Some(Ok((position, Err(error)))) => {
+                    errors.insert(position, error);
+                }
+                Some(Err(_)) | None => return Err(errors),
             },
             () = sleep(NEXT_ADDRESS_AFTER), if untried.len() > 0 => {}
         }

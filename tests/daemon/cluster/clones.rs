@@ -5,6 +5,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
+use crate::setup::join::hosts::configure;
 use crate::support::harness::{Cluster, Node, in_namespaces, program, wait_until};
 use crate::support::http::ask;
 
@@ -68,6 +69,22 @@ fn a_current_copy_is_refused_and_ends_no_lease() {
     assert_refused(&mut copy);
     original.put("still", "here").expect(201);
     assert!(original.get(&lease).expect(200).json()["valid_for_ms"].as_u64() > Some(0));
+}
+
+#[test]
+fn a_copy_that_is_configured_with_its_own_address_is_still_refused() {
+    if !in_namespaces(&[]) {
+        return;
+    }
+    let cluster = Cluster::start();
+    let original = &cluster.nodes[cluster.others(cluster.leader())[0]];
+    let mut copy = copy_of(original);
+    let address = original.port.address.to_string();
+    configure(&copy, &address, &copy.port.address.to_string());
+
+    assert_refused(&mut copy);
+    original.put("still", "here").expect(201);
+    assert!(original.get("/v1/members").json().to_string().contains(&address));
 }
 
 #[test]

@@ -291,9 +291,14 @@ impl KnownPeers {
     pub(crate) fn format_of_all(&self, members: &Membership) -> u32 {
         let readable = |node: &NodeId| match *node == self.claim.node {
             true => self.claim.format,
-            false => self.readable.get(node).copied().unwrap_or(0),
+            false => self.format_of(*node),
         };
         members.members().keys().map(readable).min().unwrap_or(0)
+    }
+
+    /// Returns the newest format that a peer has claimed to read, or zero.
+    pub(crate) fn format_of(&self, peer: NodeId) -> u32 {
+        self.readable.get(&peer).copied().unwrap_or(0)
     }
 
     /// Remembers which format an accepted member can read, and raises its mark to the boot and term

@@ -29,6 +29,7 @@
 //! current round has not taken longer yet. If such a member gets its vote now, commits that need
 //! the vote wait no longer than they would for an election.
 
+pub(super) mod addresses;
 pub(super) mod bootstrap;
 pub(super) mod known_peers;
 pub(super) mod last_member;

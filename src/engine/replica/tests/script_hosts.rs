@@ -549,6 +549,7 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
         PeerMessage::LeaseTime { .. } | PeerMessage::LeaseTimeAnswer { .. } => {
             format!("{message:?}")
         }
+        PeerMessage::Addresses { own, .. } => format!("is at {own}"),
         PeerMessage::Ping { .. } | PeerMessage::Pong { .. } => format!("{message:?}"),
         PeerMessage::Digest(report) => {
             format!("has digest {:016x} at {}", report.digest, report.index)
