@@ -11,6 +11,7 @@ use super::http::answer::json;
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::room::in_turn;
 use super::shared::context::Context;
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
@@ -58,18 +59,24 @@ fn count(wanted: u32) -> Result<u32, ApiError> {
 
 /// `GET /v1/barriers/{name}`
 pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+    let account = request.account();
     let queue = requested_queue(context, request, QueueKind::Barrier).await?;
-    Ok(context.render(|view, status| barrier_view(view, status, &queue)))
+    let encode = || context.render(|view, status| barrier_view(view, status, &queue));
+    Ok(in_turn(&account, encode).await)
 }
 
 /// `GET /v1/barriers`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+    let account = request.account();
     let (names, more) = names(context, request, QueueKind::Barrier).await?;
-    Ok(context.render(|view, status| BarriersAnswer {
-        barriers: names.iter().map(|name| barrier_view(view, status, name)).collect(),
-        more,
-        revision: view.machine.revision().get(),
-    }))
+    let encode = || {
+        context.render(|view, status| BarriersAnswer {
+            barriers: names.iter().map(|name| barrier_view(view, status, name)).collect(),
+            more,
+            revision: view.machine.revision().get(),
+        })
+    };
+    Ok(in_turn(&account, encode).await)
 }
 
 fn barrier_view(view: &View, status: &NodeStatus, name: &QueueName) -> BarrierView {

@@ -11,6 +11,7 @@ use super::http::answer::{StoreVersion, json, stamp};
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
+use super::http::room::in_turn;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::{Context, StreamSlot};
 use super::shared::memory::Account;
@@ -81,6 +82,7 @@ pub(super) async fn proclaim(context: &Context, request: ApiRequest) -> ApiResul
 
 /// `GET /v1/elections/{name}`
 pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+    let account = request.account();
     let queue = request.queue(QueueKind::Election)?;
     let params = request.params(&["consistency", "min_revision", "watch"])?;
     let watch = params.flag("watch")?;
@@ -89,22 +91,29 @@ pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     if watch {
         let slot = context.stream_slot(request.caller.uid)?;
-        return stream(context, slot, queue, framing, permit, request.account());
+        return stream(context, slot, queue, framing, permit, account);
     }
-    Ok(context.render(|view, status| ElectionView {
-        history: Some(past_holders(view, status, &queue)),
-        ..election_view(view, status, &queue)
-    }))
+    let encode = || {
+        context.render(|view, status| ElectionView {
+            history: Some(past_holders(view, status, &queue)),
+            ..election_view(view, status, &queue)
+        })
+    };
+    Ok(in_turn(&account, encode).await)
 }
 
 /// `GET /v1/elections`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+    let account = request.account();
     let (names, more) = names(context, request, QueueKind::Election).await?;
-    Ok(context.render(|view, status| ElectionsAnswer {
-        elections: names.iter().map(|name| election_view(view, status, name)).collect(),
-        more,
-        revision: view.machine.revision().get(),
-    }))
+    let encode = || {
+        context.render(|view, status| ElectionsAnswer {
+            elections: names.iter().map(|name| election_view(view, status, name)).collect(),
+            more,
+            revision: view.machine.revision().get(),
+        })
+    };
+    Ok(in_turn(&account, encode).await)
 }
 
 fn election_view(view: &View, status: &NodeStatus, name: &QueueName) -> ElectionView {
@@ -199,7 +208,13 @@ impl LeaderStream {
                 Ok(None) => {}
                 Ok(Some(message)) => {
                     let encode = || self.framing.encode(None, &message);
-                    sender.send(account.fit_message(encode).await).await;
+                    let estimate = match &message {
+                        ElectionMessage::Leader { leader: Some(leader), .. } => {
+                            leader.value.as_ref().map_or(0, Bytes::len)
+                        }
+                        _ => 0,
+                    };
+                    sender.send(account.fit_message(estimate, encode).await).await;
                 }
                 Err(failure) => {
                     let message = ElectionMessage::Error(failure.into_problem());

@@ -4,6 +4,7 @@ use tokio::sync::oneshot;
 
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::room::in_turn;
 use super::shared::context::Context;
 use super::shared::page::limit;
 use super::shared::permit::read_key;
@@ -18,25 +19,29 @@ use crate::server::node::{Consistency, Node, NodeStatus};
 
 /// `GET /v1/log/{key}`
 pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+    let account = request.account();
     let key = request.key()?;
     let params = request.params(&["consistency", "min_revision", "limit", "revision"])?;
     context.check_key(&key)?;
     let (limit, last) = (limit(&params)?, params.revision("revision")?);
     context.permit(&request.subject, vec![read_key(&key)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    Ok(context.render(|view, status| {
-        let revision = view.machine.revision();
-        let mut log = view.machine.key_log(&key, last.unwrap_or(revision));
-        let (mut changes, mut bytes) = (Vec::new(), 0);
-        while changes.len() < limit
-            && bytes < limits::PAGE_BYTES_MAX
-            && let Some(change) = log.next()
-        {
-            bytes += change.record.as_ref().map_or(0, |record| record.value.len());
-            changes.push(change_view(status, change));
-        }
-        LogAnswer { changes, more: log.next().is_some(), revision: revision.get() }
-    }))
+    let encode = || {
+        context.render(|view, status| {
+            let revision = view.machine.revision();
+            let mut log = view.machine.key_log(&key, last.unwrap_or(revision));
+            let (mut changes, mut bytes) = (Vec::new(), 0);
+            while changes.len() < limit
+                && bytes < limits::PAGE_BYTES_MAX
+                && let Some(change) = log.next()
+            {
+                bytes += change.record.as_ref().map_or(0, |record| record.value.len());
+                changes.push(change_view(status, change));
+            }
+            LogAnswer { changes, more: log.next().is_some(), revision: revision.get() }
+        })
+    };
+    Ok(in_turn(&account, encode).await)
 }
 
 fn change_view(status: &NodeStatus, change: KeyChange) -> ChangeView {

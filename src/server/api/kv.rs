@@ -13,7 +13,7 @@ use super::http::request::ApiRequest;
 use super::http::room::fit;
 use super::http::stream::Body;
 use super::shared::context::Context;
-use super::shared::memory::MANY_RECORDS;
+use super::shared::memory::{MANY_RECORDS, json_bytes};
 use super::shared::page::{limit, read_page};
 use super::shared::permit::{
     AccessPermit, Requester, read_key, read_prefix, write_key, write_prefix,
@@ -67,7 +67,9 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
         return Ok(not_modified(Some(&record), store_version));
     }
     let mut response = if as_json {
-        json(StatusCode::OK, &record_view(&record), store_version)
+        let encode = || json(StatusCode::OK, &record_view(&record), store_version);
+        let account = request.account();
+        fit(&account, record.value.len(), encode).await?
     } else {
         let mut response = Response::new(Body::full(record.value.clone()));
         let media_type = HeaderValue::from_static("application/octet-stream");
@@ -303,8 +305,9 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
         keys: page.records.iter().map(view).collect(),
         more: page.more,
     };
+    let estimate = json_bytes(&page.records);
     drop(page);
-    Ok(fit(&account, || json(StatusCode::OK, &response, store_version)).await?)
+    Ok(fit(&account, estimate, || json(StatusCode::OK, &response, store_version)).await?)
 }
 
 fn check_prefix(context: &Context, prefix: &[u8]) -> Result<(), ApiError> {

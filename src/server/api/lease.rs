@@ -11,6 +11,7 @@ use super::http::answer::{StoreVersion, json, stamp};
 use super::http::connection::Activity;
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
+use super::http::room::in_turn;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::http::{body, params};
 use super::shared::changes::Changes;
@@ -196,21 +197,25 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     let all = context.may_use_all_leases(&request.subject);
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let status = context.node.status();
-    let (mut leases, store_version) = {
-        let view = context.node.view();
-        let shown = |lease: &&Lease| all || lease.uid == request.caller.uid;
-        let later = view.machine.leases().filter(|lease| Some(lease.id) > after).filter(shown);
-        let now = Clock.instant();
-        let render =
-            |lease: &Lease| lease_view(lease, view.promises.promise(lease.id, now), &status);
-        let leases = later.take(limit + 1).map(render);
-        (leases.collect::<Vec<_>>(), StoreVersion::of(&view))
+    let (account, caller_uid) = (request.account(), request.caller.uid);
+    let encode = || {
+        let status = context.node.status();
+        let (mut leases, store_version) = {
+            let view = context.node.view();
+            let shown = |lease: &&Lease| all || lease.uid == caller_uid;
+            let later = view.machine.leases().filter(|lease| Some(lease.id) > after).filter(shown);
+            let now = Clock.instant();
+            let render =
+                |lease: &Lease| lease_view(lease, view.promises.promise(lease.id, now), &status);
+            let leases = later.take(limit + 1).map(render);
+            (leases.collect::<Vec<_>>(), StoreVersion::of(&view))
+        };
+        let more = leases.len() > limit;
+        leases.truncate(limit);
+        let response = LeasesAnswer { leases, more, revision: store_version.revision.get() };
+        json(StatusCode::OK, &response, store_version)
     };
-    let more = leases.len() > limit;
-    leases.truncate(limit);
-    let response = LeasesAnswer { leases, more, revision: store_version.revision.get() };
-    Ok(json(StatusCode::OK, &response, store_version))
+    Ok(in_turn(&account, encode).await)
 }
 
 fn lease_view(lease: &Lease, promise: Option<Promise>, status: &NodeStatus) -> LeaseView {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::room::in_turn;
 use super::shared::context::Context;
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
@@ -56,11 +57,15 @@ fn mode(wanted: Option<ModeView>) -> Mode {
 
 /// `GET /v1/locks/{name}`
 pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+    let account = request.account();
     let queue = requested_queue(context, request, QueueKind::Lock).await?;
-    Ok(context.render(|view, status| LockView {
-        history: Some(past_holders(view, status, &queue)),
-        ..lock_view(view, status, &queue)
-    }))
+    let encode = || {
+        context.render(|view, status| LockView {
+            history: Some(past_holders(view, status, &queue)),
+            ..lock_view(view, status, &queue)
+        })
+    };
+    Ok(in_turn(&account, encode).await)
 }
 
 fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> LockView {
@@ -85,12 +90,16 @@ fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> LockView {
 
 /// `GET /v1/locks`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+    let account = request.account();
     let (names, more) = names(context, request, QueueKind::Lock).await?;
-    Ok(context.render(|view, status| LocksAnswer {
-        locks: names.iter().map(|name| lock_view(view, status, name)).collect(),
-        more,
-        revision: view.machine.revision().get(),
-    }))
+    let encode = || {
+        context.render(|view, status| LocksAnswer {
+            locks: names.iter().map(|name| lock_view(view, status, name)).collect(),
+            more,
+            revision: view.machine.revision().get(),
+        })
+    };
+    Ok(in_turn(&account, encode).await)
 }
 
 /// `DELETE /v1/locks/{name}?token=N`

@@ -8,6 +8,7 @@ use super::http::request::ApiRequest;
 use super::http::room::fit;
 use super::http::{body, params};
 use super::shared::context::Context;
+use super::shared::memory::json_bytes;
 use super::shared::page::count_keys;
 use super::shared::permit::{Requester, write_key};
 use super::shared::views::record_view;
@@ -47,6 +48,7 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
             Err(ApiError::idempotency_key_reused())
         }
         Outcome::Txn { succeeded, revision, results } => {
+            let estimate: usize = results.iter().map(result_bytes).sum();
             let result = |result| result_view(result, revision);
             let results = results.into_iter().map(result).collect::<Option<_>>();
             // This API has no nested transactions.
@@ -55,7 +57,7 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
             let response = TxnAnswer { succeeded, revision: revision.get(), results };
             let store_version = context.stamp(revision);
             account.release_body();
-            match fit(&account, || json(StatusCode::OK, &response, store_version)).await {
+            match fit(&account, estimate, || json(StatusCode::OK, &response, store_version)).await {
                 // A 429 would say that nothing was written.
                 Err(_) if writes => Err(RequestError::OutcomeUnknown.into()),
                 response => Ok(response?),
@@ -75,6 +77,10 @@ async fn count_reads(context: &Context, txn: &Txn) -> usize {
         }
     }
     records
+}
+
+fn result_bytes(result: &TxnResult) -> usize {
+    if let TxnResult::Got(records) = result { json_bytes(records) } else { 0 }
 }
 
 fn reads_of(txn: &Txn) -> Vec<Selection> {

@@ -16,7 +16,7 @@ use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
-use super::shared::memory::{Account, Room};
+use super::shared::memory::{Account, Room, json_bytes};
 use super::shared::page::count_keys;
 use super::shared::permit::{AccessPermit, read_key, read_prefix};
 use super::shared::views::record_view;
@@ -219,7 +219,8 @@ impl Stream {
         let epoch = self.epoch.get();
         let message = match delivery {
             Delivery::Changes { events, selection } => {
-                self.account.fit_message(|| self.changes(&events, &selection)).await
+                let estimate = self.estimate(&events, &selection);
+                self.account.fit_message(estimate, || self.changes(&events, &selection)).await
             }
             Delivery::Ended(WatchEnd::Compacted { compact_revision, .. }) => {
                 return (Some(self.error(ApiError::watch_compacted(compact_revision))), true);
@@ -240,7 +241,8 @@ impl Stream {
                 let keys = records.iter().map(record_view).collect();
                 let message =
                     WatchMessage::Snapshot { revision: revision.get(), epoch, keys, more };
-                self.account.fit_message(|| self.framing.encode(None, &message)).await
+                let estimate = json_bytes(&records);
+                self.account.fit_message(estimate, || self.framing.encode(None, &message)).await
             }
             Delivery::Synced { revision } => {
                 self.snapshot_room = None;
@@ -250,6 +252,16 @@ impl Stream {
         };
         self.live = true;
         (Some(message), false)
+    }
+
+    /// Returns about how large the message with these changes is.
+    fn estimate(&self, events: &RevisionEvents, selection: &Selected) -> usize {
+        let current = json_bytes(selection.events(events).map(|event| &event.record));
+        if !self.previous {
+            return current;
+        }
+        let previous = selection.events(events).filter_map(|event| event.previous.as_ref());
+        current + json_bytes(previous).min(PREVIOUS_BYTES_MAX)
     }
 
     /// Returns the changes of one revision as a message. The message is encoded once for all

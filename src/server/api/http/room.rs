@@ -5,7 +5,7 @@ use http::{Method, Response};
 use super::problem::ApiError;
 use super::request::ApiRequest;
 use super::stream::Body;
-use crate::server::api::shared::memory::{Account, LARGE_BYTES, NoRoom, Room};
+use crate::server::api::shared::memory::{Account, LARGE_BYTES, NoRoom, Room, fits};
 
 /// Marks a response that has its room.
 #[derive(Clone, Copy)]
@@ -57,29 +57,40 @@ where
         let response = handle(read.without_body()).await;
 
         // Without some tolerance, a response that keeps growing would never fit.
-        let fitting = bytes + bytes / 4;
+        let reserved = bytes;
         bytes = uncounted_bytes(&response);
-        if bytes <= fitting {
+        if fits(bytes, reserved) {
             return Ok(occupy(account, room, response));
         }
     }
 }
 
-/// Returns the response of a request that has reserved its records. If the response must wait for
-/// room, it is dropped meanwhile and encoded again.
+/// Waits for room for a response of about this size, and then encodes the response.
 pub async fn fit(
     account: &Account,
+    mut estimate: usize,
     encode: impl Fn() -> Response<Body>,
 ) -> Result<Response<Body>, NoRoom> {
-    let response = encode();
-    let bytes = uncounted_bytes(&response);
-    if let Some(room) = account.try_response(bytes) {
-        return Ok(occupy(account, room, response));
-    }
+    loop {
+        let (room, response) = if account.is_small(estimate) {
+            (Room::Uncounted, encode())
+        } else {
+            let room = account.response(estimate, account.deadline()).await?;
+            (room, in_turn(account, &encode).await)
+        };
 
-    drop(response);
-    let room = account.response(bytes, account.deadline()).await?;
-    Ok(occupy(account, room, encode()))
+        // Escapes can make a value six times as long.
+        let bytes = uncounted_bytes(&response);
+        if fits(bytes, estimate) {
+            return Ok(occupy(account, room, response));
+        }
+        estimate = bytes;
+    }
+}
+
+/// Encodes a response that may be large, without holding up other connections.
+pub async fn in_turn(account: &Account, encode: impl FnOnce() -> Response<Body>) -> Response<Body> {
+    account.in_turn(encode, uncounted_bytes).await
 }
 
 /// Streams find room for each of their messages.

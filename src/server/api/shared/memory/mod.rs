@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 pub use self::lane::Room;
 use self::lane::{Consumer, Lane};
 use crate::base::{Priority, Span, limits};
+use crate::engine::state::Record;
 use crate::server::api::http::connection::{Activity, UnreadResponse};
 use crate::server::api::http::problem::ApiError;
 use crate::server::host::Caller;
@@ -28,6 +29,8 @@ pub const MANY_RECORDS: usize = LARGE_BYTES / RECORD_BYTES;
 pub const VALUE_RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// The memory of a record and of its form in a response. The store owns its key and value.
 const RECORD_BYTES: usize = 256;
+/// The names and numbers of a record in JSON.
+const FIELDS_BYTES: usize = 100;
 /// A connection of an etcd client carries a thousand requests, so smaller amounts count there.
 const MULTIPLEXED_LARGE_BYTES: usize = 4 * 1024;
 /// How much such a connection may have of these amounts before they need room in a lane.
@@ -52,6 +55,8 @@ struct Pool {
     stream_records: Lane,
     stream_messages: Lane,
     backups: Lane,
+    /// The permit to encode on a thread that serves connections.
+    turn: Semaphore,
 }
 
 impl Pool {
@@ -68,8 +73,19 @@ impl Pool {
             stream_records: Lane::of_mib(32),
             stream_messages: Lane::of_mib(64),
             backups: Lane::of_mib(32),
+            turn: Semaphore::const_new(1),
         }
     }
+}
+
+/// Returns true if the room for an estimate will do. Base64 stays within the tolerance.
+pub fn fits(bytes: usize, estimate: usize) -> bool {
+    bytes < LARGE_BYTES || bytes <= estimate + estimate / 2
+}
+
+/// Returns about how large these records are in JSON.
+pub fn json_bytes<'a>(records: impl IntoIterator<Item = &'a Record>) -> usize {
+    records.into_iter().map(|record| record.key.len() + record.value.len() + FIELDS_BYTES).sum()
 }
 
 /// A request has found no room in time.
@@ -230,17 +246,31 @@ impl Account {
         Some(self.occupy_message(room, message))
     }
 
-    /// Returns a message of a stream with its room. If the message must wait for room, it is
-    /// dropped meanwhile and encoded again.
-    pub async fn fit_message(&self, mut encode: impl FnMut() -> Bytes) -> Bytes {
-        let message = encode();
-        let bytes = message.len();
-        if let Some(message) = self.try_fit_message(message) {
-            return message;
+    /// Waits for room for a message of about this size, and then encodes the message.
+    pub async fn fit_message(&self, mut estimate: usize, encode: impl Fn() -> Bytes) -> Bytes {
+        loop {
+            let room = self.message(estimate).await;
+            let message = match room {
+                Room::Uncounted => encode(),
+                _ => self.in_turn(&encode, Bytes::len).await,
+            };
+            if fits(message.len(), estimate) {
+                return self.occupy_message(room, message);
+            }
+            estimate = message.len();
         }
+    }
 
-        let room = self.message(bytes).await;
-        self.occupy_message(room, encode())
+    /// Runs one encoding at a time, and lets the runtime serve its sockets and timers after a large
+    /// one. Many in a row would keep lock holders from renewing their leases.
+    pub async fn in_turn<T>(&self, encode: impl FnOnce() -> T, size: fn(&T) -> usize) -> T {
+        let _turn = self.pool.turn.acquire().await;
+        let encoded = encode();
+        let is_large = size(&encoded) >= LARGE_BYTES;
+        if is_large {
+            tokio::task::yield_now().await;
+        }
+        encoded
     }
 
     /// Keeps the room for as long as the bytes exist. A body could not do that, because hyper drops
@@ -325,5 +355,37 @@ impl<T: Send + 'static> Occupant<T> {
 impl<T> AsRef<[u8]> for Occupant<T> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn messages_are_encoded_one_at_a_time_and_only_once_they_have_room() {
+        static POOL: Pool = Pool::new();
+        let account = Account::of_etcd(Arc::new(Activity::new()), Allowance::default(), None);
+        let account = Account { pool: &POOL, ..account };
+        let (bytes, encodings) = (POOL.stream_messages.share_bytes() / 2, Cell::new(0));
+        let encode = || {
+            encodings.set(encodings.get() + 1);
+            Bytes::from(vec![0; bytes])
+        };
+        let [mut first, mut second, mut third] =
+            [(); 3].map(|()| Box::pin(account.fit_message(bytes, encode)));
+
+        let mut context = Context::from_waker(Waker::noop());
+        for message in [&mut first, &mut second, &mut third] {
+            assert!(message.as_mut().poll(&mut context).is_pending());
+        }
+        assert_eq!(encodings.get(), 1);
+
+        let _unread = (first.await, second.await);
+        assert!(third.as_mut().poll(&mut context).is_pending());
+        assert_eq!(encodings.get(), 2);
     }
 }
