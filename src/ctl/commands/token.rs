@@ -89,8 +89,13 @@ impl TokenCommand {
                 Ok(SUCCESS)
             }
             Self::Revoke { id } => {
+                let joins = pending_joins(session).await.map_err(Failure::into_read_failure)?;
                 let seen = session.client.revoke_token(&id).await?;
                 session.output.print(&seen, tokens_table(std::slice::from_ref(&seen)))?;
+                for join in joins.iter().filter(|join| join.token == id) {
+                    let name = escaped(join.name.as_bytes());
+                    print_note(&format!("cancelled the pending join of {name}"));
+                }
                 if seen.state == TokenPhase::Used {
                     let by = seen.used_by.unwrap_or_default();
                     print_note(&format!(
@@ -100,6 +105,7 @@ impl TokenCommand {
                     ));
                     return Ok(CONDITION_FAILED);
                 }
+                print_note("hosts that are already members stay members: see `quorumctl members`");
                 Ok(SUCCESS)
             }
         }

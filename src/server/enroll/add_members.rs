@@ -211,9 +211,10 @@ async fn dial(
     while let Some(dialed) = dialing.join_next().await {
         // A dial that panicked counts as failed, and is repeated.
         let Ok((name, join, identified)) = dialed else { continue };
+        let expected = joins::joined_key(node, &join);
         match identified {
             // A removed or cancelled host of the same name may still run at this address.
-            Ok((_, key)) if join.key.is_some() && join.key != key.map(|pin| pin.to_string()) => {
+            Ok((_, key)) if expected.is_some() && expected != key.map(|pin| pin.to_string()) => {
                 tracing::warn!(
                     name,
                     address = %join.address,
@@ -338,7 +339,9 @@ async fn delete_expired(node: &Node) {
         }
     }
     for (name, found) in list::<JoinRecord>(node, JOINS) {
-        if has_expired(found.record.expires_ms, now) {
+        // A member that has not reported its key yet needs the record for a renewal.
+        let is_needed = |added| ownership::is_unreported(node, &name, NodeId(added));
+        if has_expired(found.record.expires_ms, now) && !found.record.added.is_some_and(is_needed) {
             tracing::info!(name, "a host got a certificate but never started; giving up on it");
             expired.push((format!("{JOINS}{name}"), found.revision));
         }

@@ -233,10 +233,10 @@ impl Issuer {
         let is_own = match owner {
             Owner::Member => true,
             Owner::OtherHost | Owner::Predecessor => false,
-            // The certificate of a removed host is older than that of its successor.
-            Owner::Unknown => requester
-                .not_after
-                .is_some_and(|end| !self.has_newer_certificate(&member.name, end)),
+            // A member reports a valid certificate within seconds, but never an expired one.
+            Owner::Unknown => {
+                requester.expired.is_some() || self.matches_report(&member.name, requester)
+            }
         };
         if !is_own {
             return Err(JoinRefusal::NotMember);
@@ -271,6 +271,13 @@ impl Issuer {
             .filter(|(_, owner)| *owner != Owner::OtherHost)
             .max_by_key(|(_, owner)| *owner == Owner::Member)
             .ok_or(JoinRefusal::NotMember)
+    }
+
+    /// Returns false if the member has reported a certificate that ends at another time.
+    fn matches_report(&self, name: &str, requester: &JoinRequester) -> bool {
+        let reported = find::<NodeRecord>(&self.node, &format!("{NODES}{name}"));
+        let end_ms = requester.not_after.map(millis_since_1970);
+        reported.is_none_or(|it| Some(it.record.not_after_ms) == end_ms)
     }
 
     /// Returns true if a member has reported a certificate that ends after `end`. Whoever shows the

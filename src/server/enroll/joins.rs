@@ -121,6 +121,17 @@ pub(super) fn is_cancelled(node: &Node, join: &JoinRecord) -> bool {
     }
 }
 
+/// Returns the pin of the key with which a host joined. Older formats keep it in the token.
+pub(super) fn joined_key(node: &Node, join: &JoinRecord) -> Option<String> {
+    if join.key.is_some() {
+        return join.key.clone();
+    }
+    match find::<TokenRecord>(node, &format!("{TOKENS}{}", join.token))?.record.state {
+        TokenState::Used { key, .. } => Some(key),
+        TokenState::Open | TokenState::Revoked => None,
+    }
+}
+
 /// Returns the unmarked records of hosts that have not become members.
 pub(super) fn not_added(node: &Node) -> Vec<(String, Stored<JoinRecord>)> {
     let status = node.status();

@@ -26,7 +26,7 @@ use super::records::{
     SignerRecord,
 };
 use super::store::{Change, Stored, find, list, wait_until_current};
-use super::{EnrollError, ownership, renew, tokens};
+use super::{EnrollError, joins, ownership, renew, tokens};
 use crate::base::{Feature, Revision};
 use crate::server::node::{Node, NodeStatus};
 use crate::server::pki::{Credentials, Pin, is_signed_successor, read_pem, replace_file};
@@ -258,6 +258,10 @@ pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollEr
     let signature = signer
         .sign_successor(&new_pem)
         .map_err(|error| EnrollError::Unmet(format!("cannot sign the new authority: {error}")))?;
+
+    // A pending host would stall the rotation, and then get a certificate of the new CA.
+    joins::cancel(node, joins::not_added(node)).await?;
+
     let rotation = RotationRecord {
         old_pin: signer.pin().to_string(),
         new_pin: new_pin.to_string(),

@@ -63,8 +63,9 @@ pub enum PeerFault {
     /// The peer's certificate is signed by a CA that this node does not trust.
     #[error(
         "the peer's certificate is not signed by a trusted authority: issue one with this \
-         cluster's CA; if that host was reinstalled and ran `quorumd init`, it is a second cluster \
-         now, and must join with `quorumctl token create --replace`"
+         cluster's CA, or let the host join again if it has missed a CA rotation; if that host was \
+         reinstalled and ran `quorumd init`, it is a second cluster now, and must join with \
+         `quorumctl token create --replace`"
     )]
     CertificateIssuer,
     /// The peer presented no certificate.

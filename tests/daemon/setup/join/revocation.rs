@@ -85,6 +85,10 @@ fn revoking_a_token_cancels_only_its_pending_joins() {
         hosts.nodes[node].run();
     }
     until_no_joins(&hosts);
+
+    // A rotation cancels a pending join instead of waiting for it.
+    let token = hosts.token(0, &[]);
+    join(&mut hosts, "web5", &token, &[]);
     rotate(&hosts);
     assert_eq!(Vec::from_iter(hosts.members(0).into_keys()), ["web1", "web4"]);
 
