@@ -107,7 +107,11 @@ impl Check {
         let user = match (&self.user, self.uid) {
             (Some(name), _) => {
                 let found = User::from_name(name).ok().flatten();
-                Some(found.ok_or_else(|| Failure::new(USAGE, format!("no user named {name}")))?)
+                let message = match name.parse::<u32>() {
+                    Ok(uid) => format!("no user named {name}: for a user ID, use --uid {uid}"),
+                    Err(_) => format!("no user named {name}"),
+                };
+                Some(found.ok_or_else(|| Failure::new(USAGE, message))?)
             }
             (None, Some(uid)) => User::from_uid(Uid::from_raw(uid)).ok().flatten(),
             (None, None) => User::from_uid(Uid::effective()).ok().flatten(),

@@ -106,6 +106,11 @@ impl Idempotency {
         has_room(self.users.get(&uid).copied().unwrap_or_default(), self.len(), priority)
     }
 
+    /// Returns the user who has most keys, and their number.
+    pub(super) fn largest_user(&self) -> Option<(u32, u64)> {
+        self.users.iter().map(|(uid, keys)| (*uid, *keys as u64)).max_by_key(|(_, keys)| *keys)
+    }
+
     /// Stores an outcome under a new key.
     pub(super) fn insert(&mut self, key: IdempotencyKey, remembered: Remembered) {
         let Remembered { wall, outcome, fingerprint } = remembered;
@@ -146,6 +151,12 @@ fn has_room(own: usize, all: usize, priority: Priority) -> bool {
     free > 0 && (own < 8 * free || priority == Priority::System)
 }
 
+/// Returns the number of all stored outcomes at which [`has_room`] refuses an application, if the
+/// other users have `others` of them.
+pub(super) fn total_at_refusal(others: u64) -> u64 {
+    (8 * limits::IDEMPOTENCY_KEYS_MAX as u64 + others).div_ceil(9)
+}
+
 /// Returns true if an outcome with this stamp need not be kept any more.
 pub(super) fn is_overdue(stamp: WallMillis, now: WallMillis) -> bool {
     now.since(stamp) > limits::IDEMPOTENCY_MILLIS_MIN
@@ -174,6 +185,15 @@ mod tests {
     use super::{Idempotency, Remembered, has_room};
     use crate::base::{Priority, Revision, WallMillis, limits};
     use crate::engine::state::{IdempotencyKey, Outcome};
+
+    #[test]
+    fn the_reported_limit_is_where_refusals_begin() {
+        for others in [0, 1, 3_000_000] {
+            let all = usize::try_from(super::total_at_refusal(others as u64)).unwrap();
+            assert!(has_room(all - others - 1, all - 1, Priority::Application));
+            assert!(!has_room(all - others, all, Priority::Application));
+        }
+    }
 
     #[test]
     fn applications_leave_room_for_supervisors() {

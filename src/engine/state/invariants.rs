@@ -37,6 +37,7 @@ pub(super) fn check_same(a: &StateMachine, b: &StateMachine) {
     assert_eq!(a.meta(), b.meta(), "the counters differ");
     assert_eq!(a.leases, b.leases, "the leases differ");
     assert_eq!(a.queues, b.queues, "the queues differ");
+    assert_eq!(a.queue_usage, b.queue_usage, "the counts of the queues differ");
     assert_eq!(a.holds, b.holds, "the holds differ");
     assert_eq!(a.requests, b.requests, "the requests differ");
     assert_eq!(a.idempotency, b.idempotency, "the idempotency keys differ");

@@ -16,6 +16,7 @@ use super::keys::trail::Trails;
 use super::lease::Leases;
 use super::queue::Queue;
 use super::queue::history::{EndCause, EndReason, Holds};
+use super::usage::QueueUsage;
 use super::{
     Applied, Author, Command, Event, LeaseChange, Meta, Operation, Outcome, QueueName, Refusal,
     RevisionEvents, Stamp, UnsavedRows,
@@ -53,6 +54,7 @@ pub struct StateMachine {
     pub(super) changed: VecDeque<Arc<RevisionEvents>>,
     pub(super) leases: Leases,
     pub(super) queues: BTreeMap<QueueName, Queue>,
+    pub(super) queue_usage: QueueUsage,
     pub(super) holds: Holds,
     /// The last request that found each queue entry: see `withdraw.rs`.
     pub(super) repeated_acquires: BTreeMap<Token, RequestId>,
@@ -119,6 +121,7 @@ impl StateMachine {
             changed: VecDeque::new(),
             leases: Leases::default(),
             queues: BTreeMap::new(),
+            queue_usage: QueueUsage::default(),
             holds: Holds::default(),
             repeated_acquires: BTreeMap::new(),
             requests: BTreeMap::new(),

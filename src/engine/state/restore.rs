@@ -336,7 +336,9 @@ impl StateMachine {
                 let Some(queue) = self.queues.get_mut(&name) else {
                     return Err(RestoreError::Queue(name));
                 };
+                let uid = self.leases.find(place.lease).map_or(0, |lease| lease.uid);
                 queue.enter(place);
+                self.queue_usage.count(&name, queue, uid, None, Some(&record));
             }
         }
         match self.queues.iter().find(|(_, queue)| queue.len() == 0) {

@@ -2,14 +2,19 @@
 //!
 //! The counts are derived from the state. They are not saved, and `apply` never reads them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
+use super::idempotency::total_at_refusal;
 use super::keys::Version;
-use super::{Lease, Selection, StateMachine};
+use super::queue::Queue;
+use super::{Lease, QueueKind, QueueName, Record, Selection, StateMachine, parse_queue_key};
 use crate::base::{is_reserved, limits};
+
+/// Shorter queues are not ranked by length, which saves memory for each ordinary lock.
+const RANKED_LENGTH_MIN: usize = 10;
 
 /// An amount for each user. No amount is zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +28,12 @@ impl UserTotals {
 
     /// Returns the user with the largest amount, and that amount.
     pub fn largest(&self) -> Option<(u32, u64)> {
-        self.0.iter().map(|(uid, amount)| (*uid, *amount)).max_by_key(|(_, amount)| *amount)
+        self.all().max_by_key(|(_, amount)| *amount)
+    }
+
+    /// Returns each user with its amount.
+    pub fn all(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.0.iter().map(|(uid, amount)| (*uid, *amount))
     }
 
     pub(super) fn add_lease(&mut self, lease: &Lease) {
@@ -39,7 +49,9 @@ impl UserTotals {
     }
 
     fn add(&mut self, uid: u32, amount: u64) {
-        *self.0.entry(uid).or_default() += amount;
+        if amount > 0 {
+            *self.0.entry(uid).or_default() += amount;
+        }
     }
 
     fn subtract(&mut self, uid: u32, amount: u64) {
@@ -77,7 +89,7 @@ impl KeyUsage {
     /// Counts a version that has become the current value of its key.
     pub(super) fn add(&mut self, key: &[u8], version: &Version) {
         let bytes = version.bytes(key);
-        if let Some(uid) = version.author.and_then(|author| author.uid) {
+        if let Some(uid) = writer(key, version) {
             self.by_user.add(uid, bytes);
         }
         self.change_prefixes(key, |total| total + bytes);
@@ -86,7 +98,7 @@ impl KeyUsage {
     /// Stops counting a version that was replaced or deleted.
     pub(super) fn remove(&mut self, key: &[u8], version: &Version) {
         let bytes = version.bytes(key);
-        if let Some(uid) = version.author.and_then(|author| author.uid) {
+        if let Some(uid) = writer(key, version) {
             self.by_user.subtract(uid, bytes);
         }
         self.change_prefixes(key, |total| total.saturating_sub(bytes));
@@ -105,6 +117,53 @@ impl KeyUsage {
     }
 }
 
+/// Returns the user for whom a version counts. [`QueueUsage`] counts the queue entries.
+fn writer(key: &[u8], version: &Version) -> Option<u32> {
+    version.author?.uid.filter(|_| parse_queue_key(key).is_none())
+}
+
+/// What the queue entries take. An entry counts for the user of its lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct QueueUsage {
+    bytes: UserTotals,
+    election_bytes: UserTotals,
+    by_length: BTreeSet<(usize, QueueName)>,
+}
+
+impl QueueUsage {
+    /// Counts the change of one entry, after its queue has been updated.
+    pub(super) fn count(
+        &mut self,
+        name: &QueueName,
+        queue: &mut Queue,
+        uid: u32,
+        before: Option<&Record>,
+        after: Option<&Record>,
+    ) {
+        let election_bytes = |record: &Record| match name.kind {
+            QueueKind::Election => record.value.len() as u64,
+            QueueKind::Barrier | QueueKind::Lock => 0,
+        };
+        if let Some(record) = before {
+            queue.by_user.subtract(uid, 1);
+            self.bytes.subtract(uid, stored_bytes(&record.key, &record.value));
+            self.election_bytes.subtract(uid, election_bytes(record));
+        }
+        if let Some(record) = after {
+            queue.by_user.add(uid, 1);
+            self.bytes.add(uid, stored_bytes(&record.key, &record.value));
+            self.election_bytes.add(uid, election_bytes(record));
+        }
+
+        let length_before =
+            queue.len() + usize::from(before.is_some()) - usize::from(after.is_some());
+        self.by_length.remove(&(length_before, name.clone()));
+        if queue.len() >= RANKED_LENGTH_MIN {
+            self.by_length.insert((queue.len(), name.clone()));
+        }
+    }
+}
+
 /// Returns the bytes that a key with this value counts for.
 pub fn stored_bytes(key: &[u8], value: &[u8]) -> u64 {
     (key.len() + value.len() + limits::VERSION_OVERHEAD_BYTES) as u64
@@ -117,8 +176,31 @@ impl StateMachine {
     }
 
     /// Returns the bytes of the current keys that each user has written.
-    pub fn bytes_by_user(&self) -> &UserTotals {
-        &self.keys.usage.by_user
+    pub fn bytes_by_user(&self) -> UserTotals {
+        let mut totals = self.keys.usage.by_user.clone();
+        for (uid, bytes) in self.queue_usage.bytes.all() {
+            totals.add(uid, bytes);
+        }
+        totals
+    }
+
+    /// Returns the bytes of the election values of each user.
+    pub fn election_bytes_by_user(&self) -> &UserTotals {
+        &self.queue_usage.election_bytes
+    }
+
+    /// Returns the length of the longest queue and its largest user. Short queues count as empty.
+    pub fn longest_queue(&self) -> (u64, Option<(u32, u64)>) {
+        let queue = self.queue_usage.by_length.last().and_then(|(_, name)| self.queues.get(name));
+        queue.map_or((0, None), |queue| (queue.len() as u64, queue.by_user.largest()))
+    }
+
+    /// Returns the number of idempotency keys, the number at which their largest user is refused,
+    /// and that user.
+    pub fn idempotency_usage(&self) -> (u64, u64, Option<(u32, u64)>) {
+        let (used, largest) = (self.idempotency.len() as u64, self.idempotency.largest_user());
+        let others = used - largest.map_or(0, |(_, keys)| keys);
+        (used, total_at_refusal(others), largest)
     }
 
     /// Returns the bytes of a current key, or zero.

@@ -1,6 +1,6 @@
 //! Reports how close each limit is and who uses most of it, in the status and in the metrics.
 //!
-//! Anybody can read both, so they name users but no keys.
+//! Anybody can read both, so they name users and the patterns of limits, but no stored keys.
 
 use std::sync::atomic::AtomicU64;
 
@@ -12,8 +12,8 @@ use super::services::room;
 use super::shared::services::Services;
 use crate::base::limits;
 use crate::client::messages::HealthNote;
-use crate::engine::state::UserTotals;
-use crate::server::host::{Consumer, Counted, Usage};
+use crate::engine::state::StateMachine;
+use crate::server::host::{AccessRules, Consumer, Counted, Quota, Usage};
 
 /// From this share of a limit on, the status shows a problem.
 const WARNING_PERCENT: u64 = 90;
@@ -64,39 +64,47 @@ pub(super) fn register_metrics(services: &Services, registry: &mut Registry) {
 fn readings(services: &Services) -> Vec<Reading> {
     let (host, node) = (&services.host, services.host.node());
     let reading = |code, usage: Usage| Reading { name: usage.limit.to_owned(), code, usage };
-    let local = host.usage().into_iter().chain([room::usage(node)]);
-    let mut readings: Vec<_> = local.map(|usage| reading("limit_nearly_reached", usage)).collect();
+    let local = host.usage().into_iter().map(|usage| reading("connections_nearly_full", usage));
+    let mut readings: Vec<_> = local.collect();
+    readings.push(reading("reports_nearly_full", room::usage(node)));
 
     let (rules, store_bytes_max) = (host.access(), node.status().store_bytes_max);
     let view = node.view();
     let machine = &view.machine;
-    let leases = Usage {
-        limit: "leases",
-        used: machine.lease_count() as u64,
-        max: limits::LEASES_MAX as u64,
-        largest: largest(machine.leases_by_user()),
+    let mut add = |code, limit, used, max, largest: Option<(u32, u64)>| {
+        let largest = largest.map(|(uid, used)| Consumer { uid, process: None, used });
+        readings.push(reading(code, Usage { limit, used, max, scope: None, largest }));
     };
-    let store = Usage {
-        limit: "store bytes",
-        used: machine.live_bytes(),
-        max: store_bytes_max,
-        largest: largest(machine.bytes_by_user()),
-    };
-    readings.extend([reading("leases_nearly_full", leases), reading("store_nearly_full", store)]);
+
+    let (used, largest) = (machine.lease_count() as u64, machine.leases_by_user().largest());
+    add("leases_nearly_full", "leases", used, limits::LEASES_MAX as u64, largest);
+    let (used, largest) = (machine.live_bytes(), machine.bytes_by_user().largest());
+    add("store_nearly_full", "store bytes", used, store_bytes_max, largest);
+    let (used, largest) = machine.longest_queue();
+    add(
+        "queue_nearly_full",
+        "entries of one queue",
+        used,
+        limits::QUEUE_LENGTH_MAX as u64,
+        largest,
+    );
+    let (used, max, largest) = machine.idempotency_usage();
+    add("idempotency_nearly_full", "idempotency keys", used, max, largest);
 
     for quota in rules.quotas() {
-        let limit = match quota.counted {
-            Counted::Bytes(_) => "bytes",
-            Counted::Leases => "leases",
-        };
-        let (used, uid) = quota.highest_use(machine);
-        let largest = uid.map(|uid| Consumer { uid, pid: None, used });
-        let usage = Usage { limit, used, max: quota.max, largest };
-        readings.push(Reading { name: quota.to_string(), code: "limit_nearly_reached", usage });
+        readings.push(of_quota(quota, &rules, machine));
     }
     readings
 }
 
-fn largest(totals: &UserTotals) -> Option<Consumer> {
-    totals.largest().map(|(uid, used)| Consumer { uid, pid: None, used })
+fn of_quota(quota: &Quota, rules: &AccessRules, machine: &StateMachine) -> Reading {
+    let (suffix, code, limit) = match quota.counted {
+        Counted::Bytes(_) => ("", "limit_nearly_reached", "bytes"),
+        Counted::ElectionValues => (" for election values", "limit_nearly_reached", "bytes"),
+        Counted::Leases => ("", "leases_nearly_full", "leases"),
+    };
+    let (used, uid) = quota.highest_use(machine, |uid| rules.names_administrator(uid));
+    let largest = uid.map(|uid| Consumer { uid, process: None, used });
+    let usage = Usage { limit, used, max: quota.max, scope: quota.counted.patterns(), largest };
+    Reading { name: format!("{quota}{suffix}"), code, usage }
 }

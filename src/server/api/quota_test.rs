@@ -7,6 +7,7 @@ use tokio::task::JoinSet;
 
 use super::Options;
 use super::socket_test::{Server, refused};
+use crate::base::RESERVE_HEADER;
 use crate::server::host::{AccessOptions, AccessRuleOptions, AccessRules, Caller};
 
 /// The bytes of a key such as `t/a` with a value of one byte.
@@ -25,7 +26,7 @@ fn limit(server: &Server) {
     };
     let team = AccessRuleOptions {
         name: "team".to_owned(),
-        write: list(&["t/a", "t/*", "t/b*", "one"]),
+        write: list(&["t/a", "t/*", "t/b*", "one", "quorumd-once/*"]),
         max_leases: Some(2),
         max_bytes: Some(2 * KEY_BYTES),
         ..unlimited.clone()
@@ -58,6 +59,9 @@ async fn keys_cannot_grow_beyond_the_limit_but_can_always_shrink() {
     }
     limit(&server);
     expect_warning(&server, "access.team.max_bytes: 1554 of 1032 bytes are used").await;
+    expect_warning(&server, "(keys t/*, one, quorumd-once/*)").await;
+    assert_eq!(expect(&server, "PUT /v1/kv/t/d", "", 507).await["title"], "Quota exceeded");
+    expect(&server, "POST /v1/elections/a", r#"{"value":"x","ttl":"1h"}"#, 200).await;
 
     let put = |key| json!({"put": {"key": key, "value": "1"}});
     let delete = json!({"delete": {"prefix": "t/c"}});
@@ -165,4 +169,50 @@ async fn revoking_the_leases_of_a_user_spares_supervised_work() {
     }
     expect(&server, "GET /v1/kv/a", "", 404).await;
     assert_eq!(server.get("/v1/locks/leaked").await.json()["holders"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_warns_about_a_user_who_has_not_called_this_host() {
+    let server = Server::start(Options::default()).await;
+    grant(&server).await;
+    grant(&server).await;
+    limit(&server);
+    expect_warning(&server, "access.team.max_leases: 2 of 2").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn election_values_count_for_their_user() {
+    let server = Server::start(Options::default()).await;
+    limit(&server);
+    let body = json!({"lease": grant(&server).await, "value": "v".repeat(1_000)}).to_string();
+    let entry = expect(&server, "POST /v1/elections/a", &body, 200).await;
+    expect(&server, "POST /v1/elections/a", &body, 200).await;
+    expect(&server, "POST /v1/elections/b", &body, 507).await;
+    expect_warning(&server, "for election values: 1000 of 1032").await;
+    let bytes = server.host.node().view().machine.bytes_by_user().of(Caller::with_token().uid);
+    assert!((1_000..2_000).contains(&bytes), "{bytes}");
+
+    let path = format!("/v1/elections/a?token={}", entry["token"]);
+    expect(&server, &format!("PUT {path}"), &"v".repeat(1_033), 507).await;
+    expect(&server, &format!("PUT {path}"), &"v".repeat(1_032), 200).await;
+    expect(&server, &format!("DELETE {path}"), "", 200).await;
+    expect(&server, "POST /v1/elections/b", &body, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_have_a_bounded_reserve_above_the_limits_of_a_rule() {
+    let server = Server::start(Options::default()).await;
+    limit(&server);
+    let (claim, value) = ([(RESERVE_HEADER, "true")], "v".repeat(15_000));
+    expect(&server, "PUT /v1/kv/quorumd-once/0", &value, 507).await;
+    assert_eq!(server.ask("PUT", "/v1/kv/t/a", &claim, value.clone()).await.status, 507);
+    for (job, status) in [201, 201, 201, 201, 507].into_iter().enumerate() {
+        let path = format!("/v1/kv/quorumd-once/{job}");
+        assert_eq!(server.ask("PUT", &path, &claim, value.clone()).await.status, status);
+    }
+
+    for status in [201; 34].into_iter().chain([429]) {
+        let reply = server.ask("POST", "/v1/leases", &claim, r#"{"ttl":"1h"}"#).await;
+        assert_eq!(reply.status, status);
+    }
 }

@@ -259,6 +259,15 @@ impl AccessRules {
         self.matching_rules(subject).any(|rule| !rule.lock.is_empty() || !rule.campaign.is_empty())
     }
 
+    /// Returns true if a rule makes this user an administrator by its id.
+    pub fn names_administrator(&self, uid: u32) -> bool {
+        self.rules.iter().map(|rule| &rule.options).any(|rule| {
+            rule.admin
+                && !rule.uids.is_empty()
+                && rule.uids.iter().all(|(first, last)| (*first..=*last).contains(&uid))
+        })
+    }
+
     /// Returns the limits of all rules.
     pub fn quotas(&self) -> impl Iterator<Item = &Arc<Quota>> {
         self.rules.iter().flat_map(|rule| &rule.quotas)
@@ -354,15 +363,21 @@ impl Rule {
         let parsed = |list: &[String]| {
             list.iter().filter_map(|text| NamePattern::parse(text).ok()).collect::<Vec<_>>()
         };
-        let (name, write) = (&options.name, parsed(&options.write));
-        let leases = options.max_leases.map(|max| Quota::new(name, max, Counted::Leases));
-        let bytes = options.max_bytes.map(|max| Quota::new(name, max, Counted::bytes_of(&write)));
+        let write = parsed(&options.write);
+        let limits = [
+            (options.max_leases, Counted::Leases),
+            (options.max_bytes, Counted::bytes_of(&write)),
+            (options.max_bytes, Counted::ElectionValues),
+        ];
+        let quota =
+            |(max, counted): (Option<u64>, Counted)| Some(Quota::new(&options, max?, counted));
+        let quotas = limits.into_iter().filter_map(quota).collect();
         Self {
             read: parsed(&options.read),
             write,
             lock: parsed(&options.lock),
             campaign: parsed(&options.campaign),
-            quotas: leases.into_iter().chain(bytes).collect(),
+            quotas,
             options,
         }
     }

@@ -11,15 +11,26 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use crate::base::{KeyRange, NamePattern, NodeId, limits};
+use super::AccessRuleOptions;
+use crate::base::{KeyRange, NamePattern, NodeId, Priority, limits};
 use crate::engine::state::{
-    Holder, Operation, Selection, StateMachine, Txn, TxnOperation, stored_bytes,
+    Holder, Mode, Operation, QueueKind, QueueName, Selection, StateMachine, Txn, TxnOperation,
+    UserTotals, is_coordination, queue_key, stored_bytes,
 };
+
+/// Further leases above `max_leases` for a user's supervisors and jobs.
+const LEASES_RESERVE: u64 = 32;
+/// Further bytes above `max_bytes` for the records of jobs.
+const BYTES_RESERVE: u64 = 64 * 1024;
+/// Largest number of characters of a rule's patterns in a message.
+const PATTERNS_CHARS_MAX: usize = 100;
 
 /// One limit of one access rule.
 #[derive(Debug)]
 pub struct Quota {
     rule: String,
+    /// The ranges that all contain the rule's users. Empty if the rule also has other conditions.
+    uids: Vec<(u32, u32)>,
     /// The largest allowed amount.
     pub max: u64,
     /// What is limited.
@@ -29,7 +40,7 @@ pub struct Quota {
     claim_ended: Notify,
 }
 
-/// The user whose leases are counted. `None` for bytes, which all users of a rule share.
+/// The user whose use is counted. `None` for keys, which all users of a rule share.
 type Account = Option<u32>;
 
 /// What a quota limits.
@@ -37,6 +48,9 @@ type Account = Option<u32>;
 pub enum Counted {
     /// The bytes of the keys in these selections, which do not overlap.
     Bytes(Vec<Selection>),
+    /// The bytes of each user's election values. They are counted apart from the keys, so that
+    /// elections go on when the keys have reached the limit.
+    ElectionValues,
     /// The leases of each user, in the whole cluster.
     Leases,
 }
@@ -91,12 +105,47 @@ impl Counted {
         });
         Self::Bytes(selections.collect())
     }
+
+    /// Describes the counted keys for a message.
+    pub fn patterns(&self) -> Option<String> {
+        let Self::Bytes(selections) = self else { return None };
+        let patterns = selections.iter().map(|selection| match selection.key_range() {
+            KeyRange::Key(key) => String::from_utf8_lossy(&key).into_owned(),
+            KeyRange::Prefix(prefix) => format!("{}*", String::from_utf8_lossy(&prefix)),
+        });
+        let mut text = patterns.collect::<Vec<_>>().join(", ");
+        if let Some((end, _)) = text.char_indices().nth(PATTERNS_CHARS_MAX) {
+            text.replace_range(end.., "...");
+        }
+        Some(format!("keys {text}"))
+    }
+
+    /// Returns the use of each user, unless the users share the limit.
+    fn by_user<'a>(&self, machine: &'a StateMachine) -> Option<&'a UserTotals> {
+        match self {
+            Self::Bytes(_) => None,
+            Self::ElectionValues => Some(machine.election_bytes_by_user()),
+            Self::Leases => Some(machine.leases_by_user()),
+        }
+    }
 }
 
 impl Quota {
-    pub(super) fn new(rule: &str, max: u64, counted: Counted) -> Arc<Self> {
-        let rule = rule.to_owned();
-        Arc::new(Self { rule, max, counted, pending: Mutex::default(), claim_ended: Notify::new() })
+    pub(super) fn new(rule: &AccessRuleOptions, max: u64, counted: Counted) -> Arc<Self> {
+        let is_by_user = rule.gids.is_empty()
+            && rule.unit.is_none()
+            && rule.cgroup.is_none()
+            && rule.unknown.is_none();
+        let uids = if is_by_user { rule.uids.clone() } else { Vec::new() };
+        let rule = rule.name.clone();
+        Arc::new(Self {
+            rule,
+            uids,
+            max,
+            counted,
+            pending: Mutex::default(),
+            claim_ended: Notify::new(),
+        })
     }
 
     /// Checks an operation that the user `uid` is about to submit on `node`.
@@ -105,10 +154,12 @@ impl Quota {
         machine: &StateMachine,
         node: NodeId,
         uid: u32,
+        priority: Priority,
         operation: &Operation,
     ) -> Room {
         let growth = |deletions_max| match &self.counted {
             Counted::Bytes(keys) => Growth::new(machine, keys, deletions_max).of(operation),
+            Counted::ElectionValues => election_growth(machine, node, operation),
             Counted::Leases => u64::from(creates_lease(machine, node, operation)),
         };
         let amount = growth(0);
@@ -116,9 +167,9 @@ impl Quota {
             return Room::NotNeeded;
         }
 
-        let account = matches!(self.counted, Counted::Leases).then_some(uid);
+        let account = self.counted.by_user(machine).map(|_| uid);
         let used = self.used(machine, account);
-        let free = self.max.saturating_sub(used);
+        let free = (self.max + self.reserve(priority, operation)).saturating_sub(used);
         let mut accounts = self.pending();
         let pending = accounts.entry(account).or_default();
         if *pending + amount > free {
@@ -136,16 +187,50 @@ impl Quota {
         Room::Claimed(Claim { quota: self.clone(), account, amount })
     }
 
+    /// Returns by how much a request may exceed the limit, so that a user's applications cannot
+    /// stop its supervisors and jobs. A limit of zero is a ban.
+    fn reserve(&self, priority: Priority, operation: &Operation) -> u64 {
+        if priority == Priority::Application || self.max == 0 {
+            return 0;
+        }
+        match (&self.counted, operation) {
+            (Counted::Bytes(_), Operation::Put { key, value, .. })
+                if is_coordination(key, value) =>
+            {
+                BYTES_RESERVE
+            }
+            (Counted::Bytes(_), Operation::Txn(txn)) if puts_only_coordination(txn) => {
+                BYTES_RESERVE
+            }
+            (Counted::Leases, _) => LEASES_RESERVE,
+            _ => 0,
+        }
+    }
+
     /// Resolves when a claim ends after this call.
     pub fn claim_ended(&self) -> Notified<'_> {
         self.claim_ended.notified()
     }
 
-    /// Returns the amount that is closest to the limit, and for leases their user. A rule can match
-    /// by group or unit, so its users are known only once they have requested a lease.
-    pub fn highest_use(&self, machine: &StateMachine) -> (u64, Option<u32>) {
-        let of_users = self.pending().keys().map(|it| (self.used(machine, *it), *it)).max();
-        of_users.unwrap_or_else(|| (self.used(machine, None), None))
+    /// Returns the amount that is closest to the limit, and its user. The users of a rule that
+    /// matches by group or unit are known only once they have sent a request to this host.
+    pub fn highest_use(
+        &self,
+        machine: &StateMachine,
+        is_exempt: impl Fn(u32) -> bool,
+    ) -> (u64, Option<u32>) {
+        let Some(totals) = self.counted.by_user(machine) else {
+            return (self.used(machine, None), None);
+        };
+        let seen = self.pending();
+        let is_limited = |uid: u32| {
+            let is_in_ranges =
+                self.uids.iter().all(|(first, last)| (*first..=*last).contains(&uid));
+            seen.contains_key(&Some(uid))
+                || (!self.uids.is_empty() && is_in_ranges && !is_exempt(uid))
+        };
+        let limited = totals.all().filter(|(uid, _)| is_limited(*uid));
+        limited.map(|(uid, used)| (used, Some(uid))).max().unwrap_or_default()
     }
 
     fn used(&self, machine: &StateMachine, account: Account) -> u64 {
@@ -155,6 +240,9 @@ impl Quota {
         };
         match &self.counted {
             Counted::Bytes(selections) => selections.iter().map(bytes).sum(),
+            Counted::ElectionValues => {
+                account.map_or(0, |uid| machine.election_bytes_by_user().of(uid))
+            }
             Counted::Leases => account.map_or(0, |uid| machine.leases_by_user().of(uid)),
         }
     }
@@ -168,10 +256,20 @@ impl Quota {
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.counted {
-            Counted::Bytes(_) => write!(f, "access.{}.max_bytes", self.rule),
+            Counted::Bytes(_) | Counted::ElectionValues => {
+                write!(f, "access.{}.max_bytes", self.rule)
+            }
             Counted::Leases => write!(f, "access.{}.max_leases", self.rule),
         }
     }
+}
+
+fn puts_only_coordination(txn: &Txn) -> bool {
+    txn.then.iter().chain(&txn.or_else).all(|operation| match operation {
+        TxnOperation::Delete(_) | TxnOperation::Get(_) => true,
+        TxnOperation::Put { key, value, .. } => is_coordination(key, value),
+        TxnOperation::Txn(nested) => puts_only_coordination(nested),
+    })
 }
 
 fn creates_lease(machine: &StateMachine, node: NodeId, operation: &Operation) -> bool {
@@ -182,6 +280,30 @@ fn creates_lease(machine: &StateMachine, node: NodeId, operation: &Operation) ->
             machine.candidate(node, &candidacy.queue(), &candidacy.identity).is_none()
         }
         _ => false,
+    }
+}
+
+/// Returns by how many bytes an operation can make the values of elections grow.
+fn election_growth(machine: &StateMachine, node: NodeId, operation: &Operation) -> u64 {
+    match operation {
+        Operation::Acquire(acquire) if acquire.queue.kind == QueueKind::Election => {
+            let has_entry =
+                |lease| machine.bytes_of_key(&queue_key(&acquire.queue, lease, acquire.mode)) > 0;
+            match acquire.holder {
+                Holder::Existing(lease) if has_entry(lease) => 0,
+                _ => acquire.value.len() as u64,
+            }
+        }
+        Operation::Lead(candidacy) if creates_lease(machine, node, operation) => {
+            candidacy.value.len() as u64
+        }
+        Operation::Proclaim { name, token, value } => {
+            let queue = QueueName { kind: QueueKind::Election, name: name.clone() };
+            let Some(entry) = machine.place(&queue, *token) else { return value.len() as u64 };
+            let key = queue_key(&queue, entry.lease, Mode::Exclusive);
+            stored_bytes(&key, value).saturating_sub(machine.bytes_of_key(&key))
+        }
+        _ => 0,
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::OnceLock;
 
 /// The use of one limited resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Usage {
     /// What is limited, in the plural.
     pub limit: &'static str,
@@ -12,6 +12,8 @@ pub struct Usage {
     pub used: u64,
     /// The limit for applications.
     pub max: u64,
+    /// What the limit applies to, if its name does not say so.
+    pub scope: Option<String>,
     /// The user who has most.
     pub largest: Option<Consumer>,
 }
@@ -21,8 +23,8 @@ pub struct Usage {
 pub struct Consumer {
     /// The id of the user.
     pub uid: u32,
-    /// The user's process that has most, if it is known.
-    pub pid: Option<u32>,
+    /// The id and the amount of an application's process that has more than half of `used`.
+    pub process: Option<(u32, u64)>,
     /// What all processes of the user have together.
     pub used: u64,
 }
@@ -30,9 +32,14 @@ pub struct Consumer {
 impl fmt::Display for Usage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} {} are used", self.used, self.max, self.limit)?;
-        let Some(Consumer { uid, pid, used }) = self.largest else { return Ok(()) };
+        if let Some(scope) = &self.scope {
+            write!(f, " ({scope})")?;
+        }
+
+        // `quorumctl doctor` reads the user from this sentence.
+        let Some(Consumer { uid, process, used }) = self.largest else { return Ok(()) };
         write!(f, "; the largest consumer is user {uid} with {used}")?;
-        pid.map_or(Ok(()), |pid| write!(f, ", led by process {pid}"))
+        process.map_or(Ok(()), |(pid, used)| write!(f, ", of which process {pid} has {used}"))
     }
 }
 

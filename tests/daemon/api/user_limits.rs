@@ -41,11 +41,15 @@ fn doctor_names_the_largest_consumer_on_any_host() {
     let watch = |_| Stream::open(cluster.socket(1), "GET /v1/watch?key=a", &[], b"");
     let _watches: Vec<Stream> = (0..30).map(watch).collect();
 
-    let consumer = format!("the largest consumer is user {}", rustix::process::geteuid().as_raw());
-    for limit in ["store bytes", "n2: 30 of 32 streams"] {
+    let uid = rustix::process::geteuid().as_raw();
+    for limit in [
+        format!("store bytes are used; the largest consumer is user {uid}"),
+        "n2: 30 of 32 streams are used".to_owned(),
+        format!("run (on n2): ps -f -u {uid}"),
+    ] {
         wait_until(&format!("doctor reports {limit}"), || {
             let (_, out, _) = run(quorumctl(cluster.socket(0)).arg("doctor"));
-            out.contains(&format!("{limit} are used; {consumer}")).then_some(())
+            out.contains(&limit).then_some(())
         });
     }
 }
@@ -64,4 +68,12 @@ fn a_supervisor_keeps_its_lock_when_the_leases_of_its_user_are_revoked() {
     assert_eq!(expect_success(socket, &["lease", "revoke", "--user", &uid]), "revoked 1, kept 1\n");
     expect_failure(socket, &["lease", "get", leaked.trim()], 3);
     assert_eq!(token(), before);
+}
+
+#[test]
+fn access_check_points_from_a_numeric_name_to_uid() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let arguments = ["access", "check", "admin", "--user", "5001"];
+    let (_, _, error) = run(quorumctl(cluster.socket(0)).args(arguments));
+    assert!(error.contains("--uid 5001"), "{error}");
 }

@@ -125,6 +125,9 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
     ("change_waits", "no other membership change can start", RunOn::Any, "quorumctl members"),
     ("clock_behind", "the node refuses the certificates of other members",
         RunOn::There, "timedatectl set-ntp true"),
+    ("connections_nearly_full",
+        "at the limit, applications are refused; stop what leaks them, or raise limits.connections",
+        RunOn::There, "ps -f -u USER"),
     ("disk_full", "the host cannot lead, and may fall behind",
         RunOn::There, "journalctl --vacuum-size=500M"),
     ("disk_low", "writes will be refused when the disk is full",
@@ -132,24 +135,30 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
     ("draining", "programs on that host lose their access to the cluster",
         RunOn::There, "systemctl start quorumd"),
     ("etcd_alarm", "etcd clients cannot write", RunOn::Any, "etcdctl alarm disarm"),
+    ("idempotency_nearly_full", "at the limit, that user's writes fail; slow its programs down",
+        RunOn::Any, "ps -f -u USER"),
     ("key_exposed", "other users of that host could take control of the node or the cluster",
         RunOn::There, "quorumd check"),
     ("leases_nearly_full", "at the limit, applications cannot acquire locks or leases",
         RunOn::Any, "quorumctl lease revoke --user USER"),
-    ("limit_nearly_reached", "at the limit, the host refuses these requests of applications",
-        RunOn::There, "quorumctl status"),
+    ("limit_nearly_reached", "at the limit, its users cannot write; delete data, or raise it",
+        RunOn::Any, "quorumctl list --keys-only"),
     ("member_file", "if it loses its data, the host could bootstrap a second cluster",
         RunOn::Any, "quorumctl members"),
     ("no_leader", "no client can write or acquire a lock",
         RunOn::Any, "quorumctl status --cluster"),
     ("not_ready", "programs on that host may read stale data",
         RunOn::There, "journalctl -u quorumd -n 50"),
+    ("queue_nearly_full", "at the limit, applications cannot join it; stop what leaks waiters",
+        RunOn::Any, "quorumctl lease list"),
     ("reboot_overdue", "the host keeps its slot, so other hosts cannot reboot",
         RunOn::Any, "quorumctl reboot list"),
     ("reload_failed", "the daemon could not start again with these files",
         RunOn::There, "quorumd check"),
     ("removed", "programs on that host cannot use the cluster",
         RunOn::There, "systemctl disable --now quorumd.socket quorumd.service"),
+    ("reports_nearly_full", "at the limit, that user's new services and jobs cannot be listed",
+        RunOn::Any, "quorumctl services remove NAME"),
     ("snapshot_refused", "a member cannot catch up with the others",
         RunOn::There, "journalctl -u quorumd -n 50"),
     ("split_cluster", "two clusters would run each service twice",
@@ -186,10 +195,13 @@ fn health(facts: &Facts) -> Vec<Finding> {
     let finding = |((code, detail), members): ((&str, &str), Vec<String>)| {
         let known = HEALTH.iter().find(|(known, ..)| *known == code);
         let (_, why, place, command) = *known.unwrap_or(&UNKNOWN);
+        let consumer = detail.rsplit_once("the largest consumer is user ");
+        let uid = consumer.and_then(|(_, rest)| rest.split(' ').next()?.parse::<u32>().ok());
+        let user = uid.map_or_else(|| "USER".to_owned(), |uid| uid.to_string());
         Finding {
             what: format!("{}: {}", names(&members), escaped(detail.as_bytes())),
             why: why.to_owned(),
-            command: command.to_owned(),
+            command: command.replace("USER", &user),
             hosts: if place == RunOn::There { members } else { Vec::new() },
         }
     };

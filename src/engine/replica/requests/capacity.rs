@@ -21,6 +21,8 @@ use crate::engine::wire::ForwardRefusal;
 #[derive(Debug, Default)]
 pub(super) struct Demand {
     data_bytes: u64,
+    /// The part of `data_bytes` that replaces larger values.
+    shrinking_bytes: u64,
     coordination_bytes: u64,
     leases: usize,
     /// The queue that gets another entry.
@@ -57,8 +59,8 @@ impl Demand {
                 let queue = QueueName { kind: QueueKind::Election, name: name.clone() };
                 demand.add_entry_value(&queue, value);
             }
-            Operation::Put { key, value, .. } => demand.add_key(key, value),
-            Operation::Txn(txn) => demand.add_txn(txn),
+            Operation::Put { key, value, .. } => demand.add_put(key, value, machine),
+            Operation::Txn(txn) => demand.add_txn(txn, machine),
             // A backup has a quota of its own, and only an administrator can unmanage a service.
             Operation::AbortRestore { .. }
             | Operation::AdoptLeases { .. }
@@ -90,6 +92,14 @@ impl Demand {
         self.data_bytes > 0
     }
 
+    fn add_put(&mut self, key: &[u8], value: &[u8], machine: &StateMachine) {
+        self.add_key(key, value);
+        let bytes = stored_bytes(key, value);
+        if !is_coordination(key, value) && bytes < machine.bytes_of_key(key) {
+            self.shrinking_bytes += bytes;
+        }
+    }
+
     fn add_key(&mut self, key: &[u8], value: &[u8]) {
         let bytes = stored_bytes(key, value);
         if is_coordination(key, value) {
@@ -109,12 +119,12 @@ impl Demand {
         self.add_key(&queue_key(queue, LeaseId(u64::MAX), Mode::Exclusive), value);
     }
 
-    fn add_txn(&mut self, txn: &Txn) {
+    fn add_txn(&mut self, txn: &Txn, machine: &StateMachine) {
         for operation in txn.then.iter().chain(&txn.or_else) {
             match operation {
                 TxnOperation::Delete(_) | TxnOperation::Get(_) => {}
-                TxnOperation::Put { key, value, .. } => self.add_key(key, value),
-                TxnOperation::Txn(nested) => self.add_txn(nested),
+                TxnOperation::Put { key, value, .. } => self.add_put(key, value, machine),
+                TxnOperation::Txn(nested) => self.add_txn(nested, machine),
             }
         }
     }
@@ -171,7 +181,7 @@ impl InFlight {
         machine: &StateMachine,
         quota: u64,
     ) -> Result<(), ForwardRefusal> {
-        if demand.adds_data() && !self.has_room_for_data(machine, quota) {
+        if demand.adds_data() && !self.has_room_for_data(demand, machine, quota) {
             return Err(ForwardRefusal::Quota);
         }
 
@@ -202,9 +212,12 @@ impl InFlight {
 
     /// Old versions are about to be compacted, and writes in flight may only replace keys. So both
     /// count only against the higher limit, which protects the memory.
-    fn has_room_for_data(&self, machine: &StateMachine, quota: u64) -> bool {
+    /// That limit also bounds writes that shrink keys, since the keys may change before they apply.
+    fn has_room_for_data(&self, demand: &Demand, machine: &StateMachine, quota: u64) -> bool {
         let excess = (machine.history_bytes() + self.bytes()).saturating_sub(quota);
-        machine.live_bytes() < quota && excess < limits::OVER_QUOTA_BYTES_MAX as u64
+        let only_shrinks = demand.shrinking_bytes == demand.data_bytes;
+        (only_shrinks || machine.live_bytes() < quota)
+            && excess < limits::OVER_QUOTA_BYTES_MAX as u64
     }
 
     /// Returns the bytes of coordination keys that do not fit into the quota. Data above the quota

@@ -30,7 +30,7 @@ use super::queue::barrier::release_revision;
 use crate::base::{LeaseId, RequestId, Revision, Token, is_reserved};
 use crate::engine::state::{
     Acquire, EventKind, Holder, Mode, Outcome, QueueEntry, QueueKind, QueueName, QueueView, Record,
-    Refusal, Row, RowKey, StateMachine, WaitPolicy, parse_queue_key, queue_key,
+    Refusal, Row, RowKey, StateMachine, UserTotals, WaitPolicy, parse_queue_key, queue_key,
 };
 
 /// A lock, election or barrier that has queue entries.
@@ -47,6 +47,8 @@ pub(super) struct Queue {
     places: VecDeque<EntryRecord>,
     shared_at_head: usize,
     released: usize,
+    /// The number of queue entries of each user.
+    pub(super) by_user: UserTotals,
 }
 
 /// An entry as the queue stores it. The value is stored only in the key.
@@ -69,7 +71,14 @@ impl Queue {
     /// Returns an empty queue.
     pub(super) fn new(kind: QueueKind, slots: u32) -> Self {
         assert!(slots > 0, "a queue has at least one slot");
-        Self { kind, slots, places: VecDeque::new(), shared_at_head: 0, released: 0 }
+        Self {
+            kind,
+            slots,
+            places: VecDeque::new(),
+            shared_at_head: 0,
+            released: 0,
+            by_user: UserTotals::default(),
+        }
     }
 
     /// Returns the number of queue entries.
@@ -417,7 +426,9 @@ impl StateMachine {
             EventKind::Put => place_of(record),
             EventKind::Delete => None,
         };
-        let Some((name, _)) = before.as_ref().or(after.as_ref()) else { return };
+        let Some((name, entry)) = before.as_ref().or(after.as_ref()) else { return };
+        let uid = self.leases.find(entry.lease).map_or(0, |lease| lease.uid);
+        let (removed, added) = (before.as_ref().and(previous), after.as_ref().map(|_| record));
         let name = name.clone();
         // `acquire` has opened the queue with its slots before. A queue entry that was written by a
         // plain put, which the API refuses, opens a queue with one slot.
@@ -433,6 +444,7 @@ impl StateMachine {
             (None, Some((_, place))) => queue.enter(place),
             (None, None) => {}
         }
+        self.queue_usage.count(&name, queue, uid, removed, added);
         let is_empty = queue.len() == 0;
         let holder = queue.last_holder().map(|place| (place.token, place.lease));
         if let Some((token, lease)) = left {

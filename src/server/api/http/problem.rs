@@ -209,6 +209,18 @@ impl ApiError {
         Self::new(Code::TooManyRequests, detail)
     }
 
+    /// 507: the write exceeds the limit of an access rule.
+    pub fn quota_exceeded(detail: impl Into<String>) -> Self {
+        let mut error = Self::new(Code::QuotaExceeded, detail);
+        "Quota exceeded".clone_into(&mut error.0.problem.title);
+        error
+    }
+
+    /// 504: a request has failed after some of its log entries were applied.
+    pub fn partly_applied(detail: impl Into<String>) -> Self {
+        Self::new(Code::OutcomeUnknown, detail)
+    }
+
     /// 503: there is no leader.
     pub fn no_leader() -> Self {
         RequestError::NoLeader.into()

@@ -83,11 +83,12 @@ impl Counts {
 pub(crate) fn usage(node: &Node) -> Usage {
     let counts = Counts::of(node).0.into_iter();
     let consumers = counts.filter_map(|((_, uid), count)| {
-        Some(Consumer { uid: uid?, pid: None, used: count as u64 })
+        Some(Consumer { uid: uid?, process: None, used: count as u64 })
     });
     let largest = consumers.max_by_key(|consumer| consumer.used);
     Usage {
         limit: "reports",
+        scope: None,
         used: largest.map_or(0, |consumer| consumer.used),
         max: limits::SERVICES_OF_HOST_MAX as u64,
         largest,

@@ -46,7 +46,7 @@ impl Context {
                 {
                     return Ok(None);
                 }
-                quota.claim(machine, node, uid, operation)
+                quota.claim(machine, node, uid, self.priority, operation)
             };
 
             match room {
@@ -74,8 +74,13 @@ fn exceeded(quota: &Quota, uid: u32, used: u64) -> ApiError {
     let max = quota.max;
     match quota.counted {
         Counted::Bytes(_) => ApiError::quota_exceeded(format!(
-            "this write would exceed `{quota}`, of which {used} of {max} bytes are used: delete \
-             keys, or raise the limit"
+            "this write would exceed `{quota}`, of which {used} of {max} bytes are used ({}): \
+             delete keys, or raise the limit",
+            quota.counted.patterns().unwrap_or_default()
+        )),
+        Counted::ElectionValues => ApiError::quota_exceeded(format!(
+            "this value would exceed `{quota}`, of which the election values of user {uid} use \
+             {used} of {max} bytes: publish smaller values, or raise the limit"
         )),
         Counted::Leases => ApiError::too_many(format!(
             "user {uid} has {used} leases, and `{quota}` is {max}: revoke leases, or raise the \
