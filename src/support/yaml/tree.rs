@@ -239,7 +239,9 @@ impl<'de> Visitor<'de> for Entries<'_> {
         let mut map = BTreeMap::new();
         let mut merged = None;
         for (key, value) in self.0 {
-            if !matches!(key, Shape::MergeKey) {
+            // A scalar cannot be merged, so `<<` is an ordinary name in front of one.
+            let can_merge = matches!(value, Shape::List(_) | Shape::Map(_) | Shape::Null);
+            if !matches!(key, Shape::MergeKey) || !can_merge {
                 let Some(name) = Tree::next_name(&mut entries, &map)? else { break };
                 map.insert(name, entries.next_value_seed(TreeSeed(value))?);
                 continue;

@@ -53,7 +53,7 @@ pub(super) fn read(
     let trees = match syntax.unwrap_or(guess) {
         Syntax::Json => json::trees(text).map_err(|error| format!("invalid JSON: {error}")),
         Syntax::Yaml => {
-            yaml::trees(text, SOURCE_BYTES_MAX).map_err(|error| format!("invalid YAML: {error}"))
+            yaml::trees(text, SOURCE_BYTES_MAX).map_err(|error| invalid_yaml(text, &error))
         }
     };
     let trees = match document {
@@ -71,6 +71,18 @@ pub(super) fn read(
         })?;
     }
     Ok(source)
+}
+
+/// Describes the error, with a hint if the text is a template of Rails or Maven.
+fn invalid_yaml(text: &str, error: &str) -> String {
+    let hint = if text.contains("<%") {
+        "; if this is a template, render its ERB first"
+    } else if text.contains(": @") {
+        "; quote a value that begins with \"@\""
+    } else {
+        ""
+    };
+    format!("invalid YAML: {error}{hint}")
 }
 
 fn read_document(tree: Tree, prefix: &Prefix, source: &mut Source) -> Result<(), String> {

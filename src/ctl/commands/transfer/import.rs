@@ -36,7 +36,7 @@ pub(crate) struct Import {
     source: PathBuf,
     /// Import only this document of a file that has several, such as Spring profiles; the first
     /// is 1
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = document_number)]
     document: Option<NonZeroUsize>,
     /// Show the differences, with their values, and change nothing
     #[arg(long)]
@@ -45,6 +45,10 @@ pub(crate) struct Import {
     /// own
     #[arg(long)]
     prune: bool,
+}
+
+fn document_number(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse().map_err(|_| "documents are numbered from 1")
 }
 
 impl Import {
@@ -80,6 +84,9 @@ impl Import {
             if bytes.trim_ascii().is_empty() {
                 // This is what a pipe delivers if the command before it has failed.
                 return Err(format!("{name} is empty"));
+            }
+            if self.source.extension().is_some_and(|it| it == "properties" || it == "toml") {
+                print_note(&format!("warning: {name} is read as JSON or YAML, despite its name"));
             }
             document::read(&bytes, Syntax::of_path(&self.source), self.document, &prefix)
                 .map_err(|error| format!("{name}: {error}"))?
