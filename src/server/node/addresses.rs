@@ -9,7 +9,7 @@
 //! A refused copy of a member has no link, and therefore cannot announce anything.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -209,14 +209,30 @@ impl Node {
     }
 }
 
-/// Returns true if `new` may become the recorded address. The leader reaches itself at a loopback
-/// address, but other hosts would not.
+/// Returns true if `new` may become the recorded address. The leader may reach a member at a
+/// loopback address, or behind the same NAT, where other hosts would not.
 fn may_replace(old: &str, new: &str) -> bool {
-    let is_local = |address: &str| match address.parse::<SocketAddr>() {
-        Ok(address) => address.ip().is_loopback() || address.ip().is_unspecified(),
-        Err(_) => address.starts_with("localhost:"),
-    };
-    old != new && (is_local(old) || !is_local(new))
+    old != new && Scope::of(new) >= Scope::of(old)
+}
+
+/// From where an address can be reached at most.
+#[derive(PartialEq, PartialOrd)]
+enum Scope {
+    Host,
+    PrivateNetwork,
+    Anywhere,
+}
+
+impl Scope {
+    fn of(address: &str) -> Self {
+        match address.parse::<SocketAddr>().map(|address| address.ip()) {
+            Ok(ip) if ip.is_loopback() || ip.is_unspecified() => Self::Host,
+            Ok(IpAddr::V4(ip)) if ip.is_private() => Self::PrivateNetwork,
+            Ok(IpAddr::V6(ip)) if ip.is_unique_local() => Self::PrivateNetwork,
+            Err(_) if address.starts_with("localhost:") => Self::Host,
+            _ => Self::Anywhere,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -231,5 +247,14 @@ mod tests {
             assert!(may_replace("127.0.0.1:2", local), "{local}");
         }
         assert!(!may_replace("web1:1", "web1:1"));
+    }
+
+    #[test]
+    fn the_address_behind_a_nat_does_not_replace_the_one_in_front() {
+        for private in ["10.0.0.1:1", "[fd00::1]:1"] {
+            assert!(!may_replace("203.0.113.1:1", private), "{private}");
+            assert!(!may_replace("web1:1", private), "{private}");
+            assert!(may_replace("192.168.0.1:1", private), "{private}");
+        }
     }
 }
