@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorumd::base::Rng;
 
 use super::runaway;
-use super::scenario::{Fault, OBSERVER};
+use super::scenario::{CANDIDATES, Fault, OBSERVER};
 use crate::cluster::{Cluster, HOSTS, repeat_until};
 use crate::history::{SECOND, now};
 use crate::machine::disk::{GarbledPages, USUAL_FREE_BYTES, USUAL_SYNC_TIME};
@@ -69,6 +69,15 @@ pub fn inject<'a>(
         Fault::HungDisk => hang_disks(std::slice::from_ref(host)),
         Fault::StorageStall => hang_disks(&cluster.hosts),
         Fault::Runaway => runaway::start(host),
+        Fault::BesideRunaway => {
+            let standby = CANDIDATES.into_iter().find(|&index| index != host.index).unwrap();
+            let end_runaway = runaway::start(&cluster.hosts[standby]);
+            let restart_supervisors = inject(cluster, Fault::DeadSupervisors, host, rng);
+            Box::new(|| {
+                restart_supervisors();
+                end_runaway();
+            })
+        }
     }
 }
 

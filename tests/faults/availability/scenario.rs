@@ -80,6 +80,8 @@ pub enum Fault {
     StorageStall,
     /// An application of root uses up the store, the leases and the connections.
     Runaway,
+    /// The victim's supervisors die while such an application runs on a standby.
+    BesideRunaway,
 }
 
 use Fault::*;
@@ -145,6 +147,7 @@ const SCENARIOS: &[(Fault, &[Target])] = &[
     (HungDisk, &[Leader, Holder(&FOLLOWER)]),
     (StorageStall, &[Leader]),
     (Runaway, &[Holder(&COMMAND)]),
+    (BesideRunaway, &[Holder(&DEFAULT)]),
 ];
 
 /// Returns all scenarios, or those in a list such as `Crash,Slow/leader`.
