@@ -155,7 +155,7 @@ fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
     let interface = options.interface.as_deref().unwrap_or_default();
     // `quorumctl address --list` shows this value.
     let address = options.addresses.first().map(|address| format!("{address} dev {interface}"));
-    let info = (id.kind == ServiceKind::Service).then(|| format!("service {}", id.name));
+    let info = id.supervisor_info();
     let request = HoldRequest::Election(CampaignOptions {
         value: address.clone().filter(|_| info.is_none()).unwrap_or(host.clone()).into(),
         ttl: options.ttl,

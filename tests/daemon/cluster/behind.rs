@@ -63,10 +63,14 @@ fn a_host_that_is_behind_says_so_everywhere() {
     wait_until("the file is rendered", || full.home.join("one").exists().then_some(()));
     let watch = open(full, "/v1/watch?key=k");
     let observer = open(full, "/v1/elections/db?watch=true");
+    let arrival = br#"{"count": 2, "ttl": "1h"}"#;
+    let barrier = Stream::open(&full.socket, "POST /v1/barriers/start", &[], arrival);
+    barrier.until("state", "waiting");
 
     use_up_the_spare_space(full, other);
     assert_eq!(watch.until("type", "leader").1["present"], false);
     assert!(observer.until("type", "error").1["detail"].as_str().unwrap().contains(REASON));
+    assert_eq!(barrier.until("state", "error").1["status"], 503);
     files.until_logged("one", REASON);
     full.get("/v1/watch?key=k&require_leader=true").expect(503);
     assert!(full.get("/metrics").text().contains("quorumd_behind 1"));
