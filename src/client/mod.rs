@@ -74,8 +74,8 @@ pub use crate::client::messages::{
 pub use crate::client::messages::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView,
 };
-pub use crate::client::messages::{KeyChange, KeyChangeKind, LogAnswer};
 pub use crate::client::messages::{JoinView, JoinsAnswer};
+pub use crate::client::messages::{KeyChange, KeyChangeKind, LogAnswer};
 pub use crate::client::messages::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
 pub use acquire::{AcquireOptions, Acquiring, CampaignOptions, Turn};
 pub use backup::Backup;

@@ -34,7 +34,13 @@ impl StateFile {
 
     /// Saves `note`, which is on disk when this returns.
     pub(super) fn save<T: Serialize>(&self, note: &T) -> Result<(), String> {
-        self.write(note).map_err(|error| format!("cannot write {}: {error}", self.0.display()))
+        self.write(note).map_err(|error| {
+            let hint = match error.kind() {
+                io::ErrorKind::PermissionDenied => "; set `state_directory` to one of this user",
+                _ => "",
+            };
+            format!("cannot write {}: {error}{hint}", self.0.display())
+        })
     }
 
     fn write<T: Serialize>(&self, note: &T) -> io::Result<()> {

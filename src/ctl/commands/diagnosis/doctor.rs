@@ -139,8 +139,10 @@ fn alone(status: StatusAnswer) -> ClusterAnswer {
 /// Runs `quorumd check`.
 async fn check(config: &Path) -> Check {
     if let Ok(false) = config.try_exists() {
-        let line =
-            format!("{} does not exist: this host is not part of a cluster", config.display());
+        let line = format!(
+            "{} does not exist: this host is not part of a cluster, or doctor needs --config",
+            config.display()
+        );
         let command = "quorumd join --help".to_owned();
         return Check { command, can_start: false, lines: vec![line] };
     }
