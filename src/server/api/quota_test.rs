@@ -61,7 +61,8 @@ async fn keys_cannot_grow_beyond_the_limit_but_can_always_shrink() {
     expect_warning(&server, "access.team.max_bytes: 1554 of 1032 bytes are used").await;
     expect_warning(&server, "(keys t/*, one, quorumd-once/*)").await;
     assert_eq!(expect(&server, "PUT /v1/kv/t/d", "", 507).await["title"], "Quota exceeded");
-    expect(&server, "POST /v1/elections/a", r#"{"value":"x","ttl":"1h"}"#, 200).await;
+    let campaign = json!({"lease": grant(&server).await, "value": "x"}).to_string();
+    expect(&server, "POST /v1/elections/a", &campaign, 200).await;
 
     let put = |key| json!({"put": {"key": key, "value": "1"}});
     let delete = json!({"delete": {"prefix": "t/c"}});
