@@ -447,6 +447,15 @@ paths:
                     contentMediaType: application/json
                     contentSchema: {$ref: "#/components/schemas/LeaseMessage"}
         default: {$ref: "#/components/responses/Problem"}
+
+  /v1/users/{uid}/leases:
+    parameters:
+      - name: uid
+        in: path
+        required: true
+        description: The id of the user, on all hosts.
+        schema: {type: integer, format: int64, minimum: 0, maximum: 4294967295}
+        example: 5001
     delete:
       operationId: revokeUserLeases
       tags: [leases]
@@ -457,11 +466,6 @@ paths:
         the user has leases. `timeout` applies to each of its log entries.
       x-access: administrator
       parameters:
-        - name: uid
-          in: query
-          required: true
-          description: The id of the user, on all hosts.
-          schema: {type: integer, format: int64, minimum: 0, maximum: 4294967295}
         - name: locks
           in: query
           description: >-
@@ -3141,7 +3145,7 @@ components:
       required: ["lease","revision"]
       type: "object"
     RevokeLeasesAnswer:
-      description: "The response to `DELETE /v1/leases`."
+      description: "The response to `DELETE /v1/users/{uid}/leases`."
       examples:
       - {"kept":2,"revoked":99000}
       properties:

@@ -99,8 +99,7 @@ impl Client {
         scope: RevokeScope,
         options: &WriteOptions,
     ) -> Result<super::messages::RevokeLeasesAnswer, Error> {
-        let call = Call::new(Method::DELETE, "/v1/leases")
-            .query("uid", uid.to_string())
+        let call = Call::new(Method::DELETE, &format!("/v1/users/{uid}/leases"))
             .query_if("locks", scope == RevokeScope::WithLocks);
         self.json(&call.write(options)).await
     }

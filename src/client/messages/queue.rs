@@ -83,7 +83,7 @@ pub struct RevokeAnswer {
     pub revision: u64,
 }
 
-/// The response to `DELETE /v1/leases`.
+/// The response to `DELETE /v1/users/{uid}/leases`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]

@@ -158,13 +158,13 @@ async fn revoking_the_leases_of_a_user_spares_supervised_work() {
     expect(&server, &format!("PUT /v1/kv/a?lease={lease}"), "1", 201).await;
     expect(&server, "POST /v1/leases", r#"{"bind":"process","ttl":"1h"}"#, 201).await;
 
-    for query in ["", "?uid=4294967296", "?uid=root"] {
-        expect(&server, &format!("DELETE /v1/leases{query}"), "", 400).await;
+    for user in ["4294967296", "root"] {
+        expect(&server, &format!("DELETE /v1/users/{user}/leases"), "", 400).await;
     }
     for (uid, locks, revoked, kept) in
         [(uid + 1, true, 0, 0), (uid, false, 2, 3), (uid, true, 1, 2)]
     {
-        let line = format!("DELETE /v1/leases?uid={uid}&locks={locks}");
+        let line = format!("DELETE /v1/users/{uid}/leases?locks={locks}");
         let response = expect(&server, &line, "", 200).await;
         assert_eq!(response, json!({"revoked": revoked, "kept": kept}), "{line}");
     }

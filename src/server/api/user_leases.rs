@@ -1,4 +1,4 @@
-//! Handles `DELETE /v1/leases`: revokes the leases of one user, except those of supervised work.
+//! Revokes the leases of one user, except those of supervised work.
 //!
 //! A lease is judged by its keys, so the supervisors of all versions are recognized.
 
@@ -25,13 +25,11 @@ const OWN_PREFIX: &[u8] = b"quorumd-";
 /// Begin the names of queues that are supervised even if their reports are missing.
 const SUPERVISED_PREFIXES: [&[u8]; 3] = [OWN_PREFIX, b"service/", b"address/"];
 
-/// `DELETE /v1/leases?uid=N`
+/// `DELETE /v1/users/{uid}/leases`
 pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
-    let params = request.params(&["uid", "locks"])?;
+    let params = request.params(&["locks"])?;
     let (timeout, includes_locks) = (params.timeout()?, params.flag("locks")?);
-    let uid = params.number("uid")?.and_then(|uid| u32::try_from(uid).ok());
-    let uid =
-        uid.ok_or_else(|| ApiError::invalid("the query must name a user, as in ?uid=1000"))?;
+    let uid: u32 = request.rest.parse().map_err(|_| ApiError::invalid("the user is not a uid"))?;
     let requester = Requester { subject: &request.subject, idempotency: None, timeout };
     let node = &context.node;
 

@@ -114,7 +114,7 @@ const METHOD_CASES: &[(&str, &str)] = &[
     ("PUT /v1/kv?prefix=a", "GET, HEAD, DELETE"),
     ("GET /v1/txn", "POST"),
     ("POST /v1/watch", "GET, HEAD"),
-    ("PUT /v1/leases", "GET, HEAD, POST, DELETE"),
+    ("DELETE /v1/leases", "GET, HEAD, POST"),
     ("GET /v1/leases/a/keepalive", "POST"),
     ("PUT /v1/locks/l", "GET, HEAD, POST, DELETE"),
     ("POST /v1/status", "GET, HEAD"),

@@ -71,7 +71,7 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/watch"                     Rules         watch::watch;
     GET    "/v1/leases"                    Rules         lease::list;
     POST   "/v1/leases"                    Rules         lease::grant;
-    DELETE "/v1/leases"                    Administrator user_leases::revoke;
+    DELETE "/v1/users/{rest}/leases"       Administrator user_leases::revoke;
     GET    "/v1/leases/{rest}"             Rules         lease::get;
     DELETE "/v1/leases/{rest}"             Rules         lease::revoke;
     GET    "/v1/leases/{rest}/events"      Rules         lease::events;
