@@ -10,7 +10,7 @@ use std::thread::{scope, sleep, spawn};
 use std::time::Duration;
 
 use crate::cluster::repeat_until;
-use crate::history::{Event, SECOND, Time, now};
+use crate::history::{Event, SECOND, now};
 use crate::machine::host::Host;
 use crate::nemesis::Heal;
 use crate::operator::run;
@@ -19,8 +19,7 @@ use crate::support::http::{read_answer, request, send, try_ask};
 
 /// Limits that the application reaches within seconds.
 pub const LOW_LIMITS: &str = "quota: {store_bytes: 16MiB}\nlimits: {connections: 200}\n";
-/// The limit of leases cannot be lowered. Only optimized programs reach it in this time.
-const LEASE_LEAK_TIME: Time = 40 * SECOND;
+/// The limit of leases cannot be lowered, so reaching it takes minutes.
 const LEASE_CONNECTIONS: usize = 64;
 /// More silent connections than the daemon keeps, and fewer than this process may open.
 const SILENT_MAX: usize = 300;
@@ -75,7 +74,7 @@ fn fill_store(socket: &Path) {
 
 /// Binds leases to a process until they are refused, and returns their number.
 fn leak_leases(socket: &Path, pid: u32) -> usize {
-    let deadline = now() + LEASE_LEAK_TIME;
+    let deadline = now() + 30 * 60 * SECOND;
     let body = format!(r#"{{"bind":"process","pid":{pid},"ttl":"1h"}}"#);
     let grant = format!(
         "POST /v1/leases HTTP/1.1\r\nHost: q\r\nContent-Length: {}\r\n\r\n{body}",
@@ -84,7 +83,8 @@ fn leak_leases(socket: &Path, pid: u32) -> usize {
     let leak = || -> io::Result<usize> {
         let mut connection = BufReader::new(send(socket, b"")?);
         let mut granted = 0;
-        while now() < deadline {
+        loop {
+            assert!(now() < deadline, "the limit of leases was not reached");
             connection.get_mut().write_all(grant.as_bytes())?;
             let response = read_answer(&mut connection, false)?;
             match response.status {
