@@ -29,7 +29,7 @@ pub(super) mod routing;
 #[cfg(test)]
 mod slow_link_test;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -38,6 +38,12 @@ use crate::engine::raft::transfer_time;
 use crate::engine::replica::{RequestError, Ticket, UnavailableReason};
 use crate::engine::state::{Command, IdempotencyKey, Operation};
 use crate::engine::wire::{ForwardRefusal, ForwardedCommand, encode_command};
+
+/// A request that names this many leases is a *batch*.
+const BATCH_LEASES_MIN: usize = 100;
+/// Maximum number of batches under way. A process or a host may end with 100,000 leases. If all
+/// their entries committed together, applying them would take longer than an election timeout.
+const PENDING_BATCHES_MAX: usize = 2;
 
 /// The requests of one boot that are not finished.
 ///
@@ -48,6 +54,7 @@ use crate::engine::wire::{ForwardRefusal, ForwardedCommand, encode_command};
 /// - `open_attempts` lists the attempts that may still be appended to the log. It is empty for the
 ///   node's own requests, because nobody needs to know whether they are unknown.
 ///   Attempt 0 stands for the parts of a large request that are already applied.
+/// - `waiting_batches` is empty unless `pending_batches` has reached [`PENDING_BATCHES_MAX`].
 #[derive(Debug)]
 pub(super) struct PendingRequests {
     node: NodeId,
@@ -56,6 +63,9 @@ pub(super) struct PendingRequests {
     pending: BTreeMap<Sequence, Pending>,
     queue: VecDeque<Sequence>,
     tickets: BTreeMap<Ticket, Sequence>,
+    pending_batches: BTreeSet<Sequence>,
+    /// The node's own batches that have no number yet, each with the time of its submission.
+    waiting_batches: VecDeque<(Operation, Instant)>,
 }
 
 #[derive(Debug)]
@@ -99,6 +109,8 @@ impl PendingRequests {
             pending: BTreeMap::new(),
             queue: VecDeque::new(),
             tickets: BTreeMap::new(),
+            pending_batches: BTreeSet::new(),
+            waiting_batches: VecDeque::new(),
         }
     }
 
@@ -146,9 +158,23 @@ impl PendingRequests {
         }
     }
 
-    /// Adds a request of the node itself, which is retried until it has an outcome.
+    /// Adds a request of the node itself, which is retried until it has an outcome. A batch waits
+    /// for the earlier ones, while all other requests overtake it.
     pub(super) fn submit_own(&mut self, operation: Operation, now: Instant) {
-        self.add(operation, None, None, Priority::System, now, None);
+        if is_batch(&operation) {
+            self.waiting_batches.push_back((operation, now));
+            self.start_next_batch();
+        } else {
+            self.add(operation, None, None, Priority::System, now, None);
+        }
+    }
+
+    fn start_next_batch(&mut self) {
+        if self.pending_batches.len() < PENDING_BATCHES_MAX
+            && let Some((operation, submitted)) = self.waiting_batches.pop_front()
+        {
+            self.add(operation, None, None, Priority::System, submitted, None);
+        }
     }
 
     /// Returns the id that the next request will get.
@@ -167,6 +193,10 @@ impl PendingRequests {
     ) -> Sequence {
         let sequence = self.next;
         self.next = self.next.next();
+        if ticket.is_none() && is_batch(&operation) {
+            self.pending_batches.insert(sequence);
+        }
+
         let request = RequestId { node: self.node, boot: self.boot, sequence };
         let floor = self.pending.first_key_value().map_or(sequence, |(&first, _)| first);
         let command = Command { request, floor, idempotency, uid, operation };
@@ -347,14 +377,26 @@ impl PendingRequests {
         if let Some(ticket) = ticket {
             self.tickets.remove(&ticket);
         }
+        if self.pending_batches.remove(&sequence) {
+            self.start_next_batch();
+        }
         Some(FinishedRequest { ticket, received })
     }
+}
+
+fn is_batch(operation: &Operation) -> bool {
+    let leases = match operation {
+        Operation::AdoptLeases { leases } | Operation::RevokeLeases { leases, .. } => leases.len(),
+        Operation::ExpireLeases { leases, .. } => leases.len(),
+        _ => 0,
+    };
+    leases >= BATCH_LEASES_MIN
 }
 
 #[cfg(test)]
 mod tests {
     use super::PendingRequests;
-    use crate::base::{Boot, Instant, NodeId, Priority, limits};
+    use crate::base::{Boot, Instant, LeaseId, NodeId, Priority, Term, limits};
     use crate::engine::replica::{RequestError, Ticket};
     use crate::engine::state::Operation;
     use crate::engine::wire::ForwardRefusal;
@@ -383,6 +425,34 @@ mod tests {
         assert_eq!(accepted, [16_384, 2_048, 2_048]);
         let message = requests.take_queued(usize::MAX, Instant::ZERO);
         assert_eq!(message.len(), limits::PENDING_REQUESTS_MAX);
+    }
+
+    #[test]
+    fn batches_of_leases_take_turns_and_other_requests_overtake_them() {
+        let leases: Vec<LeaseId> = (1..=500).map(LeaseId).collect();
+        let overdue = leases.iter().map(|&lease| (lease, 1)).collect();
+        for batch in [
+            Operation::AdoptLeases { leases: leases.clone() },
+            Operation::ExpireLeases { term: Term(1), leases: overdue },
+            Operation::RevokeLeases { leases, by: None },
+        ] {
+            let mut requests = PendingRequests::new(NodeId(1), Boot(1));
+            for _ in 0..7 {
+                requests.submit_own(batch.clone(), Instant::ZERO);
+            }
+            let single = Operation::RevokeLeases { leases: vec![LeaseId(501)], by: None };
+            requests.submit_own(single, Instant::ZERO);
+
+            let mut sent_per_round = Vec::new();
+            while requests.has_queued() {
+                let sent = requests.take_queued(usize::MAX, Instant::ZERO);
+                sent_per_round.push(sent.len());
+                for command in sent {
+                    requests.applied(command.sequence);
+                }
+            }
+            assert_eq!(sent_per_round, [3, 2, 2, 1]);
+        }
     }
 
     #[test]
