@@ -108,6 +108,12 @@ impl Check {
                  [systemctl, is-active, UNIT]"
             ));
         }
+        if self.options.user.is_none() && is_for_administrators(&program) {
+            return Some(format!(
+                "{name} usually needs root, and a check runs as nobody: try it with `runuser -u \
+                 nobody -- COMMAND`, and set `user` to a user for whom it works"
+            ));
+        }
         None
     }
 
@@ -227,6 +233,12 @@ fn find_program(name: &str) -> Option<PathBuf> {
     folders.split(':').map(|folder| Path::new(folder).join(name)).find(|path| path.is_file())
 }
 
+/// Recognizes programs like `nginx` and `iptables`, but not `ip`, which is only linked into `sbin`.
+fn is_for_administrators(program: &Path) -> bool {
+    let is_in_sbin = |path: &Path| path.parent().is_some_and(|folder| folder.ends_with("sbin"));
+    is_in_sbin(program) && program.canonicalize().is_ok_and(|target| is_in_sbin(&target))
+}
+
 fn is_script(path: &Path) -> bool {
     let mut start = [0; 2];
     File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == *b"#!"
@@ -264,6 +276,7 @@ mod tests {
         let obstacle = |command: &[&str]| check(command, Duration::ZERO).obstacle();
         assert_eq!(obstacle(&["sh", "-c", "false"]), None);
         assert!(obstacle(&["sh -c true"]).unwrap().starts_with("there is no program"));
+        assert!(obstacle(&["ldconfig"]).unwrap().contains("usually needs root"));
 
         // Only root has a check with another user than the owner of the script.
         let script = tempfile::NamedTempFile::new().unwrap();
