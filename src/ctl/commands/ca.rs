@@ -2,12 +2,13 @@
 
 use clap::Subcommand;
 
+use super::members::pending_joins;
 use crate::client::{CaAnswer, CaMemberView, CaPhase};
 use crate::ctl::output::table;
 use crate::ctl::session::Session;
 use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
 use crate::support::os::millis_since_1970;
-use crate::support::terminal::escaped;
+use crate::support::terminal::{escaped, print_note};
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
@@ -43,7 +44,7 @@ impl CaCommand {
                 ));
             }
             Self::Finish { force: true } => client.force_ca().await?,
-            Self::Rotate => client.rotate_ca().await?,
+            Self::Rotate => rotate(session).await?,
             Self::Status => {
                 client.ca().await.map_err(Failure::from).map_err(Failure::into_read_failure)?
             }
@@ -51,6 +52,18 @@ impl CaCommand {
         session.output.print(&response, page(&response))?;
         Ok(SUCCESS)
     }
+}
+
+async fn rotate(session: &Session) -> Result<CaAnswer, Failure> {
+    // The list only serves the notes, so its failure must not prevent a rotation.
+    let joins = pending_joins(session).await.unwrap_or_default();
+    let response = session.client.rotate_ca().await?;
+
+    for join in joins {
+        let name = escaped(join.name.as_bytes());
+        print_note(&format!("the rotation cancels the pending join of {name}"));
+    }
+    Ok(response)
 }
 
 fn page(answer: &CaAnswer) -> String {

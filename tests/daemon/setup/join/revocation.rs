@@ -39,11 +39,13 @@ fn until_no_joins(hosts: &Hosts) {
     });
 }
 
-fn rotate(hosts: &Hosts) {
-    ctl(hosts, "ca rotate", 0);
+/// Returns what the command has printed.
+fn rotate(hosts: &Hosts) -> String {
+    let output = ctl(hosts, "ca rotate", 0);
     wait_until("the rotation ends", || {
         hosts.nodes[0].get("/v1/ca").json()["phase"].is_null().then_some(())
     });
+    output
 }
 
 fn credentials(hosts: &Hosts, node: usize) -> Credentials {
@@ -89,7 +91,7 @@ fn revoking_a_token_cancels_only_its_pending_joins() {
     // A rotation cancels a pending join instead of waiting for it.
     let token = hosts.token(0, &[]);
     join(&mut hosts, "web5", &token, &[]);
-    rotate(&hosts);
+    assert!(rotate(&hosts).contains("cancels the pending join of web5"));
     assert_eq!(Vec::from_iter(hosts.members(0).into_keys()), ["web1", "web4"]);
 
     let late = ctl(&hosts, &format!("token revoke {}", id(&kept)), 4);
