@@ -114,8 +114,12 @@ fn describe_unmanaged(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     });
 
     if entry.is_resuming {
-        let text = "nobody supervises it, because `manage` is not confirmed";
-        view.problem = problem(Code::Failed, text.to_owned());
+        let host = view.hosts.first().map_or("one of its hosts", String::as_str);
+        let text = format!(
+            "nobody supervises it, because {host} has not confirmed `manage`: start the supervisor \
+             there, or see its journal"
+        );
+        view.problem = problem(Code::Failed, text);
     }
 }
 

@@ -60,13 +60,18 @@ fn the_work_and_its_token_outlast_the_supervisor() {
 
 #[test]
 fn a_host_that_returns_after_force_stops_its_units() {
-    let site = Site::start();
+    let mut site = Site::start();
     let [holder, _standby] = running(&site);
     unmanage(&site);
     drop(holder);
 
-    site.expect(0, "manage db --force");
+    assert!(site.expect(4, "manage db --force").contains("n1 is not off"));
+    assert_eq!(site.log(), "n1 +a, ");
+
+    site.cluster.nodes[0].stop();
+    assert!(site.run(2, "manage db --force").status.success());
     wait_until("n2 takes over", || site.log().contains("n2 +a").then_some(()));
+    site.cluster.restart_node(0);
     let _former = site.serve(0, FILE);
     site.until("db", "running [n2] [n1]");
     assert_eq!(site.log(), "n1 +a, n2 +a, n1 -a, ");
