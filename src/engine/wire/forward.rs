@@ -227,7 +227,7 @@ message! {
     }
     KeepaliveAnswer {
         1 context,
-        2 gone: 0..=limits::LEASES_MAX,
+        2 gone: 0..=2 * limits::LEASES_MAX,
         3 unapplied: 0..=limits::LEASES_MAX,
         5 ages: 0..=limits::LEASE_AGES_MAX,
     }

@@ -374,3 +374,15 @@ fn encodings_match_the_documentation() {
     let sum = super::seal::checksum(&[&[1], &unhex(content)]).to_le_bytes();
     assert_eq!(hex(&encode_hard_state(&state)), format!("01{}{content}", hex(&sum)));
 }
+
+/// The response to a host that lags can name all its leases, including those from the reserve.
+#[test]
+fn a_keepalive_response_can_name_every_lease() {
+    let leases = (limits::LEASES_MAX + limits::LEASES_RESERVE) as u64;
+    let gone = (1..=leases).map(LeaseId).collect();
+    let response = KeepaliveAnswer { context: 1, gone, unapplied: Vec::new(), ages: Vec::new() };
+    let message = PeerMessage::KeepaliveAnswer(response);
+
+    let mut frame = BytesMut::from(&encode_frame(&message)[..]);
+    assert_eq!(FrameDecoder::new().next(&mut frame), Some(Ok(message)));
+}
