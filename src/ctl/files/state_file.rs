@@ -36,7 +36,9 @@ impl StateFile {
     pub(super) fn save<T: Serialize>(&self, note: &T) -> Result<(), String> {
         self.write(note).map_err(|error| {
             let hint = match error.kind() {
-                io::ErrorKind::PermissionDenied => "; set `state_directory` to one of this user",
+                io::ErrorKind::PermissionDenied => {
+                    "; set `state_directory` to a writable directory"
+                }
                 _ => "",
             };
             format!("cannot write {}: {error}{hint}", self.0.display())
