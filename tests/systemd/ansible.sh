@@ -168,7 +168,8 @@ role_keeps_secrets() {
 role_notices_second_cluster() {
     blank_machine web4
     inside web4 dpkg -i /shared/quorumd.deb >/dev/null 2>&1
-    inside web4 quorumd init --cluster blue --name web4 --listen "$NET.14:7400" >/dev/null
+    # On the port that the first cluster dials, the daemon could notice the split before the role.
+    inside web4 quorumd init --cluster blue --name web4 --listen "$NET.14:7401" >/dev/null
     play_fails '"msg": "web4 is in another cluster' --limit web3,web4
     shown "the role fails at a host on which somebody has bootstrapped a second cluster"
 }
