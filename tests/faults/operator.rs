@@ -16,6 +16,9 @@ use crate::machine::network::address;
 use crate::machine::programs::{DAEMON_SETTINGS, Program, Version};
 use crate::nemesis::choose;
 
+/// The number of hosts that vote after the bootstrap. They have the lowest indexes.
+pub const FIRST_VOTERS: usize = 3;
+
 /// Exit statuses of `quorumctl`.
 const NOT_FOUND: i32 = 3;
 const NOTHING_CHANGED: i32 = 5;
@@ -98,7 +101,7 @@ impl Operator<'_> {
     pub fn bootstrap(&self) -> Result<(), String> {
         install(self.cluster, &self.cluster.hosts[0], "init", "--cluster blue").ok_or("init")?;
         for host in &self.cluster.hosts[1..] {
-            let role = if host.index < 3 { "voter" } else { "learner" };
+            let role = if host.index < FIRST_VOTERS { "voter" } else { "learner" };
             self.join(host, role, "")?;
         }
         Ok(())

@@ -68,10 +68,10 @@ pub fn inject<'a>(
         Fault::FullDisk => fill_disk(cluster, host),
         Fault::HungDisk => hang_disks(std::slice::from_ref(host)),
         Fault::StorageStall => hang_disks(&cluster.hosts),
-        Fault::Runaway => runaway::start(host),
+        Fault::Runaway => runaway::start(cluster, host),
         Fault::BesideRunaway => {
             let standby = CANDIDATES.into_iter().find(|&index| index != host.index).unwrap();
-            let end_runaway = runaway::start(&cluster.hosts[standby]);
+            let end_runaway = runaway::start(cluster, &cluster.hosts[standby]);
             let restart_supervisors = inject(cluster, Fault::DeadSupervisors, host, rng);
             Box::new(|| {
                 restart_supervisors();

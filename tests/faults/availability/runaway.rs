@@ -9,11 +9,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{scope, sleep, spawn};
 use std::time::Duration;
 
-use crate::cluster::repeat_until;
+use crate::cluster::{Cluster, repeat_until};
 use crate::history::{Event, SECOND, now};
 use crate::machine::host::Host;
 use crate::nemesis::Heal;
-use crate::operator::run;
+use crate::operator::{FIRST_VOTERS, run};
 use crate::support::harness::Process;
 use crate::support::http::{read_answer, request, send, try_ask};
 
@@ -24,16 +24,13 @@ const LEASE_CONNECTIONS: usize = 64;
 /// More silent connections than the daemon keeps, and fewer than this process may open.
 const SILENT_MAX: usize = 300;
 /// These must succeed on the application's host while all is used up.
-const COMMANDS: [&str; 5] = [
-    "status",
-    "lock beside-runaway -- true",
-    "once beside-runaway --every 1s -- true",
-    "pause beside-runaway",
-    "resume beside-runaway",
-];
+const COMMANDS: [&str; 3] =
+    ["status", "lock beside-runaway -- true", "once beside-runaway --every 1s -- true"];
+/// So must these, but on a voter if that host is a learner, which may never administer the cluster.
+const VOTER_COMMANDS: [&str; 2] = ["pause beside-runaway", "resume beside-runaway"];
 
 /// Returns when the application has reached the limits. It goes on leaking until it is healed.
-pub fn start(host: &Host) -> Heal<'_> {
+pub fn start<'a>(cluster: &'a Cluster, host: &'a Host) -> Heal<'a> {
     let socket = host.socket();
     fill_store(&socket);
     let owner = Process::spawn(Command::new("sleep").arg("infinity"));
@@ -45,7 +42,10 @@ pub fn start(host: &Host) -> Heal<'_> {
     refusals.recv_timeout(Duration::from_secs(60)).expect("no watch was refused");
 
     Box::new(move || {
-        for command in COMMANDS {
+        let voter = if host.index < FIRST_VOTERS { host } else { &cluster.hosts[0] };
+        let on_host = COMMANDS.map(|command| (host, command));
+        let on_voter = VOTER_COMMANDS.map(|command| (voter, command));
+        for (host, command) in on_host.into_iter().chain(on_voter) {
             if let Err(status) = run(host, "quorumctl", command) {
                 let detail = format!("`quorumctl {command}` beside a runaway: status {status:?}");
                 host.recorder.record(Event::Crashed { detail });
