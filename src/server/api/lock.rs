@@ -16,24 +16,29 @@ use super::shared::views::{entry_view, past_holders};
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::client::messages::{AcquireRequest, LockView, LocksAnswer, Mode as ModeView};
 use crate::engine::replica::View;
-use crate::engine::state::{Mode, QueueKind, QueueName, QueueView};
+use crate::engine::state::{Mode, QueueEntry, QueueKind, QueueName, QueueView};
 use crate::server::node::NodeStatus;
 
 /// `POST /v1/locks/{name}`
 pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
-    let (queue, head) = (request.queue(QueueKind::Lock)?, Head::of(&request)?);
+    let queue = request.queue(QueueKind::Lock)?;
+    let head = Head::of(&request)?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
+
     let payload: AcquireRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
     let info = payload.info.clone().unwrap_or_default();
     check_info(&info)?;
-    let (slots, mode) = (waiter::slots(payload.slots)?, mode(payload.mode));
+    let slots = waiter::slots(payload.slots)?;
+    let mode = mode(payload.mode);
     if mode == Mode::Shared && slots != 1 {
         return Err(ApiError::invalid(
             "\"slots\" above 1 and \"mode\": \"shared\" exclude each other",
         ));
     }
-    let payload = QueueRequest {
+
+    // Locks, elections and barriers share everything from here on.
+    let queue_request = QueueRequest {
         queue,
         slots,
         mode,
@@ -45,7 +50,7 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
         info: payload.info,
         wait: payload.wait,
     };
-    waiter::acquire(context, head, payload, permit).await
+    waiter::acquire(context, head, queue_request, permit).await
 }
 
 fn mode(wanted: Option<ModeView>) -> Mode {
@@ -69,20 +74,22 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> LockView {
+    // The state has no queue for a lock without holders or waiters.
     let queue = view.machine.queue(name).unwrap_or_else(|| QueueView {
         queue: name.clone(),
         slots: 1,
         holders: Vec::new(),
         waiters: Vec::new(),
     });
-    let places = |entries: &[crate::engine::state::QueueEntry]| {
+
+    let entry_views = |entries: &[QueueEntry]| {
         entries.iter().map(|entry| entry_view(view, status, name.kind, entry)).collect()
     };
     LockView {
         name: name.name.clone(),
         slots: queue.slots,
-        holders: places(&queue.holders),
-        waiters: places(&queue.waiters),
+        holders: entry_views(&queue.holders),
+        waiters: entry_views(&queue.waiters),
         history: None,
         revision: view.machine.revision().get(),
     }

@@ -22,9 +22,9 @@ use super::shared::permit::{AccessPermit, read_key, read_prefix};
 use super::shared::views::record_view;
 use crate::base::{Epoch, Revision, limits};
 use crate::client::messages::{Record as RecordView, WatchEvent, WatchEventKind, WatchMessage};
-use crate::engine::state::{EventKind, RevisionEvents, Selection};
+use crate::engine::state::{Event, EventKind, Record, RevisionEvents, Selection};
 use crate::engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
-use crate::server::node::{Clock, Consistency, Topic, Watcher};
+use crate::server::node::{Clock, Consistency, Subscription, Topic, Watcher};
 
 /// Size of one part of a snapshot. It is small, so that a thousand readers at the same time need
 /// little memory.
@@ -42,27 +42,32 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let params = request.params(&PARAMETERS)?;
     let timeout = params.timeout()?;
     let require_leader = params.flag("require_leader")?;
-    let mut payload = read(context, &params)?;
-    payload.resume_after = last_event_id(&request)?;
-    let (wanted, keys) = match &payload.filter {
+    let mut watch_request = parse_request(context, &params)?;
+    watch_request.resume_after = last_event_id(&request)?;
+
+    let (wanted, keys) = match &watch_request.filter {
         Filter::Key(key) => (read_key(key), Selection::Key(key.clone())),
         Filter::Prefix(prefix) => (read_prefix(prefix), Selection::Prefix(prefix.clone())),
     };
     let permit = context.permit(&request.subject, vec![wanted])?;
     let framing = Framing::of(&request.parts.headers);
+
     context.node.barrier(Consistency::Local { min_revision: None }, timeout).await?;
-    if payload.epoch > Some(context.node.view().machine.epoch()) {
+    if watch_request.epoch > Some(context.node.view().machine.epoch()) {
         // This node may lag behind the entry that began this epoch.
         context.node.barrier(Consistency::Linearizable, timeout).await?;
     }
+
     let slot = context.stream_slot(request.caller.uid)?;
+    // Subscribe before the check, so that no change of the status falls between the two.
     let status = context.node.follow(Topic::Status);
     if require_leader && let Some(error) = context.node.status().replica.why_outdated() {
         return Err(error.into());
     }
-    let previous = payload.previous;
-    let begins_with_snapshot = payload.initial && payload.resume_after.is_none();
-    let watcher = context.node.watch(payload)?;
+
+    let previous = watch_request.previous;
+    let begins_with_snapshot = watch_request.initial && watch_request.resume_after.is_none();
+    let watcher = context.node.watch(watch_request)?;
     let store_version = StoreVersion::of(&context.node.view());
     let mut stream = Stream {
         context: context.clone(),
@@ -78,6 +83,7 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         live: false,
         opened: Clock.instant(),
     };
+
     let body = Body::stream(|sender| async move {
         let _slot = slot;
         if begins_with_snapshot {
@@ -90,7 +96,7 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     Ok(response)
 }
 
-fn read(context: &Context, params: &Params<'_>) -> Result<WatchRequest, ApiError> {
+fn parse_request(context: &Context, params: &Params<'_>) -> Result<WatchRequest, ApiError> {
     let filter = match (params.bytes("key"), params.bytes("prefix")) {
         (Some(key), None) => {
             context.check_key(&key)?;
@@ -104,6 +110,7 @@ fn read(context: &Context, params: &Params<'_>) -> Result<WatchRequest, ApiError
         }
         _ => return Err(ApiError::invalid("a watch needs either \"key\" or \"prefix\"")),
     };
+
     Ok(WatchRequest {
         filter,
         from: params.revision("from")?,
@@ -114,11 +121,13 @@ fn read(context: &Context, params: &Params<'_>) -> Result<WatchRequest, ApiError
     })
 }
 
+/// Returns the revision after which a reconnecting reader of server-sent events resumes.
 fn last_event_id(request: &ApiRequest) -> Result<Option<Revision>, ApiError> {
     let value = request.parts.headers.get("last-event-id");
     let text = value.map(HeaderValue::to_str);
     match text {
         None | Some(Ok("")) => Ok(None),
+        // `parse` alone would accept a leading `+`.
         Some(text) => text
             .ok()
             .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))
@@ -128,6 +137,7 @@ fn last_event_id(request: &ApiRequest) -> Result<Option<Revision>, ApiError> {
     }
 }
 
+/// One open watch.
 struct Stream {
     context: Arc<Context>,
     account: Account,
@@ -136,9 +146,12 @@ struct Stream {
     snapshot_room: Option<Room>,
     watcher: Watcher,
     framing: Framing,
+    /// True if the reader has requested the previous values.
     previous: bool,
     epoch: Epoch,
+    /// True if the stream ends when this node is no longer current.
     require_leader: bool,
+    /// What the reader was last told about the leader. At first, it assumes that there is one.
     reported_leader: bool,
     /// True after the first message about keys. No other message may come before it.
     live: bool,
@@ -153,32 +166,57 @@ enum StreamEvent {
     Stop,
 }
 
+/// What the stream sends after an event.
+enum Output {
+    Nothing,
+    Message(Bytes),
+    /// The stream ends after this message.
+    Last(Bytes),
+}
+
+impl Output {
+    fn is_last(&self) -> bool {
+        matches!(self, Self::Last(_))
+    }
+
+    fn into_message(self) -> Option<Bytes> {
+        match self {
+            Self::Nothing => None,
+            Self::Message(message) | Self::Last(message) => Some(message),
+        }
+    }
+}
+
 impl Stream {
+    /// Sends messages until the stream ends with an error, or the reader disconnects.
     async fn run(
         mut self,
         sender: &MessageSender,
-        mut status: crate::server::node::Subscription,
+        mut status: Subscription,
         permit: &AccessPermit,
     ) {
         let silence = limits::PROGRESS_INTERVAL.as_duration();
-        let mut sent = Instant::now();
-        let stop = self.context.clone();
-        let stopped = stop.must_end(permit);
+        let mut sent_at = Instant::now();
+        let context = self.context.clone();
+        let stopped = context.must_end(permit);
         tokio::pin!(stopped);
+
         loop {
+            // The stop comes first, so that a busy watch cannot outlast its permission.
             let stream_event = tokio::select! {
                 biased;
                 () = &mut stopped => StreamEvent::Stop,
                 delivery = self.watcher.next(PART_BYTES) => StreamEvent::Delivery(delivery),
                 () = status.changed() => StreamEvent::Status,
-                () = tokio::time::sleep_until(sent + silence) => StreamEvent::Silence,
+                () = tokio::time::sleep_until(sent_at + silence) => StreamEvent::Silence,
             };
+
             // A watch that starts in the future stays silent until then. Without this line, its
             // timer would fire again at once.
             if matches!(stream_event, StreamEvent::Silence) {
-                sent = Instant::now();
+                sent_at = Instant::now();
             }
-            let changed = match &stream_event {
+            let delivered_revision = match &stream_event {
                 StreamEvent::Delivery(Delivery::Changes { events, .. }) => Some(events.revision),
                 _ => None,
             };
@@ -187,26 +225,36 @@ impl Stream {
                 // Holders on this thread must hear of their leases between the parts.
                 tokio::task::yield_now().await;
             }
-            let (message, must_end) = match stream_event {
+
+            let output = match stream_event {
                 StreamEvent::Delivery(delivery) => self.on_delivery(delivery).await,
-                StreamEvent::Status => self.leader_changed(),
-                StreamEvent::Silence => (self.progress(), false),
-                StreamEvent::Stop => (Some(self.error(self.context.ending(permit).0)), true),
+                StreamEvent::Status => self.report_leader(),
+                StreamEvent::Silence => self.progress().map_or(Output::Nothing, Output::Message),
+                StreamEvent::Stop => self.end_with(self.context.ending(permit).0),
             };
-            let leader = if must_end { (None, true) } else { self.leader_changed() };
-            for message in [message, leader.0].into_iter().flatten() {
+
+            // The leader is checked after every event, because constant deliveries would starve the
+            // status branch above.
+            let leader_output =
+                if output.is_last() { Output::Nothing } else { self.report_leader() };
+            let must_end = output.is_last() || leader_output.is_last();
+
+            for message in
+                [output.into_message(), leader_output.into_message()].into_iter().flatten()
+            {
                 sender.send(message).await;
-                sent = Instant::now();
+                sent_at = Instant::now();
             }
-            if let Some(revision) = changed {
+            if let Some(revision) = delivered_revision {
                 self.context.node.timings().delivered(revision, self.opened);
             }
-            if leader.1 {
+            if must_end {
                 return;
             }
         }
     }
 
+    /// Waits for the memory that one part of a snapshot needs, unless it is reserved already.
     async fn reserve_snapshot(&mut self) {
         if self.snapshot_room.is_none() {
             let keys = count_keys(&self.context, self.keys.clone(), None).await;
@@ -215,7 +263,7 @@ impl Stream {
         }
     }
 
-    async fn on_delivery(&mut self, delivery: Delivery) -> (Option<Bytes>, bool) {
+    async fn on_delivery(&mut self, delivery: Delivery) -> Output {
         let epoch = self.epoch.get();
         let message = match delivery {
             Delivery::Changes { events, selection } => {
@@ -223,12 +271,12 @@ impl Stream {
                 self.account.fit_message(estimate, || self.changes(&events, &selection)).await
             }
             Delivery::Ended(WatchEnd::Compacted { compact_revision, .. }) => {
-                return (Some(self.error(ApiError::watch_compacted(compact_revision))), true);
+                return self.end_with(ApiError::watch_compacted(compact_revision));
             }
             Delivery::Ended(WatchEnd::Lagged { last_sent }) => {
-                return (Some(self.error(ApiError::lagged(last_sent))), true);
+                return self.end_with(ApiError::lagged(last_sent));
             }
-            Delivery::Idle => return (None, false),
+            Delivery::Idle => return Output::Nothing,
             Delivery::Resync { compact_revision, revision } => {
                 self.reserve_snapshot().await;
                 let message = WatchMessage::Resync {
@@ -250,8 +298,9 @@ impl Stream {
                 self.framing.encode(Some(revision.get()), &message)
             }
         };
+
         self.live = true;
-        (Some(message), false)
+        Output::Message(message)
     }
 
     /// Returns about how large the message with these changes is.
@@ -271,34 +320,43 @@ impl Stream {
         if *selection != Selected::All {
             return encode(self.framing, self.previous, events, selection);
         }
+
+        // Each combination of framing and `prev` has other bytes, and so its own cache entry.
         let format = Format(u8::from(self.framing == Framing::Sse) * 2 + u8::from(self.previous));
         if let Some(message) = self.context.node.renders().message(revision, format) {
             return message;
         }
+
         let message = encode(self.framing, self.previous, events, selection);
         self.context.node.renders().keep(revision, format, &message);
         message
     }
 
-    fn leader_changed(&mut self) -> (Option<Bytes>, bool) {
+    /// Tells the reader if this node has lost or regained its leader, or was removed.
+    fn report_leader(&mut self) -> Output {
         if !self.live {
-            return (None, false);
+            return Output::Nothing;
         }
+
         let status = self.context.node.status();
         if let Some(removal) = status.replica.removed {
-            return (Some(self.error(removal.into())), true);
+            return self.end_with(removal.into());
         }
+
         // To a reader, a leader whose changes do not arrive is the same as none.
         let outdated = status.replica.why_outdated();
         let present = outdated.is_none();
         if present == self.reported_leader {
-            return (None, false);
+            return Output::Nothing;
         }
+
         self.reported_leader = present;
-        if let Some(error) = outdated.filter(|_| self.require_leader) {
-            return (Some(self.error(error.into())), true);
+        if self.require_leader
+            && let Some(error) = outdated
+        {
+            return self.end_with(error.into());
         }
-        (Some(self.framing.encode(None, &WatchMessage::Leader { present })), false)
+        Output::Message(self.framing.encode(None, &WatchMessage::Leader { present }))
     }
 
     /// Returns a message with the revision up to which everything was sent. `None` if the stream is
@@ -308,11 +366,12 @@ impl Stream {
         Some(self.framing.encode(Some(revision), &WatchMessage::Progress { revision }))
     }
 
-    fn error(&self, failure: ApiError) -> Bytes {
-        self.framing.encode(None, &WatchMessage::Error(failure.into_problem()))
+    fn end_with(&self, failure: ApiError) -> Output {
+        Output::Last(self.framing.encode(None, &WatchMessage::Error(failure.into_problem())))
     }
 }
 
+/// Encodes the selected changes of one revision as a single message.
 fn encode(
     framing: Framing,
     previous: bool,
@@ -320,21 +379,25 @@ fn encode(
     selection: &Selected,
 ) -> Bytes {
     let revision = events.revision.get();
+
+    // Beyond the limit, a previous record is still sent, but without its value.
     let mut previous_bytes = 0;
-    let event = |event: &crate::engine::state::Event| WatchEvent {
+    let mut previous_view = |record: &Record| {
+        previous_bytes += record.value.len();
+        let fits = previous_bytes <= PREVIOUS_BYTES_MAX;
+        let view = record_view(record);
+        if fits { view } else { RecordView { value: None, ..view } }
+    };
+    let event_view = |event: &Event| WatchEvent {
         kind: match event.kind {
             EventKind::Delete => WatchEventKind::Delete,
             EventKind::Put => WatchEventKind::Put,
         },
         record: record_view(&event.record),
-        prev: event.previous.as_ref().filter(|_| previous).map(|record| {
-            previous_bytes += record.value.len();
-            let fits = previous_bytes <= PREVIOUS_BYTES_MAX;
-            let view = record_view(record);
-            if fits { view } else { RecordView { value: None, ..view } }
-        }),
+        prev: if previous { event.previous.as_ref().map(&mut previous_view) } else { None },
     };
-    let events = selection.events(events).map(event).collect();
+
+    let events = selection.events(events).map(event_view).collect();
     framing.encode(Some(revision), &WatchMessage::Changes { revision, events })
 }
 
@@ -367,7 +430,8 @@ mod tests {
         let events = (0..100).map(event).collect();
         let events = RevisionEvents { revision: Revision(3), events };
         let message = encode(Framing::Ndjson, true, &events, &Selected::All);
-        let values = |text: &[u8]| text.windows(8).filter(|it| *it == b"\"value\":").count();
+        let values =
+            |text: &[u8]| text.windows(8).filter(|window| *window == b"\"value\":").count();
         assert_eq!(values(&message), PREVIOUS_BYTES_MAX / (1024 * 1024));
     }
 }

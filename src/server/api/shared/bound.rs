@@ -68,6 +68,8 @@ impl ReleaseGuards {
         Submission(Some(Box::pin(async move {
             let creates = Creates::of(&operation);
             let outcome = node.submit(operation, idempotency, timeout).await?;
+
+            // No await lies between the outcome and the guard, so nothing is left unguarded.
             let guarded = creates.guarded(&outcome, &node.view());
             if let Some(guarded) = &guarded {
                 shared.guards().begin(guarded.clone());
@@ -123,10 +125,12 @@ impl ReleaseGuard {
     /// Ends the request for this reason. Later calls do nothing.
     pub fn end(&mut self, mut end: RequestEnd) {
         let Some(guarded) = self.guarded.take() else { return };
+
         // The request may repeat one whose caller has received the lease long ago.
         if matches!(guarded, Guarded::Lease(lease) if self.shared.host.bindings().holds(lease)) {
             end = RequestEnd::HandedOver;
         }
+
         if let Some(event) = self.shared.guards().end(guarded, end) {
             self.shared.host.node().send_reliably(event);
         }
@@ -135,7 +139,12 @@ impl ReleaseGuard {
 
 impl Drop for ReleaseGuard {
     fn drop(&mut self) {
-        let has_left = self.connection.as_ref().is_some_and(|it| !it.is_dropped_by_daemon());
-        self.end(if has_left { RequestEnd::CallerLeft } else { RequestEnd::ByDaemon });
+        // A caller that was told its lease deadline may still be working, unless it has closed the
+        // connection itself.
+        let end = match &self.connection {
+            Some(connection) if !connection.is_dropped_by_daemon() => RequestEnd::CallerLeft,
+            _ => RequestEnd::ByDaemon,
+        };
+        self.end(end);
     }
 }

@@ -35,20 +35,22 @@ pub fn follow_process(
     mut guard: ReleaseGuard,
 ) -> Result<(), ApiError> {
     let status = context.node.status();
-    let own = (status.replica.node, status.replica.boot);
-    let record = {
+    let this_boot = (status.replica.node, status.replica.boot);
+    let is_own_lease = {
         let view = context.node.view();
         let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
-        (lease.node, lease.boot) == own && lease.pid.unwrap_or(0) == process.pid()
+        (lease.node, lease.boot) == this_boot && lease.pid.unwrap_or(0) == process.pid()
     };
+
     // A repeated request may return a lease of another process or node. That lease is bound
     // already.
-    if record {
+    if is_own_lease {
         let bindings = context.services.host.bindings();
         bindings.bind_with_priority(lease, process, context.priority).map_err(|error| {
             ApiError::too_many(format!("this node cannot watch any more processes: {error}"))
         })?;
     }
+
     guard.end(RequestEnd::HandedOver);
     Ok(())
 }
@@ -78,6 +80,7 @@ pub fn new_lease(
     }
     let info = info.unwrap_or_default();
     check_info(&info)?;
+
     let pid = match process {
         Some(process) => Some(process.pid()).filter(|pid| *pid > 0),
         None => caller.pid,

@@ -74,6 +74,8 @@ pub fn valid_for(promise: Option<Promise>) -> u64 {
 pub async fn wait_for_deadline(node: &Node, lease: LeaseId) {
     let mut wait = node.promise(lease).map_or(Span::ZERO, |promise| promise.valid_for);
     node.abandon_lease(lease);
+
+    // The next boot cannot renew the other leases before this daemon has stopped.
     if node.is_draining() && node.view().awaits_next_boot(Clock.instant()) {
         wait = wait.min(WAIT_BEFORE_RESTART_MAX);
     }
@@ -92,26 +94,29 @@ pub fn report_due(
     now: Instant,
 ) -> (bool, Instant) {
     let far = now + Duration::from_secs(3_600);
-    let end = valid_for.map_or(far, |span| now + span.less(LOST_MESSAGE_MARGIN).as_duration());
-    let refresh = |at: Instant, valid_for: Duration| {
-        if valid_for.is_zero() { far } else { at + valid_for / 2 }
+    let lost_at = valid_for.map_or(far, |span| now + span.less(LOST_MESSAGE_MARGIN).as_duration());
+    let refresh_at = |reported_at: Instant, valid_for: Duration| {
+        if valid_for.is_zero() { far } else { reported_at + valid_for / 2 }
     };
     let has_grown =
-        |before: Duration| valid_for.is_some_and(|it| it.as_duration() > before * 5 / 4);
-    match reported {
-        Some((reported, ..)) if reported == state && state != LeaseState::Active => (false, end),
-        Some((reported, at, reported_valid_for))
-            if reported == state
-                && refresh(at, reported_valid_for) > now
-                && !has_grown(reported_valid_for) =>
-        {
-            (false, end.min(refresh(at, reported_valid_for)))
+        |before: Duration| valid_for.is_some_and(|span| span.as_duration() > before * 5 / 4);
+
+    if let Some((reported_state, reported_at, reported_valid_for)) = reported
+        && reported_state == state
+    {
+        // Only the active state is reported again while it lasts.
+        if state != LeaseState::Active {
+            return (false, lost_at);
         }
-        _ => {
-            let reported_valid_for = valid_for.map_or(Duration::ZERO, Span::as_duration);
-            (true, end.min(refresh(now, reported_valid_for)))
+
+        let refresh_due = refresh_at(reported_at, reported_valid_for);
+        if refresh_due > now && !has_grown(reported_valid_for) {
+            return (false, lost_at.min(refresh_due));
         }
     }
+
+    let valid_for = valid_for.map_or(Duration::ZERO, Span::as_duration);
+    (true, lost_at.min(refresh_at(now, valid_for)))
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ use crate::server::host::{Caller, Process, Subject};
 use crate::server::node::{Clock, Consistency, Topic};
 
 /// The longest time for which a request sleeps without looking at its queue entry.
-const FAR: Span = Span::from_secs(3_600);
+const SLEEP_MAX: Span = Span::from_secs(3_600);
 /// The reason for a queue entry that is gone while its lease lives.
 const RELEASED: &str = "the place was released";
 
@@ -104,11 +104,16 @@ pub async fn acquire(
     permit: AccessPermit,
 ) -> ApiResult {
     let slot = context.stream_slot(head.caller.uid)?;
-    let (framing, connection) = (head.framing, head.connection.clone());
+    let framing = head.framing;
+    let connection = head.connection.clone();
+
     let (waiting, guard, revision) = enter(context, head, request, permit).await?;
     if waiting.waiter.reporting == Reporting::Once {
-        return waiting.answer(guard).await;
+        return waiting.respond_once(guard).await;
     }
+
+    // The body owns the slot and the guard. If the caller disconnects, the body is dropped, and the
+    // guard cleans up.
     let body = Body::stream(|sender| async move {
         let _slot = slot;
         let mut guard = guard;
@@ -129,25 +134,25 @@ pub async fn hold(
     request: QueueRequest,
     permit: AccessPermit,
 ) -> Result<Token, ApiError> {
-    let (idempotency, framing) = (None, Framing::Ndjson);
     let head = Head {
         caller,
         subject,
         timeout,
-        idempotency,
-        framing,
+        idempotency: None,
+        framing: Framing::Ndjson,
         wants_stream: false,
         connection,
         account,
     };
+
     let _slot = context.stream_slot(head.caller.uid)?;
     let (waiting, guard, _) = enter(context, head, request, permit).await?;
     waiting.until_held(guard).await?;
-    waiting.promise().await?;
+    waiting.lease_deadline().await?;
     Ok(waiting.waiter.token)
 }
 
-/// Joins a queue.
+/// Joins a queue. Returns the queue entry, its guard, and the revision of the outcome.
 async fn enter(
     context: &Arc<Context>,
     head: Head,
@@ -163,16 +168,22 @@ async fn enter(
     let named = request.lease.map(|lease| LeaseId(lease.0));
     context.check_lease_owners(&requester, named).await?;
     let (holder, process) = holder(&head, &request)?;
+
     // A confirmation renews the lease, so it comes after all checks of the request.
     let may_be_bound = |id: &LeaseId| {
         context.node.view().machine.lease(*id).is_none_or(|lease| lease.bind != Bind::None)
     };
-    if let Some(lease) = named.filter(|lease| head.wants_stream || may_be_bound(lease)) {
+    if let Some(lease) = named
+        && (head.wants_stream || may_be_bound(&lease))
+    {
         confirm(context, lease, head.timeout).await?;
     }
+
+    // Without a lease of the caller or a process, only the open connection keeps the queue entry.
     let outlives_request = matches!(holder, Holder::Existing(_)) || process.is_some();
     let is_stream = !outlives_request || (head.wants_stream && process.is_none());
-    let since = Instant::now();
+
+    let requested_at = Instant::now();
     let wait = request.wait.map(|wait| wait.0);
     let operation = Operation::Acquire(Acquire {
         queue: request.queue.clone(),
@@ -185,6 +196,8 @@ async fn enter(
             _ => WaitPolicy::Wait,
         },
     });
+
+    // The quotas stay claimed until the outcome is known.
     let _claims = context.claim_quotas(&requester, &operation).await?;
     let (outcome, guard) = context.bound.submit(operation, head.idempotency, head.timeout).await?;
     if let (QueueKind::Barrier, Outcome::Refused(Refusal::LockHeld { holders })) =
@@ -196,6 +209,7 @@ async fn enter(
         Outcome::Acquired { lease, token, revision, .. } => (lease, token, revision),
         other => return Err(idempotency_conflict(&other)),
     };
+
     let waiter = Waiter {
         queue: request.queue,
         lease,
@@ -203,6 +217,8 @@ async fn enter(
         deadline: wait.map(|wait| Clock.instant() + Span::from_duration(wait)),
         reporting: if is_stream { Reporting::Stream } else { Reporting::Once },
     };
+
+    // The wait may have no limit, so it must not occupy the memory of the request body.
     head.account.release_body();
     let waiting = Waiting {
         account: head.account,
@@ -210,7 +226,7 @@ async fn enter(
         permit,
         waiter,
         slots: request.slots,
-        since,
+        requested_at,
         timeout: head.timeout,
         process,
         outlives_request,
@@ -226,6 +242,7 @@ async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(),
     {
         return Ok(());
     }
+
     // The caller needs a new lease if this one has ended, which a node that was away may not have
     // applied yet.
     context.node.barrier(Consistency::Linearizable, timeout).await?;
@@ -263,15 +280,17 @@ fn holder(head: &Head, request: &QueueRequest) -> Result<(Holder, Option<Arc<Pro
         }
         return Ok((Holder::Existing(LeaseId(lease.0)), None));
     }
+
     let bind = bind(request.bind.unwrap_or(BindView::Connection), request.pid)?;
     if bind == Bind::None {
         return Err(ApiError::invalid(
             "\"bind\": to use keepalives, create a lease first and pass it in \"lease\"",
         ));
     }
+
     let process = target(&head.caller, bind, request.pid)?;
-    let (ttl, info) = (request.ttl.map(params::span), request.info.clone());
-    let lease = new_lease(&head.caller, ttl, bind, info, process.as_deref())?;
+    let ttl = request.ttl.map(params::span);
+    let lease = new_lease(&head.caller, ttl, bind, request.info.clone(), process.as_deref())?;
     Ok((Holder::New(lease), process))
 }
 
@@ -284,7 +303,7 @@ struct Waiting {
     /// As in [`QueueRequest`].
     slots: u32,
     /// When the caller requested the queue entry.
-    since: Instant,
+    requested_at: Instant,
     timeout: Span,
     /// The process that the lease is bound to.
     process: Option<Arc<Process>>,
@@ -294,8 +313,10 @@ struct Waiting {
 
 impl Waiting {
     /// Sends one response when the request is granted.
-    async fn answer(self, guard: ReleaseGuard) -> ApiResult {
+    async fn respond_once(self, guard: ReleaseGuard) -> ApiResult {
         let node = &self.context.node;
+
+        // A barrier has no holder, so its response needs no lease deadline.
         if let Some(released) = self.until_held(guard).await? {
             let seen = StoreVersion::of(&node.view());
             let response = BarrierReadyAnswer {
@@ -308,13 +329,14 @@ impl Waiting {
             };
             return Ok(json(StatusCode::OK, &response, seen));
         }
-        let promise = self.promise().await?;
+
+        let deadline = self.lease_deadline().await?;
         let seen = StoreVersion::of(&node.view());
         let response = HeldAnswer {
             name: self.waiter.queue.name.clone(),
             token: self.waiter.token.get(),
             lease: HexId(self.waiter.lease.get()),
-            valid_for_ms: valid_for(node.promise(self.waiter.lease).or(Some(promise))),
+            valid_for_ms: valid_for(node.promise(self.waiter.lease).or(Some(deadline))),
             revision: seen.revision.get(),
         };
         Ok(json(StatusCode::OK, &response, seen))
@@ -338,23 +360,25 @@ impl Waiting {
                 }
                 Standing::Waiting(_) => self.check_not_behind()?,
             }
+
             // Most requests are granted immediately. The others subscribe, and then look again.
             let Some(changes) = &mut changes else {
-                changes =
-                    Some(self.changes(Topic::Turn(self.waiter.queue.clone(), self.waiter.token)));
+                let turn = Topic::Turn(self.waiter.queue.clone(), self.waiter.token);
+                changes = Some(self.subscribe(turn));
                 continue;
             };
             let latest = Instant::now() + seen.wait_left.as_duration();
             changes.next(latest).await.map_err(|ending| ending.failure)?;
         };
-        self.context.metrics.held(self.waiter.queue.kind, self.since.elapsed());
-        self.keep(guard).await?;
+
+        self.context.metrics.held(self.waiter.queue.kind, self.requested_at.elapsed());
+        self.hand_over(guard).await?;
         Ok(released)
     }
 
     /// Returns the lease deadline of a holder. If another node keeps the lease alive, this node
     /// must confirm it first.
-    async fn promise(&self) -> Result<Promise, ApiError> {
+    async fn lease_deadline(&self) -> Result<Promise, ApiError> {
         let mut standing = self.observe().standing;
         if standing == Standing::NeedsRenewal {
             self.context
@@ -364,8 +388,9 @@ impl Waiting {
                 .map_err(unconfirmed)?;
             standing = self.observe().standing;
         }
+
         match standing {
-            Standing::Held(promise) => Ok(promise),
+            Standing::Held(deadline) => Ok(deadline),
             Standing::Lost(Loss::Released) => Err(ApiError::not_held(RELEASED)),
             _ => Err(ApiError::lease_not_found()),
         }
@@ -381,7 +406,8 @@ impl Waiting {
         }
     }
 
-    fn changes(&self, topic: Topic) -> Changes {
+    /// Subscribes to `topic`, to the lease, and to all that ends the request early.
+    fn subscribe(&self, topic: Topic) -> Changes {
         Changes::of_lease(&self.context, self.waiter.lease, &self.permit)
             .and_queue(&self.context, topic)
             .and_process(self.process.clone())
@@ -389,7 +415,7 @@ impl Waiting {
 
     /// Keeps the queue entry when the request ends. The caller is about to learn that the request
     /// was granted.
-    async fn keep(&self, mut guard: ReleaseGuard) -> Result<(), ApiError> {
+    async fn hand_over(&self, mut guard: ReleaseGuard) -> Result<(), ApiError> {
         match &self.process {
             Some(process) => {
                 self.bind_to(process).await?;
@@ -406,29 +432,34 @@ impl Waiting {
     /// of the daemon: after a restart nobody would have told the caller that the request was
     /// granted.
     async fn bind_to(&self, process: &Process) -> Result<(), ApiError> {
-        let (identity, lease) = (process.identity(), self.waiter.lease);
-        let bound = {
+        let identity = process.identity();
+        let lease = self.waiter.lease;
+        let is_bound_or_gone = {
             let view = self.context.node.view();
             view.machine.lease(lease).is_none_or(|lease| lease.process.is_some())
         };
-        if bound || !identity.is_comparable() {
+        if is_bound_or_gone || !identity.is_comparable() {
             return Ok(());
         }
+
         let operation = Operation::BindLease { lease, process: identity.to_string() };
         let outcome = self.context.node.submit(operation, None, self.timeout).await?;
         self.context.accepted_outcome(outcome).map(drop)
     }
 
-    /// Leaves the queue because the wait timed out, and returns the fault for the caller. Returns
+    /// Leaves the queue because the wait timed out, and returns the error for the caller. Returns
     /// `Ok` if there is nothing to leave: the queue entry was granted a moment ago, or was
     /// released.
     async fn cancel(&self) -> Result<(), ApiError> {
+        // The error describes the queue at the timeout. The caller is still in it, and does not
+        // count itself as a participant.
         let timed_out = match self.waiter.queue.kind {
             QueueKind::Barrier => {
-                ApiError::barrier_incomplete(self.present().saturating_sub(1), self.slots)
+                ApiError::barrier_incomplete(self.participant_count().saturating_sub(1), self.slots)
             }
             QueueKind::Election | QueueKind::Lock => ApiError::lock_held(self.holders()),
         };
+
         let operation =
             Operation::CancelWait { queue: self.waiter.queue.clone(), token: self.waiter.token };
         // If the outcome is unknown, the guard of the queue entry makes sure that it leaves the
@@ -444,17 +475,21 @@ impl Waiting {
         let view = self.context.node.view();
         let now = Clock.instant();
         let standing = self.waiter.standing(&view, now);
+
+        // The caller is about to be told of the loss, so a bound lease must not be renewed again.
         if standing == Standing::Lost(Loss::Unconfirmed) {
             self.context.node.abandon_lease(self.waiter.lease);
         }
+
+        let lease_deadline = view.promises.promise(self.waiter.lease, now);
         Observed {
             standing,
             ttl: view.machine.lease(self.waiter.lease).map_or(Span::ZERO, |lease| lease.ttl),
-            valid_for: view
-                .promises
-                .promise(self.waiter.lease, now)
-                .map_or(Span::ZERO, |it| it.valid_for),
-            wait_left: self.waiter.deadline.map_or(FAR, |deadline| deadline.since(now).min(FAR)),
+            valid_for: lease_deadline.map_or(Span::ZERO, |deadline| deadline.valid_for),
+            wait_left: self
+                .waiter
+                .deadline
+                .map_or(SLEEP_MAX, |deadline| deadline.since(now).min(SLEEP_MAX)),
             revision: view.machine.revision(),
         }
     }
@@ -470,7 +505,7 @@ impl Waiting {
     }
 
     /// Returns how many participants wait at the barrier.
-    fn present(&self) -> u64 {
+    fn participant_count(&self) -> u64 {
         let view = self.context.node.view();
         view.machine.queue(&self.waiter.queue).map_or(0, |queue| queue.waiters.len() as u64)
     }
@@ -484,7 +519,7 @@ struct Observed {
     ttl: Span,
     /// The lease deadline on this node.
     valid_for: Span,
-    /// The time until the caller stops waiting, or `FAR`.
+    /// The time until the caller stops waiting, or `SLEEP_MAX`.
     wait_left: Span,
     revision: Revision,
 }
@@ -493,10 +528,10 @@ struct Observed {
 /// number.
 pub fn slots(wanted: Option<u32>) -> Result<u32, ApiError> {
     let slots = wanted.unwrap_or(1);
-    match (1..=limits::SLOTS_MAX).contains(&slots) {
-        true => Ok(slots),
-        false => Err(ApiError::invalid(format!("\"slots\" is not in 1..={}", limits::SLOTS_MAX))),
+    if !(1..=limits::SLOTS_MAX).contains(&slots) {
+        return Err(ApiError::invalid(format!("\"slots\" is not in 1..={}", limits::SLOTS_MAX)));
     }
+    Ok(slots)
 }
 
 #[cfg(test)]

@@ -37,39 +37,48 @@ impl Waiting {
         connection: &Arc<Activity>,
         guard: &mut ReleaseGuard,
     ) {
-        let mut changes = self.changes(Topic::Queue(self.waiter.queue.clone()));
+        // A waiter reports its position, so it follows the whole queue and not only its own turn.
+        let mut changes = self.subscribe(Topic::Queue(self.waiter.queue.clone()));
         let mut seen = match self.stream_wait(sender, framing, &mut changes).await {
             Ok(seen) => seen,
             Err(failure) => return sender.send(error(failure, framing)).await,
         };
+
         if let Standing::Held(_) | Standing::Ready(_) = seen.standing {
-            self.context.metrics.held(self.waiter.queue.kind, self.since.elapsed());
+            self.context.metrics.held(self.waiter.queue.kind, self.requested_at.elapsed());
             if self.outlives_request {
                 guard.end(RequestEnd::HandedOver);
             }
         }
+
+        // While the caller holds the lock, it must always know a recent lease deadline.
         let mut reported = None;
-        while let Standing::Held(promise) = seen.standing {
-            let (report, now) = (LeaseReport::of(promise), Instant::now());
-            let (is_due, next) = report_due(reported, report.state, report.valid_for, now);
+        while let Standing::Held(deadline) = seen.standing {
+            let report = LeaseReport::of(deadline);
+            let now = Instant::now();
+            let (is_due, next_check) = report_due(reported, report.state, report.valid_for, now);
             if is_due {
+                // The guard must know first, because the caller may start to work at once.
                 guard.report_to(connection);
-                sender.send(framing.encode(None, &self.held(report, seen.revision))).await;
-                let valid_for = Duration::from_millis(promise.valid_for.as_millis());
+                sender.send(framing.encode(None, &self.held_message(report, seen.revision))).await;
+                let valid_for = Duration::from_millis(deadline.valid_for.as_millis());
                 reported = Some((report.state, now, valid_for));
             }
-            match changes.next(next).await {
+
+            match changes.next(next_check).await {
                 Ok(()) => seen = self.observe(),
                 // The caller still holds the lock.
                 Err(ending) if self.outlives_request => {
                     return sender.send(error(ending.failure, framing)).await;
                 }
+                // The caller may still be working, so the lock is not released before the deadline.
                 Err(Ending { reason, .. }) => {
                     sender.send(lost(reason, framing)).await;
                     return wait_for_deadline(&self.context.node, self.waiter.lease).await;
                 }
             }
         }
+
         sender.send(self.last_message(seen.standing, framing)).await;
     }
 
@@ -80,9 +89,11 @@ impl Waiting {
         framing: Framing,
         changes: &mut Changes,
     ) -> Result<Observed, ApiError> {
-        let (mut sent_at, mut sent) = (None, None);
+        let mut sent_at = None;
+        let mut sent_position = None;
         loop {
-            let (now, seen) = (Instant::now(), self.observe());
+            let now = Instant::now();
+            let seen = self.observe();
             let ahead = match seen.standing {
                 Standing::Waiting(ahead) => ahead,
                 Standing::TimedOut => {
@@ -91,27 +102,34 @@ impl Waiting {
                 }
                 _ => return Ok(seen),
             };
-            let (due, next) = waiting_due(sent_at, &seen, now);
+
+            let (due, next_check) = waiting_due(sent_at, &seen, now);
             if due != Due::NotYet {
                 let holders = self.holders();
-                let position = Some((ahead, Vec::from_iter(holders.iter().map(|it| it.token))));
-                if due == Due::Now || position != sent {
+                let holder_tokens = Vec::from_iter(holders.iter().map(|holder| holder.token));
+                let position = Some((ahead, holder_tokens));
+                if due == Due::Now || position != sent_position {
                     // A waiter must not miss its turn because its message waits for memory.
-                    let full = self.account.try_fit_message(self.waiting(ahead, holders, framing));
-                    let message = full.unwrap_or_else(|| self.waiting(ahead, Vec::new(), framing));
+                    let full =
+                        self.account.try_fit_message(self.waiting_message(ahead, holders, framing));
+                    let message =
+                        full.unwrap_or_else(|| self.waiting_message(ahead, Vec::new(), framing));
                     sender.send(message).await;
-                    (sent_at, sent) = (Some(now), position);
+                    sent_at = Some(now);
+                    sent_position = position;
                 }
             }
+
             self.check_not_behind()?;
-            changes.next(next).await.map_err(|ending| ending.failure)?;
+            changes.next(next_check).await.map_err(|ending| ending.failure)?;
         }
     }
 
     fn last_message(&self, standing: Standing, framing: Framing) -> Bytes {
         match standing {
             Standing::Ready(released) => {
-                let (token, place) = (released.get(), self.waiter.token.get());
+                let token = released.get();
+                let place = self.waiter.token.get();
                 framing.encode(None, &BarrierMessage::Ready { token, count: self.slots, place })
             }
             Standing::Lost(Loss::LeaseEnded) => lost(ENDED, framing),
@@ -120,24 +138,27 @@ impl Waiting {
         }
     }
 
-    fn waiting(&self, ahead: u64, holders: Vec<Place>, framing: Framing) -> Bytes {
-        let (token, lease) = (self.waiter.token.get(), HexId(self.waiter.lease.get()));
+    fn waiting_message(&self, ahead: u64, holders: Vec<Place>, framing: Framing) -> Bytes {
+        let token = self.waiter.token.get();
+        let lease = HexId(self.waiter.lease.get());
         if self.waiter.queue.kind != QueueKind::Barrier {
             let message = PlaceMessage::Waiting { position: ahead, token, lease, holders };
             return framing.encode(None, &message);
         }
+
         let present = u64::from(self.slots).saturating_sub(ahead);
         let message = BarrierMessage::Waiting { present, count: self.slots, place: token, lease };
         framing.encode(None, &message)
     }
 
-    fn held(&self, step: LeaseReport, revision: Revision) -> PlaceMessage {
-        let (token, lease) = (self.waiter.token.get(), HexId(self.waiter.lease.get()));
-        let valid_for_ms = step.valid_for.unwrap_or_default().as_millis();
+    fn held_message(&self, report: LeaseReport, revision: Revision) -> PlaceMessage {
+        let token = self.waiter.token.get();
+        let lease = HexId(self.waiter.lease.get());
+        let valid_for_ms = report.valid_for.unwrap_or_default().as_millis();
         let revision = revision.get();
-        match (step.state, self.waiter.queue.kind) {
+        match (report.state, self.waiter.queue.kind) {
             (LeaseState::AtRisk, _) => {
-                let reason = step.reason.map(str::to_owned);
+                let reason = report.reason.map(str::to_owned);
                 PlaceMessage::AtRisk { token, lease, valid_for_ms, reason }
             }
             (_, QueueKind::Election) => {
@@ -178,6 +199,8 @@ fn waiting_due(sent_at: Option<Instant>, seen: &Observed, now: Instant) -> (Due,
         Some(at) if now < at + silence => (Due::IfChanged, at + silence),
         _ => (Due::Now, now + silence),
     };
+
+    // The waiter must also wake up in time to report a lost lease or a timeout.
     let left = seen.valid_for.less(LOST_MESSAGE_MARGIN).min(seen.wait_left);
     (due, next.min(now + left.as_duration()))
 }
