@@ -133,6 +133,7 @@ impl Leases {
     pub(super) fn insert(&mut self, lease: Lease) {
         let id = lease.id;
         assert!(id != LeaseId(0), "the id of a lease is never zero");
+
         if let Some(parent) = lease.parent {
             self.children.insert((parent, id));
         }
@@ -145,6 +146,7 @@ impl Leases {
         }
         self.candidates.extend(lease.candidate_key());
         self.by_user.add_lease(&lease);
+
         let other = self.map.insert(id, lease);
         assert!(other.is_none(), "lease {id} was made twice");
     }
@@ -163,10 +165,10 @@ impl Leases {
         let before = Lease { keys: BTreeSet::new(), info: lease.info.clone(), ..lease.clone() };
         change(lease);
         assert!(lease.id == id, "lease {id} became {}", lease.id);
+
         self.candidates.extend(lease.candidate_key());
-        let after = lease.parent;
-        if before.parent != after {
-            self.children.extend(after.map(|parent| (parent, id)));
+        if before.parent != lease.parent {
+            self.children.extend(lease.parent.map(|parent| (parent, id)));
             if let Some(parent) = before.parent {
                 self.children.remove(&(parent, id));
             }
@@ -177,6 +179,7 @@ impl Leases {
     fn remove(&mut self, id: LeaseId) -> Lease {
         let lease = self.map.remove(&id).expect("callers end existing leases only");
         assert!(lease.keys.is_empty(), "lease {id} ends with {} keys", lease.keys.len());
+
         if let Some(parent) = lease.parent {
             self.children.remove(&(parent, id));
         }
@@ -255,6 +258,7 @@ impl StateMachine {
         if was_numbered || self.leases.find(id).is_some() {
             return Refusal::PreconditionFailed { mod_revision: Revision(0) }.into();
         }
+
         self.leases_created += 1;
         // An expiry that was decided for an earlier lease with this id must be void.
         let generation = self.applied_index.get();
@@ -274,6 +278,7 @@ impl StateMachine {
             Bind::Connection | Bind::Process => Some(self.host_lease_of(request, effects)),
             Bind::Node | Bind::None | Bind::Restart => None,
         };
+
         self.leases_created = self.free_lease_number(0);
         let id = numbered_lease(self.leases_created);
         self.begin_lease(Lease { parent, owned_by_place, ..lease_of(id, request, new) }, effects);
@@ -301,10 +306,12 @@ impl StateMachine {
         numbered_lease(self.free_lease_number(usize::from(makes_host)))
     }
 
+    /// Returns the host lease of the boot that sent the request, and creates it if there is none.
     fn host_lease_of(&mut self, request: RequestId, effects: &mut Effects) -> LeaseId {
         if let Some(lease) = self.leases.hosts.get(&(request.node, request.boot)) {
             return *lease;
         }
+
         let host = NewLease {
             ttl: limits::HOST_LEASE_TTL,
             bind: Bind::Node,
@@ -327,11 +334,14 @@ impl StateMachine {
         by: Option<u32>,
         effects: &mut Effects,
     ) -> Outcome {
+        // A request for one lease is refused with a reason. A request for several leases skips
+        // those that it cannot end.
         if let [lease] = leases
             && self.is_pinned(*lease)
         {
             return Refusal::LeasePinned.into();
         }
+
         let may_end = |lease: &Lease| {
             mutant!(DaemonEndsForeignLease, return true);
             by.is_some()
@@ -348,6 +358,8 @@ impl StateMachine {
         {
             return Refusal::LeaseNotFound { lease: *lease }.into();
         }
+
+        // One entry does a bounded amount of work, so a further entry ends the rest.
         let left = self.end_leases(&found, effects);
         let revoked = (found.len() - left.len()) as u64;
         if !left.is_empty() {
@@ -371,29 +383,34 @@ impl StateMachine {
         effects: &mut Effects,
     ) -> Outcome {
         mutant!(ExpiryIgnoresTerm, let named = self.applied_term);
-        if named == self.applied_term {
-            let due = leases.iter().filter(|(lease, generation)| {
-                self.leases.find(*lease).is_some_and(|lease| lease.generation == *generation)
-            });
-            let due: BTreeMap<LeaseId, u64> = due.copied().collect();
-            let is_over = |lease| {
-                // No step relies on an announced restart, and starting again could cost hours.
-                let is_candidate = self.leases.find(lease).and_then(Lease::candidate).is_some();
-                let is_due = |lease| due.contains_key(&lease);
-                is_due(lease)
-                    && !self.is_pinned(lease)
-                    && (is_candidate || self.restarts_before(lease).all(is_due))
-            };
-            let may_end =
-                |&lease: &LeaseId| self.leases.children(lease).chain([lease]).all(is_over);
-            let (ends, stay): (BTreeSet<_>, BTreeSet<_>) = due.keys().copied().partition(may_end);
-            effects.leases.extend(stay.into_iter().map(LeaseChange::Began));
-            mutant!(HostExpiryEndsNewLease, let ends = due.keys().copied().collect());
-            let left = self.end_leases(&ends, effects);
-            if !left.is_empty() {
-                let leases = left.into_iter().map(|lease| (lease, due[&lease])).collect();
-                effects.rest = Some(Operation::ExpireLeases { term: named, leases });
-            }
+        if named != self.applied_term {
+            return Outcome::Done { revision: self.revision_after(effects) };
+        }
+
+        let due = leases.iter().filter(|(lease, generation)| {
+            self.leases.find(*lease).is_some_and(|lease| lease.generation == *generation)
+        });
+        let due: BTreeMap<LeaseId, u64> = due.copied().collect();
+
+        let is_over = |lease| {
+            // No step relies on an announced restart, and starting again could cost hours.
+            let is_candidate = self.leases.find(lease).and_then(Lease::candidate).is_some();
+            let is_due = |lease| due.contains_key(&lease);
+            is_due(lease)
+                && !self.is_pinned(lease)
+                && (is_candidate || self.restarts_before(lease).all(is_due))
+        };
+        let may_end = |&lease: &LeaseId| self.leases.children(lease).chain([lease]).all(is_over);
+
+        // The leader has stopped timing these leases. `Began` makes it time those again that stay.
+        let (ends, stay): (BTreeSet<_>, BTreeSet<_>) = due.keys().copied().partition(may_end);
+        effects.leases.extend(stay.into_iter().map(LeaseChange::Began));
+        mutant!(HostExpiryEndsNewLease, let ends = due.keys().copied().collect());
+
+        let left = self.end_leases(&ends, effects);
+        if !left.is_empty() {
+            let leases = left.into_iter().map(|lease| (lease, due[&lease])).collect();
+            effects.rest = Some(Operation::ExpireLeases { term: named, leases });
         }
         Outcome::Done { revision: self.revision_after(effects) }
     }
@@ -404,11 +421,14 @@ impl StateMachine {
     pub(super) fn node_booted(&mut self, request: RequestId, effects: &mut Effects) -> Outcome {
         let mut ends = BTreeSet::new();
         for host in self.leases.hosts_of_earlier_boots(request) {
-            let go = self.leases.children(host).filter(|&child| !self.survives_boot(child));
-            ends.extend(go.take(limits::ENTRY_CHANGES_MAX));
+            let orphans = self.leases.children(host).filter(|&child| !self.survives_boot(child));
+            ends.extend(orphans.take(limits::ENTRY_CHANGES_MAX));
         }
+
         let left = self.end_leases(&ends, effects);
         self.end_empty_hosts(request, effects);
+
+        // A full entry may have left out children or host leases, so a further entry looks again.
         if !left.is_empty() || !effects.have_room_for_lease(0) {
             effects.rest = Some(Operation::NodeBooted);
         }
@@ -438,21 +458,23 @@ impl StateMachine {
         leases: &[LeaseId],
         effects: &mut Effects,
     ) -> Outcome {
-        let (node, boot) = (request.node, request.boot);
-        let may = |lease: &Lease| lease.node == node && lease.boot <= boot;
+        let may_adopt = |lease: &Lease| lease.node == request.node && lease.boot <= request.boot;
         let found: BTreeSet<LeaseId> = leases
             .iter()
             .copied()
-            .filter(|&id| self.survives_boot(id) && self.leases.find(id).is_some_and(may))
+            .filter(|&id| self.survives_boot(id) && self.leases.find(id).is_some_and(may_adopt))
             .collect();
+
         for id in found {
             let host = self.host_lease_of(request, effects);
             self.change_lease(id, |lease| {
-                (lease.parent, lease.boot) = (Some(host), boot);
+                lease.parent = Some(host);
+                lease.boot = request.boot;
                 lease.generation += 1;
             });
             effects.leases.push(LeaseChange::Began(id));
         }
+
         self.end_empty_hosts(request, effects);
         Outcome::Done { revision: self.revision_after(effects) }
     }
@@ -508,11 +530,14 @@ impl StateMachine {
 
     fn end_lease(&mut self, id: LeaseId, effects: &mut Effects) {
         mutant!(DeadWaiterStays, self.leases.keys_mut(id).retain(|key| !key.starts_with(b"_")));
+
+        // Deleting the keys also removes the queue entries, so the next waiters become holders.
         let lease = self.leases.find(id).expect("callers end existing leases only");
         let keys: Vec<Bytes> = lease.keys.iter().cloned().collect();
         for key in keys {
             assert!(self.delete_key(&key, effects), "a key of lease {id} does not exist");
         }
+
         let lease = self.leases.remove(id);
         self.digest.subtract(lease_hash(&lease));
         self.unsaved.remove(RowKey::Lease(id));
@@ -533,7 +558,7 @@ fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
         info: new.info.clone(),
         generation: 1,
         owned_by_place: false,
-        process: new.process.clone().filter(|_| new.bind == Bind::Process),
+        process: if new.bind == Bind::Process { new.process.clone() } else { None },
         keys: BTreeSet::new(),
     }
 }

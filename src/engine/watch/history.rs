@@ -67,6 +67,7 @@ impl History {
         let kept = u64::try_from(options.revisions_max).unwrap_or(u64::MAX);
         let oldest = Revision(machine.revision().get().saturating_sub(kept));
         let floor = machine.compact_revision().max(oldest).max(Revision(1));
+
         let mut history = Self::new(options, floor);
         for events in machine.events_from(floor.next()) {
             history.push(Arc::clone(events));
@@ -91,8 +92,11 @@ impl History {
                 "the events of revision {revision} are not in key order"
             );
         }
+
         self.bytes += weight(&events);
         self.revisions.push_back(events);
+
+        // The newest revision stays whatever its size, or no watcher could receive it.
         while self.revisions.len() > self.options.revisions_max
             || (self.bytes > self.options.bytes_max && self.revisions.len() > 1)
         {
@@ -126,8 +130,8 @@ impl History {
     /// forgotten, or so large that the next write would push it out anyway.
     pub fn end_grace(&mut self, compact_revision: Revision) {
         let stays = compact_revision > self.forgotten && self.bytes <= self.options.bytes_max;
-        let last = if stays { compact_revision.previous() } else { compact_revision };
-        while self.floor < last && self.bytes > limits::WATCH_GRACE_BYTES {
+        let last_to_drop = if stays { compact_revision.previous() } else { compact_revision };
+        while self.floor < last_to_drop && self.bytes > limits::WATCH_GRACE_BYTES {
             self.drop_oldest();
         }
         self.revisions.shrink_to(2 * self.revisions.len());
@@ -181,6 +185,8 @@ impl History {
     /// Returns the revisions from `from` on, oldest first. `from` must be above the floor.
     pub fn since(&self, from: Revision) -> impl Iterator<Item = &Arc<RevisionEvents>> {
         assert!(from > self.floor, "revision {from} is not above the floor {}", self.floor);
+
+        // The revisions have no holes, so the position of `from` follows from the floor.
         let skipped = from.get() - self.floor.next().get();
         let skipped = usize::try_from(skipped)
             .map_or(self.revisions.len(), |skipped| skipped.min(self.revisions.len()));

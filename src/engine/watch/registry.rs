@@ -54,13 +54,17 @@ impl Registry {
     /// Registers a new cursor under an unused number. If it begins in the future, it is also woken
     /// when the store reaches its position, whichever key changed.
     pub fn add(&mut self, id: WatcherId, cursor: &Cursor, history: &History) {
-        let (filter, position) = (cursor.filter(), cursor.position());
+        let filter = cursor.filter();
+        let position = cursor.position();
         let wake_at = (position > history.newest()).then_some(position);
+
+        // Nobody has noted which of the existing revisions concern this watcher, so all of them may.
         let mut backlog = Backlog::after(position);
         backlog.add_range(Revision(0)..=history.newest());
         let watcher = Watcher { filter: filter.clone(), wake_at, backlog };
         let before = self.watchers.insert(id, watcher);
         assert!(before.is_none(), "watcher {id:?} is registered twice");
+
         match filter {
             Filter::Key(key) => {
                 self.keys.entry(key.clone()).or_default().insert(id);
@@ -72,6 +76,7 @@ impl Registry {
                 self.prefixes.entry(prefix.clone()).or_default().insert(id);
             }
         }
+
         if let Some(revision) = wake_at {
             self.awaited.insert((revision, id));
         }
@@ -83,6 +88,7 @@ impl Registry {
         if let Some(revision) = watcher.wake_at {
             self.awaited.remove(&(revision, id));
         }
+
         match &watcher.filter {
             Filter::Key(key) => {
                 remove_from(&mut self.keys, key, id);
@@ -140,6 +146,7 @@ impl Registry {
         self.skip_to(revision.revision.previous());
         self.seen = revision.revision;
         woken.clear();
+
         let filters = self.keys.len() + self.prefixes.len();
         let lookups = revision.events.len() * (1 + self.lengths.len());
         if lookups <= filters {
@@ -149,12 +156,18 @@ impl Registry {
             self.look_up_filters(revision, woken);
         }
         mutant!(WatchStartQueued, self.collect_awaiting(revision.revision, woken));
+
+        // Several keys may match one watcher, and its backlog must get the revision only once.
         woken.sort_unstable();
         woken.dedup();
         if !woken.is_empty() {
-            let (weight, room) = (weight(revision), self.room);
-            woken.iter().for_each(|&id| self.backlog(id).add(revision, weight, room));
+            let weight = weight(revision);
+            let room = self.room;
+            for &id in woken.iter() {
+                self.backlog(id).add(revision, weight, room);
+            }
         }
+
         // These watchers only wait for their start, which a snapshot may have skipped. The revision
         // need not concern their keys, so it is not added to their backlogs.
         self.collect_awaiting(revision.revision, woken);
@@ -166,6 +179,8 @@ impl Registry {
     /// received the events of the revisions that the snapshot skipped.
     pub fn find_all_watchers(&mut self, revision: Revision, woken: &mut Vec<WatcherId>) {
         self.skip_to(revision);
+
+        // This only ends the waits for a start that was reached. All watchers are woken anyway.
         self.collect_awaiting(revision, woken);
         woken.clear();
         woken.extend(self.watchers.keys());
@@ -176,6 +191,7 @@ impl Registry {
             let key = &event.record.key[..];
             woken.extend(self.keys.get(key).into_iter().flatten());
             for &length in self.lengths.range(..=key.len()).map(|(length, _)| length) {
+                // The empty prefix does not select reserved keys.
                 if length > 0 || !is_reserved(key) {
                     woken.extend(self.prefixes.get(&key[..length]).into_iter().flatten());
                 }
@@ -196,6 +212,7 @@ impl Registry {
         }
     }
 
+    /// Adds the watchers whose start the store has reached with `revision`, and ends their wait.
     fn collect_awaiting(&mut self, revision: Revision, woken: &mut Vec<WatcherId>) {
         while let Some(&(awaited, id)) = self.awaited.first()
             && awaited <= revision

@@ -80,8 +80,9 @@ impl ExpiryTable {
     /// Sets the host leases of all hosts that are not members now.
     pub(crate) fn set_departed(&mut self, hosts: BTreeSet<LeaseId>, now: Instant) {
         // These leases may end earlier than before, so check them at once.
-        let left = hosts.difference(&self.departed).filter(|host| self.timers.contains_key(host));
-        for host in left.copied().collect::<Vec<_>>() {
+        let newly_departed =
+            hosts.difference(&self.departed).filter(|host| self.timers.contains_key(host));
+        for host in newly_departed.copied().collect::<Vec<_>>() {
             self.schedule(host, now);
         }
         self.departed = hosts;
@@ -116,7 +117,10 @@ impl ExpiryTable {
         now: Instant,
     ) -> Vec<LeaseId> {
         let mut overdue = Vec::new();
-        while let Some(&(_, lease)) = self.due.first().filter(|&&(at, _)| at <= now) {
+        while let Some(&(at, lease)) = self.due.first()
+            && at <= now
+        {
+            // A renewal does not move the timer, so the lease may have more time by now.
             let end = self.overdue_from(times, machine, lease);
             if end > now {
                 self.schedule(lease, end);
@@ -142,21 +146,28 @@ impl ExpiryTable {
         machine: &StateMachine,
         lease: LeaseId,
     ) -> Instant {
-        let before = times.children(lease).chain(machine.restarts_before(lease));
-        let own = Some(lease).filter(|lease| !self.departed.contains(lease));
-        let ends = before.chain(own).map(|lease| self.end_of(times, lease));
+        let must_end_first = times.children(lease).chain(machine.restarts_before(lease));
+
+        // Nobody relies on the host lease of a removed host, so its own time does not count.
+        let own = if self.departed.contains(&lease) { None } else { Some(lease) };
+        let ends = must_end_first.chain(own).map(|lease| self.end_of(times, lease));
         ends.fold(Instant::ZERO, Instant::max)
     }
 
+    /// Returns when the time of one lease runs out, regardless of other leases.
     fn end_of(&self, times: &RenewalTimes, lease: LeaseId) -> Instant {
         let &Timed { ttl, bind, .. } = times.get(lease).expect("each applied lease has a time");
         let end = times.renewed(lease) + ttl;
+
         // Nobody renews the announcement of a restart, so it needs no time for that.
         if bind == Bind::Restart {
             return end;
         }
+
+        // Nobody could renew the lease while there was no leader.
         mutant!(NewLeaderRestartsLeases, return end.max(self.elected + ttl));
-        end.max(self.elected + self.leaderless.min(ttl.divided_by(PART_LEFT_BY_NEW_LEADER)))
+        let grace = self.leaderless.min(ttl.divided_by(PART_LEFT_BY_NEW_LEADER));
+        end.max(self.elected + grace)
     }
 }
 

@@ -45,7 +45,8 @@ impl Creates {
             // A retry under an idempotency key may name a lease of another node or boot. Its first
             // caller may rely on it, and this node has no lease deadline for it.
             (Self::Lease, Outcome::Acquired { lease, .. } | Outcome::Granted { lease, .. }) => {
-                view.promises.promise(*lease, Instant::ZERO).map(|_| Guarded::Lease(*lease))
+                let has_deadline = view.promises.promise(*lease, Instant::ZERO).is_some();
+                has_deadline.then_some(Guarded::Lease(*lease))
             }
             // An entry that holds at once ends with its lease. The request may be a repeated one,
             // and the first caller relies on the entry.
@@ -104,10 +105,12 @@ impl Guards {
         if requests.count > 0 {
             return None;
         }
+
         let (guarded, requests) = entry.remove_entry();
         mutant!(DaemonEndsReportedLease, let end = RequestEnd::CallerLeft);
         match guarded {
             _ if requests.is_handed_over => None,
+            // The caller may work until the deadline that it was told, so the lease must expire.
             Guarded::Lease(lease) if requests.is_reported && end == RequestEnd::ByDaemon => {
                 Some(Event::AbandonLease(lease))
             }

@@ -30,11 +30,11 @@ pub(crate) struct Keepalives {
     host_due: Option<Instant>,
     last_heartbeat: Option<Instant>,
     /// When this node last requested the ages of all leases.
-    ages_asked: Option<Instant>,
+    ages_requested: Option<Instant>,
     queued: Vec<(Ticket, LeaseId)>,
     /// Callers whose lease waits for an entry, or was lost while they waited.
     held_back: Vec<(Ticket, LeaseId)>,
-    unanswered: BTreeMap<u64, SentKeepalive>,
+    in_flight: BTreeMap<u64, SentKeepalive>,
     /// The confirmed renewals, by the entry that must be applied first.
     confirmed: BTreeMap<Index, Vec<Renewal>>,
     behind: BTreeMap<LeaseId, Index>,
@@ -125,7 +125,9 @@ impl Keepalives {
     /// Sends the host's keepalive with the response to this heartbeat, if it is due well before the
     /// next one. The leader then reads both at once, and one round confirms those of many hosts.
     pub(crate) fn heartbeat_arrived(&mut self, now: Instant) {
-        let gap = now.since(self.last_heartbeat.replace(now).unwrap_or(now));
+        // The next heartbeat is expected after the same gap as this one.
+        let previous = self.last_heartbeat.replace(now).unwrap_or(now);
+        let gap = now.since(previous);
         if self.is_host_due(now + gap.times(3).divided_by(4)) {
             self.host_due = Some(now);
         }
@@ -138,7 +140,8 @@ impl Keepalives {
 
     /// Removes and returns the callers whose leases wait for an entry.
     pub(crate) fn take_behind(&mut self) -> Vec<Ticket> {
-        let confirmed = self.confirmed.values_mut().flatten().flat_map(|it| it.callers.drain(..));
+        let renewals = self.confirmed.values_mut().flatten();
+        let confirmed = renewals.flat_map(|renewal| renewal.callers.drain(..));
         self.held_back.drain(..).map(|(ticket, _)| ticket).chain(confirmed).collect()
     }
 
@@ -153,7 +156,7 @@ impl Keepalives {
     /// Sends the host's next keepalive at once, and ignores late responses to earlier ones. Called
     /// when the leader changed or can be reached again, after [`resend`](Self::resend).
     pub(crate) fn restart(&mut self, now: Instant) {
-        self.unanswered.clear();
+        self.in_flight.clear();
         self.host_due = self.host.map(|_| now);
     }
 
@@ -161,11 +164,14 @@ impl Keepalives {
     /// and forgets the callers that have left. The response may only be late, so the callers wait
     /// for both keepalives, and the first response counts.
     pub(crate) fn resend(&mut self, sent_before: Instant, callers: &Callers) {
-        for way in self.unanswered.values_mut().filter(|way| way.sent < sent_before) {
-            way.callers.retain(|&(ticket, _)| callers.contains(ticket));
-            self.queued.extend(&way.callers);
+        let overdue = self.in_flight.values_mut().filter(|keepalive| keepalive.sent < sent_before);
+        for keepalive in overdue {
+            keepalive.callers.retain(|&(ticket, _)| callers.contains(ticket));
+            self.queued.extend(&keepalive.callers);
         }
         self.queued.append(&mut self.held_back);
+
+        // A caller that waits for several keepalives was queued once for each of them.
         self.queued.retain(|&(ticket, _)| callers.contains(ticket));
         self.queued.sort_unstable();
         self.queued.dedup();
@@ -182,23 +188,33 @@ impl Keepalives {
         state: SenderState,
         now: Instant,
     ) -> Option<KeepaliveRequest> {
-        let host = self.host.filter(|_| self.is_host_due(now));
-        if host.is_some() {
+        // A host lease that waits for an entry is not renewed, but its timer must still move on.
+        let mut host = None;
+        if let Some(lease) = self.host
+            && self.is_host_due(now)
+        {
             self.host_due = Some(now + Self::interval(promises.shortest_bound_ttl()));
+            if !self.behind.contains_key(&lease) {
+                host = Some(lease);
+            }
         }
-        let host = host.filter(|host| !self.behind.contains_key(host));
+
+        // A lease that waits for an entry, or is lost, must be able to expire.
         let must_wait = |&mut (_, lease): &mut (Ticket, LeaseId)| {
             self.behind.contains_key(&lease) || promises.is_lost(lease)
         };
         self.held_back.extend(self.queued.extract_if(.., must_wait));
+
         let wants_ages = matches!(state, SenderState::WantsAges(_))
-            && self.ages_asked.is_none_or(|asked| now.since(asked) >= AGES_INTERVAL);
+            && self.ages_requested.is_none_or(|at| now.since(at) >= AGES_INTERVAL);
         if host.is_none() && self.queued.is_empty() && !wants_ages {
             return None;
         }
         if wants_ages {
-            self.ages_asked = Some(now);
+            self.ages_requested = Some(now);
         }
+
+        // Renewing the host lease must not renew the children that wait for an entry or are lost.
         let applied = match state {
             SenderState::Unreported => None,
             SenderState::Applied(index) | SenderState::WantsAges(index) => Some(index),
@@ -207,10 +223,13 @@ impl Keepalives {
             (Some(_), Some(_)) => self.behind.keys().copied().chain(promises.lost()).collect(),
             _ => Vec::new(),
         };
+
         let callers = std::mem::take(&mut self.queued);
         let leases = callers.iter().map(|&(_, lease)| lease).chain(host);
         let leases = Vec::from_iter(BTreeSet::from_iter(leases));
-        self.unanswered.retain(|_, sent| now.since(sent.sent) < FORGET_AFTER);
+
+        // The response repeats the context, which leads back to the time of sending.
+        self.in_flight.retain(|_, keepalive| now.since(keepalive.sent) < FORGET_AFTER);
         self.contexts_used += 1;
         let context = self.contexts_used;
         let sent = SentKeepalive {
@@ -220,7 +239,7 @@ impl Keepalives {
             wants_ages,
             callers,
         };
-        self.unanswered.insert(context, sent);
+        self.in_flight.insert(context, sent);
         Some(KeepaliveRequest { context, leases, applied, except, wants_ages })
     }
 
@@ -231,26 +250,29 @@ impl Keepalives {
     /// yet. The next [`resend`](Self::resend) then requests that lease again.
     pub(crate) fn answered(
         &mut self,
-        answer: &KeepaliveAnswer,
+        response: &KeepaliveAnswer,
         is_known: impl Fn(LeaseId) -> bool,
     ) -> Option<Answered> {
         let SentKeepalive { sent, leases, except, wants_ages, callers } =
-            self.unanswered.remove(&answer.context)?;
-        let ended: BTreeSet<LeaseId> = answer.gone.iter().copied().collect();
-        let unapplied: BTreeMap<LeaseId, Index> = answer.unapplied.iter().copied().collect();
+            self.in_flight.remove(&response.context)?;
+        let ended: BTreeSet<LeaseId> = response.gone.iter().copied().collect();
+        let unapplied: BTreeMap<LeaseId, Index> = response.unapplied.iter().copied().collect();
         mutant!(RenewalIgnoresEntries, let unapplied = BTreeMap::new());
+
         let renewal = |lease| Renewal { lease, sent, except: Vec::new(), callers: Vec::new() };
         let alive = leases.into_iter().filter(|lease| !ended.contains(lease));
-        let mut renewals: BTreeMap<LeaseId, Renewal> = alive.map(|it| (it, renewal(it))).collect();
+        let mut renewals: BTreeMap<LeaseId, Renewal> =
+            alive.map(|lease| (lease, renewal(lease))).collect();
         if let Some(host) = self.host.filter(|host| renewals.contains_key(host)) {
             // The children that wait for entries get renewals of their own.
             let except: BTreeSet<LeaseId> = except.into_iter().chain(ended).collect();
-            let late = unapplied.keys().copied().filter(|it| *it != host && !except.contains(it));
-            let late: Vec<LeaseId> = late.collect();
+            let is_late_child = |lease: &LeaseId| *lease != host && !except.contains(lease);
+            let late: Vec<LeaseId> = unapplied.keys().copied().filter(is_late_child).collect();
             renewals.extend(late.iter().map(|&lease| (lease, renewal(lease))));
             let except = except.into_iter().chain(late).collect();
             renewals.insert(host, Renewal { except, ..renewal(host) });
         }
+
         let mut gone = Vec::new();
         for (ticket, lease) in callers {
             match renewals.get_mut(&lease) {
@@ -261,13 +283,19 @@ impl Keepalives {
                 Some(_) => self.held_back.push((ticket, lease)),
             }
         }
+
+        // A renewal that waits for no entry is filed under index 0, so it counts at once.
         for (lease, renewal) in renewals {
             let index = unapplied.get(&lease).copied().unwrap_or_default();
             self.confirmed.entry(index).or_default().push(renewal);
         }
-        let fell_behind = unapplied.keys().copied().filter(|&it| !self.is_behind(it)).collect();
+
+        let fell_behind =
+            unapplied.keys().copied().filter(|&lease| !self.is_behind(lease)).collect();
         for (lease, index) in unapplied {
-            self.behind.entry(lease).and_modify(|it| *it = index.max(*it)).or_insert(index);
+            let awaited = self.behind.entry(lease).or_insert(index);
+            *awaited = index.max(*awaited);
+            // `take_renewals` looks at `behind` only when an index in `confirmed` is reached.
             self.confirmed.entry(index).or_default();
         }
         Some(Answered { sent, gone, fell_behind, has_ages: wants_ages })
@@ -286,12 +314,17 @@ impl Keepalives {
         if self.confirmed.first_key_value().is_none_or(|(&index, _)| index > applied) {
             return renewals;
         }
-        while let Some(entry) = self.confirmed.first_entry().filter(|it| *it.key() <= applied) {
+
+        while let Some(entry) = self.confirmed.first_entry()
+            && *entry.key() <= applied
+        {
             renewals.append(&mut entry.remove());
         }
-        let behind = self.behind.len();
+
+        // If a lease has caught up, its callers may send again. `take_due` holds the others back.
+        let behind_before = self.behind.len();
         self.behind.retain(|_, index| *index > applied);
-        if self.behind.len() < behind {
+        if self.behind.len() < behind_before {
             self.queued.append(&mut self.held_back);
         }
         renewals

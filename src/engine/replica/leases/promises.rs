@@ -55,7 +55,7 @@ pub enum PromiseState {
 /// - A lost bound lease stays lost: its holder was informed, and may have stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Promises {
-    promised: BTreeMap<LeaseId, PromisedLease>,
+    deadlines: BTreeMap<LeaseId, LeaseDeadline>,
     /// For each host lease: when its last confirmed keepalive was sent, measured before sending.
     hosts: BTreeMap<LeaseId, Instant>,
     /// For each lease that is not lost, a time at or before its next change of state.
@@ -70,12 +70,14 @@ pub struct Promises {
     ttls: BTreeMap<Span, usize>,
 }
 
+/// What the deadline of one lease is computed from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct PromisedLease {
+struct LeaseDeadline {
     ttl: Span,
     bind: Bind,
     parent: Option<LeaseId>,
-    base: Instant,
+    /// The time from which the deadline counts, unless the host lease was renewed later.
+    counts_from: Instant,
     /// The last confirmation of the host lease that does not renew this lease: it left the lease
     /// out, or came before the first deadline was set. The lease may have expired by then, and this
     /// node may not have applied the expiry yet.
@@ -85,7 +87,7 @@ struct PromisedLease {
     due: Instant,
 }
 
-impl PromisedLease {
+impl LeaseDeadline {
     fn is_bound(&self) -> bool {
         self.bind != Bind::None
     }
@@ -95,30 +97,33 @@ impl PromisedLease {
         self.parent.unwrap_or(id)
     }
 
-    fn at_risk_from(&self, base: Instant) -> Instant {
-        base + self.ttl.divided_by(2)
+    fn at_risk_from(&self, counts_from: Instant) -> Instant {
+        counts_from + self.ttl.divided_by(2)
     }
 
-    fn lost_from(&self, base: Instant) -> Instant {
-        base + promised_part(self.ttl)
+    fn lost_from(&self, counts_from: Instant) -> Instant {
+        counts_from + reliable_part(self.ttl)
     }
 }
 
-fn promised_part(ttl: Span) -> Span {
+/// Returns the part of a time to live on which a holder may rely.
+fn reliable_part(ttl: Span) -> Span {
     ttl.less(promise_margin(ttl))
 }
 
 impl Promises {
     /// Returns the deadline of a lease at `now`, or `None` if this node has no deadline for it.
     pub fn promise(&self, lease: LeaseId, now: Instant) -> Option<Promise> {
-        let promised = self.promised.get(&lease)?;
-        let base = self.base(promised);
-        let lost_from = promised.lost_from(base);
-        let is_final = promised.last_state == PromiseState::Lost || self.lost.contains(&lease);
+        let deadline = self.deadlines.get(&lease)?;
+        let counts_from = self.counts_from(deadline);
+        let lost_from = deadline.lost_from(counts_from);
+
+        let is_final = deadline.last_state == PromiseState::Lost || self.lost.contains(&lease);
         if is_final || now >= lost_from {
             return Some(Promise { state: PromiseState::Lost, valid_for: Span::ZERO });
         }
-        let overdue = now >= promised.at_risk_from(base);
+
+        let overdue = now >= deadline.at_risk_from(counts_from);
         let state = if overdue { PromiseState::AtRisk } else { PromiseState::Active };
         Some(Promise { state, valid_for: lost_from.since(now) })
     }
@@ -129,47 +134,48 @@ impl Promises {
         lease: LeaseId,
         since: Instant,
     ) -> Option<Instant> {
-        let promised = self.promised.get(&lease)?;
-        (promised.base >= since).then(|| promised.lost_from(promised.base))
+        let deadline = self.deadlines.get(&lease)?;
+        (deadline.counts_from >= since).then(|| deadline.lost_from(deadline.counts_from))
     }
 
     /// Returns the number of lease deadlines.
     pub fn len(&self) -> usize {
-        self.promised.len()
+        self.deadlines.len()
     }
 
     /// Returns true if there are no lease deadlines.
     pub fn is_empty(&self) -> bool {
-        self.promised.is_empty()
+        self.deadlines.is_empty()
     }
 
     /// Sets or extends the deadline of a lease. Its grant or keepalive was sent at `since` or
     /// later. Returns the lease if it is no longer at risk.
     pub(crate) fn keep(&mut self, lease: &Lease, since: Instant) -> Vec<LeaseId> {
         assert!(lease.bind != Bind::Node, "host lease {} must not have a promise", lease.id);
-        match self.promised.get(&lease.id) {
-            Some(promised) if promised.ttl == lease.ttl => return self.confirm(lease.id, since),
+        match self.deadlines.get(&lease.id) {
+            Some(deadline) if deadline.ttl == lease.ttl => return self.confirm(lease.id, since),
             // The lease of a candidate was lengthened, which has also started its time again.
             Some(_) => _ = self.end(lease.id),
             None => {}
         }
 
-        let mut promised = PromisedLease {
+        let mut deadline = LeaseDeadline {
             ttl: lease.ttl,
             bind: lease.bind,
             parent: lease.parent,
-            base: since,
+            counts_from: since,
             host_before: lease.parent.and_then(|host| self.hosts.get(&host)).copied(),
             last_state: PromiseState::Active,
             due: since,
         };
-        promised.due = promised.at_risk_from(since);
-        mutant!(EarlierHostRenewalCounts, promised.host_before = None);
-        if promised.is_bound() {
-            *self.ttls.entry(promised.ttl).or_default() += 1;
+        deadline.due = deadline.at_risk_from(since);
+        mutant!(EarlierHostRenewalCounts, deadline.host_before = None);
+
+        if deadline.is_bound() {
+            *self.ttls.entry(deadline.ttl).or_default() += 1;
         }
-        self.due.insert((promised.due, lease.id));
-        self.promised.insert(lease.id, promised);
+        self.due.insert((deadline.due, lease.id));
+        self.deadlines.insert(lease.id, deadline);
         Vec::new()
     }
 
@@ -190,24 +196,30 @@ impl Promises {
         for &child in except {
             self.leave_out(child, sent);
         }
-        let base = self.hosts.entry(host).or_insert(sent);
-        *base = (*base).max(sent);
+
+        let last_sent = self.hosts.entry(host).or_insert(sent);
+        *last_sent = (*last_sent).max(sent);
         self.recover(host, sent)
     }
 
     /// Keeps the confirmations of the host lease up to `sent` from extending a deadline further.
     fn leave_out(&mut self, lease: LeaseId, sent: Instant) {
-        let Some(&promised) = self.promised.get(&lease) else { return };
-        let (base, host_before) = (self.base(&promised), promised.host_before.max(Some(sent)));
-        self.promised.insert(lease, PromisedLease { base, host_before, ..promised });
+        let Some(&deadline) = self.deadlines.get(&lease) else { return };
+
+        // The lease keeps what the earlier confirmations of the host lease have given it.
+        let counts_from = self.counts_from(&deadline);
+        let host_before = deadline.host_before.max(Some(sent));
+        self.deadlines.insert(lease, LeaseDeadline { counts_from, host_before, ..deadline });
     }
 
     /// Marks a bound lease as lost before its deadline. What was reported stays true, because the
     /// lease only expires. Returns false if nothing has changed.
     pub(crate) fn abandon(&mut self, lease: LeaseId) -> bool {
-        if !self.promised.get(&lease).is_some_and(PromisedLease::is_bound) {
+        if !self.deadlines.get(&lease).is_some_and(LeaseDeadline::is_bound) {
             return false;
         }
+
+        // No confirmation of the host lease will ever count for this lease again.
         self.leave_out(lease, Instant::from_micros(u64::MAX));
         self.lost.insert(lease)
     }
@@ -226,19 +238,22 @@ impl Promises {
 
     /// Returns true if all that was reported about a bound lease has run out.
     pub(crate) fn has_run_out(&self, lease: LeaseId) -> bool {
-        self.lost.contains(&lease) && self.promised[&lease].last_state == PromiseState::Lost
+        self.lost.contains(&lease) && self.deadlines[&lease].last_state == PromiseState::Lost
     }
 
     /// Extends the deadline of one lease, after a keepalive was confirmed that was sent at `sent`.
     fn confirm(&mut self, lease: LeaseId, sent: Instant) -> Vec<LeaseId> {
-        let Some(promised) = self.promised.get_mut(&lease).filter(|_| !self.lost.contains(&lease))
-        else {
+        // A lost bound lease stays lost, because its holder may have stopped.
+        if self.lost.contains(&lease) {
             return Vec::new();
-        };
-        promised.base = promised.base.max(sent);
-        if promised.last_state == PromiseState::Lost {
-            promised.last_state = PromiseState::Active;
-            let from = promised.at_risk_from(promised.base);
+        }
+        let Some(deadline) = self.deadlines.get_mut(&lease) else { return Vec::new() };
+        deadline.counts_from = deadline.counts_from.max(sent);
+
+        // An unbound lease can come back. It needs a new timer, because a lost lease has none.
+        if deadline.last_state == PromiseState::Lost {
+            deadline.last_state = PromiseState::Active;
+            let from = deadline.at_risk_from(deadline.counts_from);
             self.schedule(lease, from);
         }
         self.recover(lease, sent)
@@ -248,8 +263,8 @@ impl Promises {
     fn recover(&mut self, lease: LeaseId, sent: Instant) -> Vec<LeaseId> {
         let mut recovered = self.at_risk_below(lease);
         recovered.retain(|&id| {
-            let promised = self.promised[&id];
-            let from = promised.at_risk_from(self.base(&promised));
+            let deadline = self.deadlines[&id];
+            let from = deadline.at_risk_from(self.counts_from(&deadline));
             let is_renewed = from > sent;
             if is_renewed {
                 self.set_state(id, PromiseState::Active);
@@ -262,14 +277,17 @@ impl Promises {
 
     /// Extends an existing deadline to the one that would be set at `since` for a lease of `ttl`.
     pub(crate) fn prolong(&mut self, lease: LeaseId, since: Instant, ttl: Span) {
-        let more = promised_part(ttl).less(promised_part(self.promised[&lease].ttl));
+        let more = reliable_part(ttl).less(reliable_part(self.deadlines[&lease].ttl));
         self.confirm(lease, since + more);
     }
 
     /// Returns the leases at risk that a keepalive of `lease` renews: that lease and its children.
     fn at_risk_below(&self, lease: LeaseId) -> Vec<LeaseId> {
-        let of_own = |promised: &PromisedLease| (promised.renewed_by(lease), lease);
-        let own = self.promised.get(&lease).map(of_own).filter(|own| self.at_risk.contains(own));
+        let own_key =
+            self.deadlines.get(&lease).map(|deadline| (deadline.renewed_by(lease), lease));
+        let own = own_key.filter(|key| self.at_risk.contains(key));
+
+        // A lease without a parent is listed under itself, and must not be returned twice.
         let children = self.at_risk.range((lease, LeaseId(u64::MIN))..=(lease, LeaseId(u64::MAX)));
         let children = children.filter(|&&(_, id)| id != lease);
         own.iter().chain(children).map(|&(_, id)| id).collect()
@@ -279,15 +297,16 @@ impl Promises {
     /// one.
     pub(crate) fn end(&mut self, lease: LeaseId) -> bool {
         self.hosts.remove(&lease);
-        let Some(promised) = self.promised.remove(&lease) else { return false };
-        self.at_risk.remove(&(promised.renewed_by(lease), lease));
-        self.due.remove(&(promised.due, lease));
+        let Some(deadline) = self.deadlines.remove(&lease) else { return false };
+
+        self.at_risk.remove(&(deadline.renewed_by(lease), lease));
+        self.due.remove(&(deadline.due, lease));
         self.lost.remove(&lease);
-        if promised.is_bound() {
-            let count = self.ttls.get_mut(&promised.ttl).expect("every bound lease is counted");
+        if deadline.is_bound() {
+            let count = self.ttls.get_mut(&deadline.ttl).expect("every bound lease is counted");
             *count -= 1;
             if *count == 0 {
-                self.ttls.remove(&promised.ttl);
+                self.ttls.remove(&deadline.ttl);
             }
         }
         true
@@ -301,19 +320,23 @@ impl Promises {
                 break;
             }
             self.due.pop_first();
-            let promised = self.promised[&id];
-            let base = self.base(&promised);
-            let (risk, lost) = (promised.at_risk_from(base), promised.lost_from(base));
-            let state = if now >= lost {
+
+            // A renewal may have moved the deadline since the timer was set, so compute it again.
+            let deadline = self.deadlines[&id];
+            let counts_from = self.counts_from(&deadline);
+            let at_risk_from = deadline.at_risk_from(counts_from);
+            let lost_from = deadline.lost_from(counts_from);
+            let state = if now >= lost_from {
                 PromiseState::Lost
-            } else if now >= risk {
-                self.schedule(id, lost);
+            } else if now >= at_risk_from {
+                self.schedule(id, lost_from);
                 PromiseState::AtRisk
             } else {
-                self.schedule(id, risk);
+                self.schedule(id, at_risk_from);
                 PromiseState::Active
             };
-            if state != promised.last_state {
+
+            if state != deadline.last_state {
                 self.set_state(id, state);
                 changed.push(id);
             }
@@ -332,12 +355,13 @@ impl Promises {
     }
 
     fn set_state(&mut self, id: LeaseId, state: PromiseState) {
-        let promised = self.promised.get_mut(&id).expect("only promises change their state");
-        promised.last_state = state;
-        if state == PromiseState::Lost && promised.is_bound() {
+        let deadline = self.deadlines.get_mut(&id).expect("only promises change their state");
+        deadline.last_state = state;
+        if state == PromiseState::Lost && deadline.is_bound() {
             self.lost.insert(id);
         }
-        let element = (promised.renewed_by(id), id);
+
+        let element = (deadline.renewed_by(id), id);
         match state {
             PromiseState::AtRisk => self.at_risk.insert(element),
             PromiseState::Active | PromiseState::Lost => self.at_risk.remove(&element),
@@ -346,16 +370,20 @@ impl Promises {
 
     /// Sets when the lease may change its state next.
     fn schedule(&mut self, id: LeaseId, at: Instant) {
-        let promised = self.promised.get_mut(&id).expect("only promises change their state");
-        self.due.remove(&(promised.due, id));
-        promised.due = at;
+        let deadline = self.deadlines.get_mut(&id).expect("only promises change their state");
+        self.due.remove(&(deadline.due, id));
+        deadline.due = at;
         self.due.insert((at, id));
     }
 
-    fn base(&self, promised: &PromisedLease) -> Instant {
-        let host = promised.parent.and_then(|parent| self.hosts.get(&parent)).copied();
-        host.filter(|_| host > promised.host_before)
-            .map_or(promised.base, |host| promised.base.max(host))
+    /// Returns the time from which a deadline counts: the last renewal of the lease itself, or a
+    /// later one of its host lease that covers it.
+    fn counts_from(&self, deadline: &LeaseDeadline) -> Instant {
+        let host_renewed = deadline.parent.and_then(|parent| self.hosts.get(&parent)).copied();
+        match host_renewed {
+            Some(sent) if Some(sent) > deadline.host_before => deadline.counts_from.max(sent),
+            _ => deadline.counts_from,
+        }
     }
 }
 

@@ -71,28 +71,35 @@ impl Promise {
 impl Waiter {
     /// Returns where the caller stands in this node's view.
     pub fn standing(&self, view: &View, now: Instant) -> Standing {
-        let place = view.machine.place(&self.queue, self.token);
+        let position = view.machine.place(&self.queue, self.token);
+
         // An open barrier is a fact of the log, whatever happened to the lease since.
-        if let Some(released) = place.and_then(|place| place.released) {
+        if let Some(released) = position.and_then(|position| position.released) {
             return Standing::Ready(released);
         }
+
+        // The end of a lease also removes its queue entry, so the lease is checked first.
         let Some(lease) = view.machine.lease(self.lease) else {
             return Standing::Lost(Loss::LeaseEnded);
         };
-        let Some(place) = place else { return Standing::Lost(Loss::Released) };
-        let needs_promise = self.reporting == Reporting::Stream || lease.bind != Bind::None;
-        let promise = match view.promises.promise(self.lease, now) {
-            Some(promise) if !promise.is_ending() => Some(promise),
-            Some(_) if needs_promise => return Standing::Lost(Loss::Unconfirmed),
-            None if needs_promise => return Standing::Lost(Loss::LeaseEnded),
+        let Some(position) = position else { return Standing::Lost(Loss::Released) };
+
+        // A caller that gets one response may renew an unbound lease through another node, so it
+        // loses nothing if this node has no deadline. All other callers depend on this node.
+        let needs_deadline = self.reporting == Reporting::Stream || lease.bind != Bind::None;
+        let lease_deadline = match view.promises.promise(self.lease, now) {
+            Some(deadline) if !deadline.is_ending() => Some(deadline),
+            Some(_) if needs_deadline => return Standing::Lost(Loss::Unconfirmed),
+            None if needs_deadline => return Standing::Lost(Loss::LeaseEnded),
             Some(_) | None => None,
         };
-        if place.ahead == 0 {
-            promise.map_or(Standing::NeedsRenewal, Standing::Held)
+
+        if position.ahead == 0 {
+            lease_deadline.map_or(Standing::NeedsRenewal, Standing::Held)
         } else if self.deadline.is_some_and(|deadline| deadline <= now) {
             Standing::TimedOut
         } else {
-            Standing::Waiting(place.ahead)
+            Standing::Waiting(position.ahead)
         }
     }
 }

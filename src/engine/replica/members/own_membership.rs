@@ -1,7 +1,7 @@
 //! Tracks whether this node is a member and which nodes it has links to, and handles the leases of
 //! removed hosts.
 //!
-//! `members.rs` changes the members. `known_peers.rs` decides which nodes may connect.
+//! `mod.rs` changes the members. `known_peers.rs` decides which nodes may connect.
 //!
 //! # A removed node
 //!

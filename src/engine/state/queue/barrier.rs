@@ -6,7 +6,7 @@
 //!
 //! A waiting participant that leaves, or whose lease ends, no longer counts. A released participant
 //! stays released, even if others leave. It does not count for the next generation, which consists
-//! of the participants that arrive later. `queue.rs` adds and removes queue entries.
+//! of the participants that arrive later. `mod.rs` adds and removes queue entries.
 
 use bytes::Bytes;
 
@@ -25,9 +25,10 @@ impl StateMachine {
         if queue.missing(1) > 0 {
             return Bytes::from_static(WAITING);
         }
-        let places: Vec<_> =
-            queue.unreleased().map(|place| (place.key.clone(), place.lease)).collect();
-        for (key, lease) in places {
+
+        let participants: Vec<_> =
+            queue.unreleased().map(|entry| (entry.key.clone(), entry.lease)).collect();
+        for (key, lease) in participants {
             self.set_key(&key, READY, Some(lease), effects);
         }
         Bytes::from_static(READY)

@@ -1,7 +1,7 @@
 //! Encodes and decodes the keys of queue entries.
 //!
 //! The key, its value and its create revision are all that is stored about a queue entry.
-//! `queue.rs` and `barrier.rs` derive everything else from them.
+//! `mod.rs` and `barrier.rs` derive everything else from them.
 
 use bytes::Bytes;
 
@@ -49,6 +49,7 @@ fn prefix_with_room(queue: &QueueName) -> Vec<u8> {
 pub fn parse_queue_key(key: &[u8]) -> Option<(QueueName, LeaseId, Mode)> {
     let kinds = [QueueKind::Barrier, QueueKind::Election, QueueKind::Lock];
     let kind = kinds.into_iter().find(|kind| key.starts_with(kind_prefix(*kind)))?;
+
     let rest = &key[kind_prefix(kind).len()..];
     let slash = rest.iter().position(|byte| *byte == b'/')?;
     let lease = std::str::from_utf8(&rest[slash + 1..]).ok()?;
@@ -58,6 +59,7 @@ pub fn parse_queue_key(key: &[u8]) -> Option<(QueueName, LeaseId, Mode)> {
     };
     let lease = LeaseId(u64::from_str_radix(lease, 16).ok()?);
     let queue = QueueName { kind, name: decode(&rest[..slash])?.into() };
+
     // Another spelling of the same name and lease is not a queue entry, because one entry would
     // have two keys.
     let exact = lease != LeaseId(0) && queue_key(&queue, lease, mode) == key;

@@ -1,7 +1,7 @@
 //! Remembers who has held each lock and led each election, since when, and why not any more.
 //!
-//! `queue.rs` reports when a queue entry becomes a holder and when it leaves. Only exclusive
-//! holders are recorded, because a single log entry can grant a lock to thousands of shared ones.
+//! `mod.rs` reports when a queue entry becomes a holder and when it leaves. Only exclusive holders
+//! are recorded, because a single log entry can grant a lock to thousands of shared ones.
 //! Barriers have no holders.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,9 +132,9 @@ pub(crate) struct Holds {
 impl Holds {
     pub(crate) fn insert(&mut self, hold: Hold) {
         if let Some(end) = hold.end {
-            let place = (end.log_time.unwrap_or(end.at), hold.token);
-            self.past.insert(place);
-            self.past_of_queue.entry(hold.queue.clone()).or_default().insert(place);
+            let sort_key = (end.log_time.unwrap_or(end.at), hold.token);
+            self.past.insert(sort_key);
+            self.past_of_queue.entry(hold.queue.clone()).or_default().insert(sort_key);
         }
         self.all.insert(hold.token, hold);
     }
@@ -150,6 +150,7 @@ impl Holds {
         } else {
             return None;
         };
+
         self.past.remove(&oldest);
         let hold = self.all.remove(&oldest.1)?;
         let of_queue = self.past_of_queue.get_mut(&hold.queue)?;
@@ -186,6 +187,7 @@ impl StateMachine {
         if self.holds.all.contains_key(&token) {
             return;
         }
+
         let hold = Hold {
             token,
             queue: queue.clone(),
@@ -214,30 +216,41 @@ impl StateMachine {
             self.unsaved.remove(RowKey::Hold(token));
             return;
         }
-        let lease = self.leases.find(lease);
-        let reason = lease.map_or(EndReason::Exited, |lease| match effects.cause.reason(lease) {
-            EndReason::NodeLost
-                if Feature::EndCauses.is_in(self.format) && self.has_restarted_since(lease) =>
-            {
-                EndReason::NodeRestarted
-            }
-            reason => reason,
-        });
-        let reason = match (reason, &effects.stated_end) {
-            (EndReason::Released, Some((stated, cause))) => {
-                hold.cause.clone_from(cause);
-                *stated
-            }
-            _ => reason,
-        };
-        let (at, log_time) = (effects.wall.unwrap_or(self.wall), effects.wall.map(|_| self.wall));
+
+        // Only a holder that releases the lock itself can state why.
+        let mut reason = self.end_reason(lease, effects.cause);
+        if reason == EndReason::Released
+            && let Some((stated, cause)) = &effects.stated_end
+        {
+            reason = *stated;
+            hold.cause.clone_from(cause);
+        }
+
+        let at = effects.wall.unwrap_or(self.wall);
+        let log_time = effects.wall.is_some().then_some(self.wall);
         hold.end = Some(HoldEnd { at, reason, log_time });
+
         let queue = hold.queue.clone();
         self.store_hold(hold);
         if let Some(oldest) = self.holds.forget_oldest(&queue) {
             self.digest.subtract(hold_hash(&oldest));
             self.unsaved.remove(RowKey::Hold(oldest.token));
         }
+    }
+
+    /// Returns why the holder with this lease has left its queue.
+    fn end_reason(&self, lease: LeaseId, cause: EndCause) -> EndReason {
+        let Some(lease) = self.leases.find(lease) else { return EndReason::Exited };
+        let reason = cause.reason(lease);
+
+        // The lease of a connection can expire although its node is back already.
+        if reason == EndReason::NodeLost
+            && Feature::EndCauses.is_in(self.format)
+            && self.has_restarted_since(lease)
+        {
+            return EndReason::NodeRestarted;
+        }
+        reason
     }
 
     /// Returns true if a lease was bound to a connection of a daemon that has started again.
@@ -248,7 +261,8 @@ impl StateMachine {
 
     fn store_hold(&mut self, hold: Hold) {
         self.digest.add(hold_hash(&hold));
-        let (key, row) = (RowKey::Hold(hold.token), Row::Hold(hold.clone()));
+        let key = RowKey::Hold(hold.token);
+        let row = Row::Hold(hold.clone());
         match hold.end {
             None => self.unsaved.create(key, row),
             Some(_) => self.unsaved.set(key, row),

@@ -44,7 +44,7 @@ pub(super) struct Queue {
     kind: QueueKind,
     /// How many holders there may be, or how many participants complete a barrier; at least 1.
     pub(super) slots: u32,
-    places: VecDeque<EntryRecord>,
+    entries: VecDeque<EntryRecord>,
     shared_at_head: usize,
     released: usize,
     /// The number of queue entries of each user.
@@ -74,7 +74,7 @@ impl Queue {
         Self {
             kind,
             slots,
-            places: VecDeque::new(),
+            entries: VecDeque::new(),
             shared_at_head: 0,
             released: 0,
             by_user: UserTotals::default(),
@@ -83,16 +83,16 @@ impl Queue {
 
     /// Returns the number of queue entries.
     pub(super) fn len(&self) -> usize {
-        self.places.len()
+        self.entries.len()
     }
 
     /// Adds a queue entry in order of its token.
-    pub(super) fn enter(&mut self, place: EntryRecord) {
-        self.released += usize::from(place.released.is_some());
-        match self.places.binary_search(&place) {
-            Ok(_) => panic!("{place:?} is already in the queue"),
+    pub(super) fn enter(&mut self, entry: EntryRecord) {
+        self.released += usize::from(entry.released.is_some());
+        match self.entries.binary_search(&entry) {
+            Ok(_) => panic!("{entry:?} is already in the queue"),
             // Nearly always the end. A restore adds queue entries in order of their leases.
-            Err(rank) => self.places.insert(rank, place),
+            Err(rank) => self.entries.insert(rank, entry),
         }
         self.count_shared_at_head();
     }
@@ -102,52 +102,58 @@ impl Queue {
         let rank = self.rank_of(before);
         self.released -= usize::from(before.released.is_some());
         self.released += usize::from(after.released.is_some());
-        assert!(self.places[rank].key == after.key, "{before:?} became {after:?}");
-        self.places[rank] = after;
+        assert!(self.entries[rank].key == after.key, "{before:?} became {after:?}");
+        self.entries[rank] = after;
     }
 
-    fn rank_of(&self, place: &EntryRecord) -> usize {
-        self.places.binary_search(place).expect("callers pass a place of this queue")
+    fn rank_of(&self, entry: &EntryRecord) -> usize {
+        self.entries.binary_search(entry).expect("callers pass a place of this queue")
     }
 
     /// Removes a queue entry. Returns the leases of the waiters that become holders as a result.
-    fn leave(&mut self, place: &EntryRecord) -> impl Iterator<Item = LeaseId> {
-        let (rank, holders) = (self.rank_of(place), self.holder_count());
-        self.places.remove(rank);
-        self.released -= usize::from(place.released.is_some());
+    fn leave(&mut self, entry: &EntryRecord) -> impl Iterator<Item = LeaseId> {
+        let rank = self.rank_of(entry);
+        let holders_before = self.holder_count();
+
+        self.entries.remove(rank);
+        self.released -= usize::from(entry.released.is_some());
         self.count_shared_at_head();
-        let stayed = holders - usize::from(rank < holders);
-        self.places.iter().take(self.holder_count()).skip(stayed).map(|place| place.lease)
+
+        // The holders that stay are still at the head, so the new holders follow them.
+        let stayed = holders_before - usize::from(rank < holders_before);
+        self.entries.iter().take(self.holder_count()).skip(stayed).map(|entry| entry.lease)
     }
 
     /// Returns the number of queue entries that hold a lock or lead an election.
     fn holder_count(&self) -> usize {
         match self.kind {
             QueueKind::Barrier => 0,
+            // Either all shared entries at the head hold the lock, or one exclusive entry does.
             _ if self.slots == 1 => self.shared_at_head.max(1),
             _ => self.slots as usize,
         }
     }
 
     fn count_shared_at_head(&mut self) {
-        let shared = self.places.iter().take_while(|place| place.mode == Mode::Shared);
+        let shared = self.entries.iter().take_while(|entry| entry.mode == Mode::Shared);
         self.shared_at_head = shared.count();
     }
 
     /// Returns the number of entries before the entry with this token, if that entry exists.
     fn rank(&self, token: Token) -> Option<usize> {
-        let rank = self.places.partition_point(|place| place.token < token);
-        self.places.get(rank).filter(|place| place.token == token).map(|_| rank)
+        let rank = self.entries.partition_point(|entry| entry.token < token);
+        let found = self.entries.get(rank)?;
+        (found.token == token).then_some(rank)
     }
 
     /// Returns how many queue entries must leave before the entry of this rank is granted. For a
     /// barrier: how many more must enter before it releases the queue entry.
     fn ahead(&self, rank: usize) -> u64 {
-        let place = &self.places[rank];
+        let entry = &self.entries[rank];
         match self.kind {
-            QueueKind::Barrier if place.released.is_some() => 0,
+            QueueKind::Barrier if entry.released.is_some() => 0,
             QueueKind::Barrier => self.missing(0),
-            QueueKind::Election | QueueKind::Lock => self.ahead_of(rank, place.mode),
+            QueueKind::Election | QueueKind::Lock => self.ahead_of(rank, entry.mode),
         }
     }
 
@@ -159,18 +165,21 @@ impl Queue {
         }
     }
 
+    /// Returns the result of `ahead` in a lock or an election.
     fn ahead_of(&self, rank: usize, mode: Mode) -> u64 {
         if mode == Mode::Shared && self.slots == 1 {
             mutant!(SharedOvertakes, let rank = if self.shared_at_head > 0 { 0 } else { rank });
             if rank <= self.shared_at_head {
                 return 0;
             }
+
             // A shared queue entry waits for all entries up to the last exclusive one before it, so
             // that writers do not starve.
-            let mut before = self.places.range(..rank);
-            let last = before.rposition(|place| place.mode == Mode::Exclusive);
+            let mut before = self.entries.range(..rank);
+            let last = before.rposition(|entry| entry.mode == Mode::Exclusive);
             return last.map_or(0, |last| last as u64 + 1);
         }
+
         mutant!(SlotsOffByOne, let rank = rank.saturating_sub(1));
         (rank as u64 + 1).saturating_sub(u64::from(self.slots))
     }
@@ -182,7 +191,7 @@ impl Queue {
 
     /// Returns the queue entries that the barrier has not released.
     pub(super) fn unreleased(&self) -> impl Iterator<Item = &EntryRecord> {
-        self.places.iter().filter(|place| place.released.is_none())
+        self.entries.iter().filter(|entry| entry.released.is_none())
     }
 
     /// Returns the exclusive queue entry that was granted last. After a queue entry has entered or
@@ -190,17 +199,17 @@ impl Queue {
     fn last_holder(&self) -> Option<&EntryRecord> {
         let rank = self.len().min(self.slots as usize).checked_sub(1)?;
         let is_holder =
-            self.kind != QueueKind::Barrier && self.places[rank].mode == Mode::Exclusive;
-        is_holder.then(|| &self.places[rank])
+            self.kind != QueueKind::Barrier && self.entries[rank].mode == Mode::Exclusive;
+        is_holder.then(|| &self.entries[rank])
     }
 
     fn holders(&self) -> Vec<&EntryRecord> {
         match self.kind {
             QueueKind::Barrier => {
-                self.places.iter().filter(|place| place.released.is_some()).collect()
+                self.entries.iter().filter(|entry| entry.released.is_some()).collect()
             }
             QueueKind::Election | QueueKind::Lock => {
-                self.places.iter().take(self.holder_count()).collect()
+                self.entries.iter().take(self.holder_count()).collect()
             }
         }
     }
@@ -209,7 +218,7 @@ impl Queue {
         match self.kind {
             QueueKind::Barrier => self.unreleased().collect(),
             QueueKind::Election | QueueKind::Lock => {
-                self.places.iter().skip(self.holders().len()).collect()
+                self.entries.iter().skip(self.holders().len()).collect()
             }
         }
     }
@@ -240,18 +249,23 @@ impl StateMachine {
             "a shared place in {:?}",
             acquire.queue
         );
+
+        // All checks come before the first change, because a refusal must change nothing.
         match &acquire.holder {
             Holder::Existing(lease) => {
                 if self.leases.find(*lease).is_none() {
                     return Refusal::LeaseNotFound { lease: *lease }.into();
                 }
-                match self.existing_place(acquire, *lease) {
+
+                // A repeated request keeps its queue entry, and with it its rank and its token.
+                match self.existing_token(acquire, *lease) {
                     Err(refusal) => return refusal.into(),
                     Ok(Some(token)) => {
                         return self.acquired(&acquire.queue, *lease, token, effects);
                     }
                     Ok(None) => {}
                 }
+
                 let key = queue_key(&acquire.queue, *lease, acquire.mode);
                 if let Err(refusal) = self.leases.check_attach(&key, Some(*lease), self.format) {
                     return refusal.into();
@@ -261,6 +275,7 @@ impl StateMachine {
                 if let Err(refusal) = check_bind(new) {
                     return refusal.into();
                 }
+
                 // The API refuses writes to the keys of queue entries. If such a key exists
                 // nevertheless, its older create revision must not become the token of the new
                 // queue entry.
@@ -270,11 +285,13 @@ impl StateMachine {
                 }
             }
         }
+
         // The API refuses zero slots. Here they must only not break the queue.
         let slots = acquire.slots.max(1);
         if let Err(refusal) = self.check_enter(acquire, slots) {
             return refusal.into();
         }
+
         let lease = match &acquire.holder {
             Holder::Existing(lease) => *lease,
             Holder::New(new) => self.create_lease(request, new, true, effects),
@@ -284,9 +301,12 @@ impl StateMachine {
             QueueKind::Barrier => self.enter_barrier(&acquire.queue, effects),
             QueueKind::Election | QueueKind::Lock => acquire.value.clone(),
         };
+
+        // Writing the key adds the queue entry, by way of `update_queues`.
         let key = queue_key(&acquire.queue, lease, acquire.mode);
         let (created, _) = self.set_key(&key, &value, Some(lease), effects);
         assert!(created == self.revision.next(), "a new place has the old token {created}");
+
         let outcome = self.acquired(&acquire.queue, lease, Token(created.get()), effects);
         if matches!(&acquire.holder, Holder::New(new) if new.process.is_some())
             && matches!(outcome, Outcome::Acquired { ahead, .. } if ahead > 0)
@@ -299,17 +319,18 @@ impl StateMachine {
     }
 
     /// Returns the token of the lease's existing queue entry. Refuses a request for the other mode.
-    fn existing_place(&self, acquire: &Acquire, lease: LeaseId) -> Result<Option<Token>, Refusal> {
+    fn existing_token(&self, acquire: &Acquire, lease: LeaseId) -> Result<Option<Token>, Refusal> {
         let modes = match acquire.queue.kind {
             QueueKind::Barrier | QueueKind::Election => &[Mode::Exclusive][..],
             QueueKind::Lock => &[Mode::Exclusive, Mode::Shared],
         };
+
         for &mode in modes {
             let key = queue_key(&acquire.queue, lease, mode);
             let Some((mod_revision, content)) = self.keys.content(&key) else { continue };
             let token = Token(content.create_revision.get());
-            let is_place = content.lease == Some(lease);
-            match (is_place, mode == acquire.mode) {
+            let is_queue_entry = content.lease == Some(lease);
+            match (is_queue_entry, mode == acquire.mode) {
                 (true, true) => return Ok(Some(token)),
                 (true, false) => return Err(Refusal::OtherMode { token }),
                 // The key was not written by an `Acquire`. As a queue entry it would have a token
@@ -321,10 +342,14 @@ impl StateMachine {
         Ok(None)
     }
 
+    /// Refuses a new queue entry if the queue is closed or has other slots, or if the caller would
+    /// have to wait and does not want to.
     fn check_enter(&self, acquire: &Acquire, slots: u32) -> Result<(), Refusal> {
         if self.is_closed(&acquire.queue) {
             return Err(Refusal::QueueClosed);
         }
+
+        // The first queue entry waits only at a barrier that needs more participants.
         let Some(queue) = self.queues.get(&acquire.queue) else {
             return match (acquire.wait_policy, acquire.queue.kind) {
                 (WaitPolicy::Try, QueueKind::Barrier) if slots > 1 => {
@@ -336,6 +361,7 @@ impl StateMachine {
         if queue.slots != slots {
             return Err(Refusal::SlotsDiffer { slots: queue.slots });
         }
+
         match acquire.wait_policy {
             WaitPolicy::Try if queue.ahead_of_next(acquire.mode) > 0 => {
                 let holders = match queue.kind {
@@ -355,11 +381,11 @@ impl StateMachine {
         token: Token,
         effects: &Effects,
     ) -> Outcome {
-        let place = self.place(name, token).expect("callers pass a place that exists");
+        let position = self.place(name, token).expect("callers pass a place that exists");
         Outcome::Acquired {
             lease,
             token,
-            ahead: place.ahead,
+            ahead: position.ahead,
             revision: self.revision_after(effects),
         }
     }
@@ -371,11 +397,14 @@ impl StateMachine {
         token: Token,
         effects: &mut Effects,
     ) -> Outcome {
-        let Some(place) = self.place_record(name, token) else { return Refusal::NotHeld.into() };
-        let (lease, key) = (place.lease, place.key.clone());
+        let Some(entry) = self.entry_record(name, token) else { return Refusal::NotHeld.into() };
+        let lease = entry.lease;
+        let key = entry.key.clone();
         if self.is_pinned(lease) {
             return Refusal::LeasePinned.into();
         }
+
+        // A lease that was created for this queue entry ends with it. The caller's own lease stays.
         if self.leases.find(lease).is_some_and(|lease| lease.owned_by_place) {
             self.end_leases(&BTreeSet::from([lease]), effects);
         } else {
@@ -392,7 +421,8 @@ impl StateMachine {
         effects: &mut Effects,
     ) -> Outcome {
         match self.place(name, token) {
-            Some(place) if place.ahead == 0 => Outcome::Done { revision: self.revision },
+            // The request was granted before the timeout reached the log, so the caller keeps it.
+            Some(position) if position.ahead == 0 => Outcome::Done { revision: self.revision },
             _ => self.release(name, token, effects),
         }
     }
@@ -406,8 +436,10 @@ impl StateMachine {
         effects: &mut Effects,
     ) -> Outcome {
         let name = QueueName { kind: QueueKind::Election, name: name.clone() };
-        let Some(place) = self.place_record(&name, token) else { return Refusal::NotHeld.into() };
-        let (lease, key) = (place.lease, place.key.clone());
+        let Some(entry) = self.entry_record(&name, token) else { return Refusal::NotHeld.into() };
+        let lease = entry.lease;
+        let key = entry.key.clone();
+
         let (create_revision, version) = self.set_key(&key, value, Some(lease), effects);
         assert!(create_revision.get() == token.get(), "a proclamation changed token {token}");
         Outcome::Put { revision: self.revision_after(effects), create_revision, version }
@@ -428,8 +460,10 @@ impl StateMachine {
         };
         let Some((name, entry)) = before.as_ref().or(after.as_ref()) else { return };
         let uid = self.leases.find(entry.lease).map_or(0, |lease| lease.uid);
-        let (removed, added) = (before.as_ref().and(previous), after.as_ref().map(|_| record));
+        let removed = if before.is_some() { previous } else { None };
+        let added = after.is_some().then_some(record);
         let name = name.clone();
+
         // `acquire` has opened the queue with its slots before. A queue entry that was written by a
         // plain put, which the API refuses, opens a queue with one slot.
         self.open_queue(&name, 1);
@@ -437,16 +471,18 @@ impl StateMachine {
         let mut left = None;
         match (before, after) {
             (Some((_, before)), Some((_, after))) => queue.update(&before, after),
-            (Some((_, place)), None) => {
-                effects.affected.extend(queue.leave(&place).chain([place.lease]));
-                left = Some((place.token, place.lease));
+            (Some((_, entry)), None) => {
+                effects.affected.extend(queue.leave(&entry).chain([entry.lease]));
+                left = Some((entry.token, entry.lease));
             }
-            (None, Some((_, place))) => queue.enter(place),
+            (None, Some((_, entry))) => queue.enter(entry),
             (None, None) => {}
         }
         self.queue_usage.count(&name, queue, uid, removed, added);
+
+        // The history records the end of the old holder before the start of the next one.
         let is_empty = queue.len() == 0;
-        let holder = queue.last_holder().map(|place| (place.token, place.lease));
+        let holder = queue.last_holder().map(|entry| (entry.token, entry.lease));
         if let Some((token, lease)) = left {
             self.hold_ended(token, lease, effects);
             self.forget_repeated_acquire(token);
@@ -454,6 +490,7 @@ impl StateMachine {
         if let Some((token, lease)) = holder {
             self.hold_began(&name, token, lease, effects);
         }
+
         if is_empty {
             self.close_queue(&name);
         }
@@ -477,9 +514,9 @@ impl StateMachine {
         self.unsaved.remove(RowKey::Queue(name.clone()));
     }
 
-    fn place_record(&self, name: &QueueName, token: Token) -> Option<&EntryRecord> {
+    fn entry_record(&self, name: &QueueName, token: Token) -> Option<&EntryRecord> {
         let queue = self.queues.get(name)?;
-        queue.rank(token).map(|rank| &queue.places[rank])
+        queue.rank(token).map(|rank| &queue.entries[rank])
     }
 
     /// Returns true if there is a queue entry with this token, and it was neither granted nor
@@ -487,7 +524,7 @@ impl StateMachine {
     /// entries.
     pub fn is_waiting(&self, name: &QueueName, token: Token) -> bool {
         let Some(queue) = self.queues.get(name) else { return false };
-        queue.rank(token).is_some_and(|rank| match queue.places[rank].mode {
+        queue.rank(token).is_some_and(|rank| match queue.entries[rank].mode {
             Mode::Shared if queue.slots == 1 => rank >= queue.shared_at_head,
             _ => queue.ahead(rank) > 0,
         })
@@ -497,14 +534,14 @@ impl StateMachine {
     pub fn place(&self, name: &QueueName, token: Token) -> Option<QueuePosition> {
         let queue = self.queues.get(name)?;
         let rank = queue.rank(token)?;
-        let EntryRecord { lease, released, .. } = queue.places[rank];
+        let EntryRecord { lease, released, .. } = queue.entries[rank];
         Some(QueuePosition { ahead: queue.ahead(rank), lease, released })
     }
 
     /// Returns the number of queue entries in a lock, election or barrier: holders and waiters
     /// together.
     pub fn queue_length(&self, name: &QueueName) -> usize {
-        self.queues.get(name).map_or(0, |queue| queue.places.len())
+        self.queues.get(name).map_or(0, |queue| queue.entries.len())
     }
 
     /// Returns the holders and waiters of a lock, election or barrier. `None` if it has no entries.
@@ -528,17 +565,17 @@ impl StateMachine {
         names.take_while(move |name| name.kind == kind)
     }
 
-    fn entries(&self, places: &[&EntryRecord]) -> Vec<QueueEntry> {
-        let entry = |place: &&EntryRecord| {
-            let (_, content) = self.keys.content(&place.key).expect("a place is a key that exists");
+    fn entries(&self, records: &[&EntryRecord]) -> Vec<QueueEntry> {
+        let with_value = |entry: &&EntryRecord| {
+            let (_, content) = self.keys.content(&entry.key).expect("a place is a key that exists");
             QueueEntry {
-                token: place.token,
-                lease: place.lease,
-                mode: place.mode,
+                token: entry.token,
+                lease: entry.lease,
+                mode: entry.mode,
                 value: content.value.clone(),
             }
         };
-        places.iter().map(entry).collect()
+        records.iter().map(with_value).collect()
     }
 }
 
@@ -548,13 +585,16 @@ pub(super) fn place_of(record: &Record) -> Option<(QueueName, EntryRecord)> {
     if !is_reserved(&record.key) {
         return None;
     }
+
     let (name, lease, mode) = parse_queue_key(&record.key)?;
-    let place = EntryRecord {
+    let entry = EntryRecord {
         token: Token(record.create_revision.get()),
         lease,
         key: record.key.clone(),
         mode,
         released: release_revision(name.kind, record),
     };
-    (record.lease == Some(lease)).then_some((name, place))
+
+    // A key that is not attached to the lease in its name would not end with that lease.
+    (record.lease == Some(lease)).then_some((name, entry))
 }
